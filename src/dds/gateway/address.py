@@ -74,6 +74,12 @@ def path_text(names: Sequence[bytes], *, has_slash: bool = False) -> str:
     return "".join("/" + quote(name, safe=_PATH_SAFE) for name in names) + ("/" if has_slash else "")
 
 
+def is_of_content(host: str, domains: Collection[str]) -> bool:
+    """Whether a host's name is the origin of one content."""
+    labels = _split_host(host)[0].split(".")
+    return len(labels) > 2 and labels[1] in ("ipfs", "ipns") and ".".join(labels[2:]) in domains
+
+
 def read_address(target: str, host: str, domains: Collection[str], scheme: str = "http") -> Place | Elsewhere | Front:
     """`target`: path and query as they came; `host`: with its port. Below `domains` contents have names of their own.
 
@@ -82,8 +88,8 @@ def read_address(target: str, host: str, domains: Collection[str], scheme: str =
     """
     path, _, query = target.partition("?")
     name, port = _split_host(host)
-    labels = name.split(".")
-    if len(labels) > 2 and labels[1] in ("ipfs", "ipns") and ".".join(labels[2:]) in domains:
+    if is_of_content(host, domains):
+        labels = name.split(".")
         return _of_subdomain(labels[0], labels[1], path, query, ".".join(labels[2:]) + port, scheme)
     if path in ("", "/"):
         return Front()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
+
+from aiohttp import web
 
 from dds.client.read.held import HeldContent
 from dds.content.block import Ref
@@ -21,6 +23,9 @@ class Contents(Protocol):
 
     def has_at_hand(self, cid: CID) -> bool: ...
 
+
+# Answers requests of every method that are not for a content; it may raise Refusal or DDSError.
+Door = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 # Whether the operator refuses to serve this one: a status, 410 or 451, and why; None: served.
 Refused = Callable[[CID], tuple[int, str] | None]

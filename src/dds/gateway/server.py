@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final, Self
@@ -18,11 +18,11 @@ from typing import Final, Self
 from aiohttp import web
 
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere, Front, read_address
+from dds.gateway.address import Elsewhere, Front, is_of_content, read_address
 from dds.gateway.answers import answer
 from dds.gateway.kept import SMALL_BYTES_MAX, KeptAnswers, Request
 from dds.gateway.pages import error_page, front_page
-from dds.gateway.port import Contents, Refused, nothing_refused
+from dds.gateway.port import Contents, Door, Refused, nothing_refused
 from dds.gateway.ranges import NotInFile
 from dds.gateway.refusal import RETRY_AFTER_S, Refusal, refusal_of
 from dds.gateway.reply import Answer, Asked, Pieces
@@ -53,7 +53,8 @@ class Times:
 
 
 class Gateway:
-    """Answers requests; `domains`: below which each content has an origin of its own."""
+    """Answers requests; `domains`: below which each content has an origin of its own. `doors`: who answers what is no content,
+    by the first name of the path; never in the origin of a content."""
 
     def __init__(
         self,
@@ -61,13 +62,14 @@ class Gateway:
         *,
         domains: Collection[str] = DOMAINS,
         refused: Refused = nothing_refused,
+        doors: Mapping[str, Door] | None = None,
         times: Times | None = None,
         requests_max: int = REQUESTS_MAX,
         streams_max: int = STREAMS_MAX,
     ) -> None:
         self._contents, self._refused, self._kept = contents, refused, KeptAnswers(refused)
         self._domains, self._times, self._requests_max = frozenset(domains), times or Times(), requests_max
-        self._streams_max = streams_max
+        self._streams_max, self._doors = streams_max, doors or {}
         self._under_way = self._streams = 0
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -81,6 +83,9 @@ class Gateway:
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
+            door = self._doors.get(request.path[1:].partition("/")[0])
+            if door is not None and not is_of_content(_host(request), self._domains):
+                return await door(request)
             if request.method == "OPTIONS":
                 return web.Response(status=204, headers={**headers.CORS, "Allow": "GET, HEAD, OPTIONS"})
             if request.method not in ("GET", "HEAD"):
@@ -99,8 +104,7 @@ class Gateway:
 
     async def _find(self, request: web.BaseRequest) -> Answer | Elsewhere:
         """The answer, with the first of its bytes there if it has any: what fails up to then is told as it should be."""
-        known = request.headers
-        host = known.get("X-Forwarded-Host") or known.get("Host") or ""
+        known, host = request.headers, _host(request)
         same = Request(request.raw_path, host, known.get("Accept", ""))
         is_plain = request.method == "GET" and not any(name in known for name in SPECIAL)
         if is_plain and (kept := self._kept.get(same)) is not None:
@@ -200,6 +204,10 @@ async def _begun(pieces: Pieces) -> Pieces:
                 yield piece
 
     return all_()
+
+
+def _host(request: web.BaseRequest) -> str:
+    return request.headers.get("X-Forwarded-Host") or request.headers.get("Host") or ""
 
 
 def _busy() -> Refusal:
