@@ -58,6 +58,8 @@ class Options(TypedDict, total=False):
     dedup: str
     term: str
     exclude: Sequence[str]
+    private: bool
+    key_of: str | None
 
 
 def _silent(progress: Progress) -> None:
@@ -205,11 +207,11 @@ class Client:
             InputError: something is in the way, and not to be replaced.
         """
         client, _ = self._opened()
-        cid, path = await self._find(content)
+        cid, path, key = await self._find(content)
         name = default_name(cid, path)
         target = Path(out if out is not None else name)
         is_into = target.is_dir()
-        result = await client.get(cid, target, path=path, name=name, overwrite=overwrite, progress=progress)
+        result = await client.get(cid, target, path=path, name=name, overwrite=overwrite, progress=progress, key=key)
         return target / name if is_into and result.kind != "directory" else target
 
     async def ls(self, content: str) -> AsyncGenerator[Entry, None]:
@@ -231,6 +233,11 @@ class Client:
         client, _ = self._opened()
         return stat_of(await client.stat(_whole(content)))
 
+    async def link(self, content: str) -> str:
+        """The link, with its key, of a private content that this home's identity has put."""
+        client, _ = self._opened()
+        return await client.link(_whole(content))
+
     async def list(self) -> list[HomeContent]:
         """Everything that was put from this home, the soonest end first."""
         client, _ = self._opened()
@@ -243,13 +250,13 @@ class Client:
             raise InputError("this client is not open", hint="async with Client() as client: ...")
         return self._core, self._home
 
-    async def _find(self, text: str) -> tuple[CID, str]:
-        """What a text leads to. Where its path can be read in two ways, the network is asked which is there."""
+    async def _find(self, text: str) -> tuple[CID, str, bytes]:
+        """ContentID, path and key. Where the path can be read in two ways, the network is asked which is there."""
         client, _ = self._opened()
         link = parse_link(text)
         if link.other_path is None:
-            return link.cid, link.path
-        return link.cid, await client.first_path(link.cid, [link.path, link.other_path])
+            return link.cid, link.path, link.key
+        return link.cid, await client.first_path(link.cid, [link.path, link.other_path], link.key), link.key
 
 
 class Opening:
@@ -284,6 +291,8 @@ def _put_options(options: Options) -> PutOptions:
     if unknown:
         raise InputError(f"no such option: {', '.join(unknown)}", hint="there are " + ", ".join(Options.__annotations__))
     given: dict[str, Any] = {**options, "exclude": tuple(options.get("exclude", ()))}
+    if (other := options.get("key_of")) is not None:
+        given["key_of"] = _whole(other)
     return PutOptions(**given)
 
 

@@ -1,7 +1,7 @@
 """What a program gives to be stored, as a path: bytes and streams are written to a file of the home first.
 
 So the price is known before anything is paid, an interrupted put can be resumed, and memory does not grow with a stream. The
-file is gone when the put is over; what a killed process has left goes after STRAY_S.
+file is gone when the put is over (storage/scratch.py).
 """
 
 from __future__ import annotations
@@ -11,18 +11,15 @@ import errno
 import inspect
 import os
 import shutil
-import tempfile
-import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Protocol, cast
 
 from dds.primitives.errors import DiskFullError, InputError, StorageError
 from dds.primitives.units import MIB
+from dds.storage.scratch import make_scratch
 
-STRAY_S: Final = 7 * 86_400
-PREFIX: Final = "put-"
 NAME: Final = "bytes"
 
 
@@ -52,7 +49,7 @@ async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[P
     if name and (os.path.basename(name) != name or name in (".", "..") or "\0" in name):
         raise InputError(f"not a name of a file: {name[:80]!r}")
     read = _reader_of(source)
-    made = await asyncio.to_thread(_make, directory)
+    made = await asyncio.to_thread(make_scratch, directory)
     try:
         path = made / (name or NAME)
         await _write(path, read)
@@ -102,12 +99,3 @@ async def _write(path: Path, read: Callable[[], Any]) -> None:
             except OSError as error:
                 kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageError
                 raise kind(f"cannot write {path}: {error.strerror}", hint="a stream is written to the home first") from None
-
-
-def _make(directory: Path) -> Path:
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for left in directory.glob(f"{PREFIX}*"):
-        with suppress(OSError):
-            if time.time() - left.stat().st_mtime > STRAY_S:
-                shutil.rmtree(left, ignore_errors=True)
-    return Path(tempfile.mkdtemp(prefix=PREFIX, dir=directory))

@@ -44,6 +44,7 @@ class Stored:
     paid_until: datetime | None
     on_network: bool  # False where the home's daemon has it and will send it (ack = "local")
     notes: list[str] = field(default_factory=list)
+    link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,7 @@ class HomeContent:
     class_name: str
     health: str  # "healthy", "at-risk", "lost", "unknown"
     paid_until: datetime | None
+    private: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +121,7 @@ def stored_of(result: core.PutResult) -> Stored:
         paid_until=None if payment is None else moment(payment.until_ms),
         on_network=result.on_network,
         notes=list(result.notes),
+        link=result.link,
     )
 
 
@@ -142,7 +145,14 @@ def stat_of(stat: core.ContentStat) -> Stat:
 
 def home_content_of(row: ContentRow) -> HomeContent:
     return HomeContent(
-        cid_text(row.content), row.name, row.kind, row.size_bytes, row.class_name, row.health, moment(row.paid_until_ms)
+        cid_text(row.content),
+        row.name,
+        row.kind,
+        row.size_bytes,
+        row.class_name,
+        row.health,
+        moment(row.paid_until_ms),
+        row.private,
     )
 
 

@@ -201,6 +201,10 @@ class SyncClient:
         """As `Client.stat`."""
         return self._run(self._client.stat(content))
 
+    def link(self, content: str) -> str:
+        """As `Client.link`."""
+        return self._run(self._client.link(content))
+
     def list(self) -> list[HomeContent]:
         """As `Client.list`."""
         return self._run(self._client.list())

@@ -15,6 +15,7 @@ from typing import BinaryIO, Final
 
 from dds.client.pay.offers import Offer
 from dds.client.results import PutOptions
+from dds.client.write.private import encrypted_dag_max, name_of
 from dds.erasure.geometry import Geometry, class_geometry, loss_probability
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.primitives.errors import InputError
@@ -123,7 +124,10 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
     options = choice.options
     tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
     geometry = class_geometry(options.class_name, options.k, options.m)
-    packed_bytes = packed_bytes_max(geometry, tree.root.tsize, tree.blocks)
+    block_bytes, blocks = tree.root.tsize, tree.blocks
+    if options.private or options.key_of is not None:
+        block_bytes, blocks = encrypted_dag_max(block_bytes, blocks, name_of(source))
+    packed_bytes = packed_bytes_max(geometry, block_bytes, blocks)
     sizes = [sizes_by_index(shapes) for shapes in segments_of(geometry, packed_bytes)]
     widths = [len(each) for each in sizes]
     decision = choice.decision
@@ -140,7 +144,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
         term=options.term,
         archive_after_days=decision.archive_after_days if decision is not None else None,
         content_bytes=tree.content_bytes,
-        block_bytes=tree.root.tsize,
+        block_bytes=block_bytes,
         packed_bytes=packed_bytes,
         stored_bytes=sum(map(sum, sizes)),
         segments=len(widths),

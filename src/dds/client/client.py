@@ -12,11 +12,13 @@ import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from dds.client.class_choice import Choice, Explanation, choose_class, explain_put
 from dds.client.find.network import Network, open_network
+from dds.client.links import link_text
 from dds.client.mend.contents import Repair
 from dds.client.mend.results import ExplainedSegment, RepairResult
 from dds.client.move.tier_status import TierDesk, TierStatus
@@ -39,22 +41,26 @@ from dds.client.read.held import HeldContent, HeldContents
 from dds.client.read.home_stat import index_from, measure_home
 from dds.client.read.opened import OpenedContent, open_content
 from dds.client.read.paths import check_kept
+from dds.client.read.private import Key, PlainContents, find_envelope
 from dds.client.read.single_blocks import SingleBlocks
 from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult
 from dds.client.write.held import give_up, held_here, hint_of, removal_of_held, send_held
-from dds.client.write.importing import ImportedRoot, block_bytes, facts_of_dag, kept_source, read_car
+from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import OriginClient
-from dds.client.write.put import Put
+from dds.client.write.private import PrivateSource
+from dds.client.write.put import KeptSource, Put, Source
 from dds.content.block import Ref
+from dds.content.private import Envelope, Keys
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry
 from dds.ledger.records import SEGMENTS
 from dds.placement.policy import Facts
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError
+from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, PrivateError
 from dds.primitives.foreign_cid import inline_block, kept_cid
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.protocol.quote import packed_bytes_max
+from dds.storage.care_notes import Private
 from dds.storage.catalog import Catalog, ContentNote
 from dds.storage.home import ClientConfig, Home, in_region
 from dds.storage.known_nodes import load_known_nodes
@@ -80,6 +86,7 @@ class Client:
         self.network = network
         self._catalog, self._home = catalog, home
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
+        self._plain = PlainContents()
         self._contents = HeldContents(network, self._holders)
         self._blocks = SingleBlocks(self._contents)
 
@@ -118,16 +125,65 @@ class Client:
     ) -> PutResult:
         self._catalog.check_writable()
         choice = await self._choose(source, options)
-        options = choice.options
+        store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
+        if not options.private and options.key_of is None:
+            result = await store(source, choice.options)
+        else:
+            salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
+            private = PrivateSource(source, choice.options, self.keys, salt, progress)
+            async with private.prepared(self._home.spool_dir) as encrypted:
+                result = await store(encrypted, private.options)
+            plain, link = private.plain, link_text(result.content, self.keys.key_of(private.salt))
+            note = Private(private.salt, plain.kind, plain.content_bytes)
+            await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
+            result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
+        return replace(result, notes=[*choice.notes, *result.notes])
+
+    async def _store(
+        self,
+        source: Source,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+    ) -> PutResult:
         desk = self._desk(options, confirm)
-        if options.ack != "all":
-            if desk is not None and not confirm(await desk.offer(await dag_bytes(source, options))):
+        packed_bytes = None if desk is None else await dag_bytes(source, options)
+        if options.ack == "all" or isinstance(source, KeptSource):
+            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk)
+            result = await put.run(source, total_bytes, packed_bytes)
+        else:
+            if desk is not None and not confirm(await desk.offer(packed_bytes)):
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
             result = await OriginClient(self._home, self.network.client).put(source, options, progress)
-        else:
-            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk)
-            result = await put.run(source, total_bytes, None if desk is None else await dag_bytes(source, options))
-        return replace(result, notes=[*choice.notes, *result.notes])
+        return replace(result, link=link_text(result.content))
+
+    @property
+    def keys(self) -> Keys:
+        """Of this home's private contents. No read uses them unasked: a program may read what strangers name."""
+        return Keys(self.network.key.seed)
+
+    async def link(self, content: CID) -> str:
+        """The link of a private content that was put with this home's identity, here or elsewhere.
+
+        Raises:
+            InputError: it is public, or another's. NotFoundError, UnavailableError: as of `open`.
+        """
+        return link_text(content, self.keys.key_of(await self._own_salt(content)))
+
+    async def _own_salt(self, content: CID) -> bytes:
+        found: Private | Envelope | None = (await asyncio.to_thread(self._catalog.care.privates)).get(content)
+        if found is None:
+            async with self.reading(content) as (held, root):
+                found = await find_envelope(root, held.fetch)
+        if found is None:
+            raise InputError(f"{cid_text(content)} is public: it has no key")
+        if not self.keys.key_of(found.salt):
+            raise PrivateError(
+                f"{cid_text(content)} was encrypted with another identity than this home's",
+                hint="ask its owner for the link; if it is yours, bring your identity back: dds key restore FILE",
+            )
+        return found.salt
 
     async def send_held(self, progress: Callable[[Progress], None] = _silent) -> list[CID]:
         """Have this home's daemon send now what was put with ack "local", and wait until it is on the network.
@@ -170,13 +226,13 @@ class Client:
             As `put` does.
         """
         self._catalog.check_writable()
+        if options is not None and (options.private or options.key_of is not None):
+            raise InputError("a CAR file is stored under its own root, which cannot be private", hint="put the file itself")
         async with read_car(source, self._home.spool_dir, progress) as dags:
             for dag in dags:
                 choice = await self._choose(facts_of_dag(dag), replace(options or PutOptions(), ack="all"))
-                desk = self._desk(choice.options, confirm)
-                put = Put(self.network, self._catalog, self._home.spool_dir, choice.options, progress, desk=desk)
                 kept = kept_source(dag, choice.options, self.network.key.public)
-                result = await put.run(kept, dag.unique_bytes, None if desk is None else block_bytes(dag, choice.options))
+                result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
                 yield ImportedRoot(dag.root, replace(result, notes=[*choice.notes, *result.notes]))
 
     async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions) -> Choice:
@@ -205,12 +261,13 @@ class Client:
         into: bool = False,
         size_max: int | None = None,
         progress: Callable[[Progress], None] = _silent,
+        key: Key = b"",
     ) -> GetResult:
         """Fetch content, or what lies at `path` in it, or bytes [a, b) of one file; (-n, None) are its last n bytes.
 
         Where `out` is a directory, a directory is laid into it, and a file goes there by `name`, or its own; with `into` it has
         to be one, and is made if nothing is there. Nothing that is there is replaced, but with `overwrite` files of the same
-        names. More than `size_max` bytes are refused before any is written.
+        names. More than `size_max` bytes are refused before any is written. `key`: of a private content.
 
         Raises:
             InputError: no such path, something is in the way, a range of a directory or behind a file's end.
@@ -220,7 +277,7 @@ class Client:
         """
         if byte_range is not None and byte_range[1] is not None and byte_range[1] <= byte_range[0]:
             raise InputError(f"not a range: {byte_range[0]}-{byte_range[1] - 1}")
-        reading = self._reading(content, progress, size_max)
+        reading = self._reading(content, progress, size_max, key)
         async with self.telling_its_end(content):
             if isinstance(out, Path):
                 result = await reading.to_path(out, path, byte_range, overwrite=overwrite, into=into, name=name)
@@ -248,7 +305,7 @@ class Client:
         async with self.telling_its_end(content):
             return await export_car(self._contents.of(content), out, path, spelled, progress, overwrite=overwrite)
 
-    async def open(self, content: CID, path: str = "") -> OpenedContent:
+    async def open(self, content: CID, path: str = "", key: Key = b"") -> OpenedContent:
         """A file, directory or symbolic link, to be read piece by piece, in any order and as often as wanted. What is found out
         about the content is kept for the next who opens it.
 
@@ -256,7 +313,7 @@ class Client:
             InputError: there is no such path. NotFoundError, UnavailableError: nobody has it. FormatError: as of `get`.
         """
         async with self.telling_its_end(content):
-            return await open_content(self._contents.of(content), path)
+            return await open_content(await self._plain.of(self._contents.of(content), key), path)
 
     @asynccontextmanager
     async def reading(self, cid: CID) -> AsyncIterator[tuple[HeldContent, Ref]]:
@@ -286,12 +343,12 @@ class Client:
         async with self.telling_its_end(within or cid):
             return await self._blocks.block(cid, within)
 
-    async def ls(self, content: CID, path: str = "") -> list[Entry]:
+    async def ls(self, content: CID, path: str = "", key: Key = b"") -> list[Entry]:
         """A directory's entries."""
         async with self.telling_its_end(content):
-            return await self._reading(content, _silent).entries(path)
+            return await self._reading(content, _silent, key=key).entries(path)
 
-    async def first_path(self, content: CID, paths: Sequence[str]) -> str:
+    async def first_path(self, content: CID, paths: Sequence[str], key: Key = b"") -> str:
         """The first of the paths at which there is something in a content.
 
         Raises:
@@ -300,7 +357,7 @@ class Client:
         refused: InputError | None = None
         for path in paths:
             try:
-                await self._reading(content, _silent).find(path)
+                await self._reading(content, _silent, key=key).find(path)
             except InputError as error:
                 refused = refused or error
             else:
@@ -503,8 +560,10 @@ class Client:
         address = self._home.client_config().ledger
         return self.network.ledger(address) if address else None
 
-    def _reading(self, content: CID, progress: Callable[[Progress], None], size_max: int | None = None) -> Reading:
-        return Reading(self.network, content, self._holders(content), progress, size_max)
+    def _reading(
+        self, content: CID, progress: Callable[[Progress], None], size_max: int | None = None, key: Key = b""
+    ) -> Reading:
+        return Reading(self.network, content, self._holders(content), progress, size_max, key)
 
     def _holders(self, content: CID) -> Sequence[NodeID]:
         """Of its manifest, as this home remembers them."""
@@ -524,10 +583,10 @@ def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
     return replace(options, k=k, m=m)
 
 
-async def dag_bytes(source: Path | BinaryIO, options: PutOptions) -> int | None:
+async def dag_bytes(source: Source, options: PutOptions) -> int | None:
     """What a source takes in segments at most, blocks and index rows, from its metadata; None for a stream."""
     if not isinstance(source, Path):
-        return None
+        return source.packed_bytes if isinstance(source, KeptSource) else None
     tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
     return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)
 

@@ -4,6 +4,7 @@
     dds://CID/path  ipfs://CID/path?filename=x#part    an address: %20 is a space, ? and # end the path
     https://gateway/ipfs/CID/path                      the same; the gateway is never asked
     https://CID.ipfs.gateway/path
+    CID#KEY  CID#KEY/path  CID/path#KEY                private content, in each of these forms
 
 A name in a directory may hold a percent sign, a question mark or a hash, and people copy paths out of addresses without what
 stood before them. So where a path can be read in two ways, `Link` has both; the first one that leads somewhere is meant.
@@ -12,19 +13,22 @@ Decides nothing about what lies behind a ContentID. Source: RFC 3986; the IPFS s
 
 from __future__ import annotations
 
+import base64
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import parse_qs, unquote_to_bytes
 
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.foreign_cid import IPNS_HINT, LOOKS_HINT, read_spelled_cid
+from dds.primitives.ids import id_text
 
 FILENAME_BYTES_MAX: Final = 255  # of a name on a disk
 
 # A ContentID alone, with what ended the sentence that it stood in.
 _IN_A_SENTENCE: Final = re.compile(r"^((?:dds://|ipfs://|/ipfs/)?[A-Za-z0-9]{46,})[.,;:!?)]+$")
+_KEY: Final = re.compile(r"#([A-Za-z2-7]{52})(?:(?=/)|[.,;:!?)]*$)")
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(?=/)")
 _BARE_SCHEME: Final = re.compile(r"(dds|ipfs|ipns):(?!/)", re.IGNORECASE)
 _QUOTES: Final = {'"': '"', "'": "'", "<": ">", "`": "`", "“": "”", "‘": "’", "«": "»", "(": ")", "[": "]"}
@@ -44,6 +48,12 @@ class Link:
     other_path: str | None = None
     filename: str = ""
     spelled: bytes = field(default=b"", compare=False, repr=False)
+    key: bytes = field(default=b"", repr=False)  # of a private content
+
+
+def link_text(content: CID, key: bytes = b"") -> str:
+    """All that a reader needs."""
+    return f"{cid_text(content)}#{id_text(key)}" if key else cid_text(content)
 
 
 def parse_link(text: str) -> Link:
@@ -52,6 +62,13 @@ def parse_link(text: str) -> Link:
         InputError: it names no content; the message says why not.
     """
     bare = _unwrapped(text)
+    key = _KEY.search(bare)
+    if key is None:
+        return _of_bare(bare)
+    return replace(_of_bare(bare[: key.start()] + bare[key.end() :]), key=base64.b32decode(key[1].upper() + "===="))
+
+
+def _of_bare(bare: str) -> Link:
     if not bare:
         raise InputError("no ContentID is given: the text is empty", hint=LOOKS_HINT)
     scheme = _SCHEME.match(bare) or _BARE_SCHEME.match(bare)
@@ -103,7 +120,7 @@ def _of_gateway(rest: str, shown: str) -> Link:
         _refuse_ipns(labels[1].lower(), labels[0])
         return _of_parts(labels[0] + behind)
     _refuse_ipns(kind, inner)
-    if kind != "ipfs" or not inner:
+    if kind not in ("ipfs", "open") or not inner:  # /open/ is where our own gateway's page shows it
         raise InputError(f"this address names no ContentID: {shown[:80]!r}", hint=_FORM_HINT)
     return _of_parts(inner)
 

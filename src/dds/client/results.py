@@ -23,6 +23,8 @@ class PutOptions:
     price_max: int | None = None  # per MiB-epoch; None: twice the price that was quoted
     archive_after_days: int | None = None  # unread, then 'dds tier' archives it; from the policy's rule; None: no rule says so
     exclude: tuple[str, ...] = field(default=(), repr=False)  # patterns of what is left out, in the syntax of .gitignore
+    private: bool = field(default=False, repr=False)  # encrypted here; only its link opens it
+    key_of: CID | None = field(default=None, repr=False)  # private, with the key of that content of this home
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,7 @@ class PutResult:
     reused_stored_bytes: int = 0  # of reused_bytes: what they take where they lie, after compression
     on_network: bool = True  # False: with ack "local", only this machine has it so far, and its daemon serves and sends it
     sent_by_ms: int | None = None  # Unix time at which the daemon sends it at the latest; None: it waits for no others
+    link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
     DDSError
     |- LocalError            our own side, or what the user gave us
     |  |- InputError         a bad argument, path or identifier (exit code 2)
+    |  |  |- PrivateError     a private content without its key
     |  |  `- NoEntryError     a path that leads nowhere in a content
     |  |- LimitError         a named limit of ours was exceeded
     |  |- StorageError       a disk said no
@@ -89,6 +90,10 @@ class InputError(LocalError):
 class NoEntryError(InputError):
     """The content is there, and nothing lies at this path: that is certain, and no fault of the network. Its code is that of an
     InputError, which it was to programs before it had a name."""
+
+
+class PrivateError(InputError):
+    code = "private"
 
 
 class LimitError(LocalError):

@@ -4,6 +4,7 @@
     keeps     one row a content that its owner wants paid for again and again: for how long at a time, and what went wrong
     rounds    one row a job of the daemon's: when it is due, so that a restart does not begin anew
     manifests one row a content: the manifest that this home signed, for when no node has it any more
+    privates  one row a private content: what is inside, and its salt, from which the home's identity gives its key
     lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
 
 Part of the catalog (storage/catalog.py), whose file it is in; releases before these tables leave them alone. Decides nothing of
@@ -26,6 +27,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS keeps(cid BLOB PRIMARY KEY, term TEXT, paying_ms INT, problem TEXT, hint TEXT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS rounds(name TEXT PRIMARY KEY, due_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS manifests(cid BLOB PRIMARY KEY, raw BLOB)",
+    "CREATE TABLE IF NOT EXISTS privates(cid BLOB PRIMARY KEY, salt BLOB, kind TEXT, size INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS lacks(segment BLOB PRIMARY KEY, since_ms INT) WITHOUT ROWID",
 )
 
@@ -48,6 +50,15 @@ class Keep:
     paying_ms: int = 0  # a payment began then, and nobody has noted its end
     problem: str = ""  # why it could not be renewed
     hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Private:
+    """`kind` and `size_bytes` are of what was encrypted."""
+
+    salt: bytes
+    kind: str
+    size_bytes: int
 
 
 class CareNotes:
@@ -122,6 +133,16 @@ class CareNotes:
         row = self._run("looking up a manifest", lambda: self._db.execute(query, (cid,)).fetchone())
         return None if row is None else bytes(row[0])
 
+    # Private contents
+
+    def note_private(self, cid: CID, note: Private) -> None:
+        row = cid, note.salt, note.kind, note.size_bytes
+        self._run("noting a private content", lambda: self._db.execute("REPLACE INTO privates VALUES (?, ?, ?, ?)", row))
+
+    def privates(self) -> dict[CID, Private]:
+        rows = self._run("looking up private contents", lambda: self._db.execute("SELECT * FROM privates").fetchall())
+        return {CID(cid): Private(*row) for cid, *row in rows}
+
     # Segments that are not whole
 
     def note_lacking(self, segments: Iterable[SegmentID], now_ms: int) -> dict[SegmentID, int]:
@@ -143,5 +164,5 @@ class CareNotes:
 
     def forget(self, cid: CID) -> None:
         """Inside a transaction of the catalog's."""
-        for table in ("looks", "keeps", "manifests"):
+        for table in ("looks", "keeps", "manifests", "privates"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

@@ -96,6 +96,7 @@ def get(
                 into=is_directory,
                 size_max=size_max,
                 progress=report,
+                key=link.key or client.keys.key_of,
             )
 
     sponsor = read_grant(grant) if grant is not None else b""

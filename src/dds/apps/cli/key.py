@@ -1,4 +1,5 @@
-"""`dds key`: a copy of this home's keys, and back. They are never printed, and leave the home only under a passphrase."""
+"""`dds key`: a copy of this home's keys, and back: they leave the home only under a passphrase. And the links of its private
+contents, whose keys follow from its identity."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ from typing import Annotated, Final
 import typer
 
 from dds.apps.cli.ledger_text import table
-from dds.apps.cli.session import Session, command, fields, group
+from dds.apps.cli.own_contents import any_contents, private_contents
+from dds.apps.cli.session import Session, command, fields, group, with_client
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 
@@ -25,10 +27,37 @@ FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="The backup."
 
 def app() -> typer.Typer:
     """The `key` group."""
-    made = group("key", "The keys of this home: its identity, its wallets, its node's and its ledger's.")
+    made = group("key", "The keys of this home: its identity, wallets, node, ledger and private contents.")
     command(made)(backup)
     command(made)(restore)
+    command(made, "list")(list_links)
+    command(made)(link)
     return made
+
+
+def list_links(session: Session) -> None:
+    """Show this home's private contents, each with the link that opens it."""
+    from dds.client.links import link_text
+    from dds.content.private import Keys
+    from dds.runtime.dates import date_text
+
+    found, keys = private_contents(session), Keys(session.open_home().identity().seed)
+    links = [(note, link_text(note.cid, key) if (key := keys.key_of(salt)) else None) for note, salt in found]
+    rows = [(note.name, date_text(note.put_ms), text or "(put with another identity)") for note, text in links]
+    session.result(
+        {"contents": [{"content": note.cid, "name": note.name, "put_ms": note.put_ms, "link": text} for note, text in links]},
+        table(("name", "put", "link"), rows) if rows else "this home has put nothing with --private",
+    )
+
+
+def link(
+    session: Session,
+    content: Annotated[str, typer.Argument(metavar="CONTENTID|NAME", help="A private content of this home's identity.")],
+) -> None:
+    """Print the link of a private content again; after 'dds key restore' its ContentID is enough."""
+    cid = any_contents(session, [content])[0]
+    text = with_client(session, lambda client: client.link(cid))
+    session.result({"content": cid, "link": text}, text)
 
 
 def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOption = None) -> None:
@@ -41,6 +70,7 @@ def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOpti
     rows = [(key.name, id_text(key.public)) for key in keys]
     session.result({"file": str(file), "keys": [fields(key) for key in keys]}, table(("key", "whose"), rows))
     session.say(f"keep {file} on another machine, and the passphrase elsewhere: without both nobody gets these keys back")
+    session.say("the identity in it also opens every private content of this home, those still to come too")
     session.say("it has no list of what this home has put: keep the ContentIDs too ('dds list'), no key brings them back")
 
 

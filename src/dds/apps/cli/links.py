@@ -24,18 +24,18 @@ def find_link(session: Session, text: str, below: str = "") -> Link:
     link = parse_link(text)
     paths = [join_path(path, below) for path in (link.path, link.other_path) if path is not None]
     if len(paths) > 1:
-        paths = [run_async(_first_path(session, link.cid, paths), verbose=session.verbose)]
+        paths = [run_async(_first_path(session, link, paths), verbose=session.verbose)]
     return replace(link, path=paths[0], other_path=None, filename="" if below else link.filename)
 
 
-async def _first_path(session: Session, content: CID, paths: list[str]) -> str:
+async def _first_path(session: Session, link: Link, paths: list[str]) -> str:
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
     from dds.client.client import open_client
 
     client: Client
     async with open_client(home) as client:
-        return await client.first_path(content, paths)
+        return await client.first_path(link.cid, paths, link.key or client.keys.key_of)
 
 
 def split_content(text: str, path: str = "") -> tuple[CID, str]:

@@ -82,7 +82,7 @@ def _cells(row: ContentRow, *, is_paid: bool, renews: bool) -> list[str]:
     slash = "/" if row.kind == "directory" else ""
     cost = "?" if row.rent_month is None else about_tokens(row.rent_month)
     return [
-        printable(row.name) + slash,
+        printable(row.name) + slash + (" (private)" if row.private else ""),
         human_bytes(row.size_bytes),
         row.class_name,
         HEALTH[row.health] + live,

@@ -38,7 +38,7 @@ def ls(
     root, path = link.cid, link.path
 
     async def work(client: Client) -> list[Entry]:
-        return await client.ls(root, path)
+        return await client.ls(root, path, link.key or client.keys.key_of)
 
     entries = with_client(session, work)
     if session.json or entries:
@@ -46,7 +46,8 @@ def ls(
         piped = [row(entry, exact=session.verbose, name_of=one_line) for entry in entries]
         session.result({"content": root, "path": path, "entries": entries}, shown, exact="\n".join(piped))
         if any(entry.path for entry in entries):
-            session.say(f"to fetch one, name it by its path: {command_hint(f'get {pasteable(root, entries)}', session)}")
+            example = command_hint(f"get {pasteable(root, entries)}{'#KEY' if link.key else ''}", session)
+            session.say(f"to fetch one, name it by its path: {example}")
     for entry in entries:
         if entry.problem is not None:
             session.say(f"{entry.name}: {entry.problem}")

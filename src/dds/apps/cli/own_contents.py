@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
@@ -31,6 +32,14 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
     Raises:
         InputError: nothing of this home, or a name that several have.
     """
+    notes = _notes(session, with_held=not everything)
+    if everything:
+        return [note.cid for note in notes]
+    return list(dict.fromkeys(_find(notes, text, session) for text in named))
+
+
+def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
+    """`with_held`: also what only the home's daemon has so far."""
     from dds.client.pay.home_terms import all_contents
     from dds.client.write.held import held_here, notes_of
     from dds.storage.catalog import Catalog
@@ -39,11 +48,35 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
     home.client_config()  # fails with its hint where there is no network
     with Catalog(home.catalog_file) as catalog:
         notes = all_contents(catalog)
-    if everything:
-        return [note.cid for note in notes]
     known = {note.cid for note in notes}
-    notes += [note for note in notes_of(held_here(home)) if note.cid not in known]
-    return list(dict.fromkeys(_find(notes, text, session) for text in named))
+    return notes + [note for note in notes_of(held_here(home) if with_held else []) if note.cid not in known]
+
+
+def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
+    """Those of this home, each with its salt."""
+    from dds.storage.catalog import Catalog
+
+    home = session.open_home()
+    home.client_config()
+    with Catalog(home.catalog_file) as catalog:
+        privates = catalog.care.privates()
+    notes = _notes(session, with_held=True) if privates else []
+    return [(note, privates[note.cid].salt) for note in notes if note.cid in privates]
+
+
+def check_not_private(session: Session, paths: Sequence[str]) -> None:
+    """A forgotten option must not publish the next version of what was private, nor a copy that `dds get` has named.
+
+    Raises:
+        InputError: a path has the name of a private content of this home.
+    """
+    names = {name for note, _ in private_contents(session) for name in (note.name, cid_text(note.cid))}
+    for path in paths:
+        if path != STDIN and (name := os.path.basename(os.path.abspath(path))) in names:
+            raise InputError(
+                f"{printable(name)} was private when this home put it before",
+                hint="say which this one is: --private or --public",
+            )
 
 
 def older_versions(session: Session, content: CID) -> list[str]:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
 from dds.apps.cli.cid import STDIN, Chunker, ChunkerOption, ExcludeOption, FollowOption, HiddenOption, QuietOption, check_paths
-from dds.apps.cli.own_contents import older_versions
+from dds.apps.cli.own_contents import any_contents, check_not_private, older_versions
 from dds.apps.cli.session import Session, command, fields, progress_on, with_client
-from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.units import K_MAX, N_MAX, human_bytes
@@ -26,6 +25,9 @@ if TYPE_CHECKING:
     from dds.wire.origin import Payment
 
 ClassName = Literal["auto", "standard", "hot", "archive", "custom"]
+PRIVATE_NOTE: Final = (
+    "private: all who get this link can read it, for good. 'dds key list' shows it again; 'dds key backup' keeps the key"
+)
 
 
 def register(app: typer.Typer) -> None:
@@ -71,6 +73,18 @@ def put(
         bool, typer.Option("--explain", help="Store nothing: show which class it gets and why, how safe it is, what it costs.")
     ] = False,
     quiet: QuietOption = False,
+    private: Annotated[
+        bool | None,
+        typer.Option("--private/--public", help="Private: encrypt it here, and print a link CONTENTID#KEY that opens it."),
+    ] = None,
+    key_of: Annotated[
+        str | None,
+        typer.Option(
+            "--key-of",
+            metavar="CONTENTID|NAME",
+            help="Private, with the key of an earlier one: what both have is stored once, and either link's key opens both.",
+        ),
+    ] = None,
 ) -> None:
     """Store PATH on the network and print its ContentID."""
     options = put_options(class_name, k, m, chunker, ack or "all", hidden=hidden, dedup=dedup)
@@ -78,6 +92,13 @@ def put(
     options = replace(options, term=term, price_max=parse_price_max(max_price))
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
+    if key_of is not None:
+        if private is False:
+            raise InputError("--key-of is for private content", hint="leave out --public, or --key-of")
+        options = replace(options, key_of=any_contents(session, [key_of])[0])
+    elif private is None and not explain:
+        check_not_private(session, paths)
+    options = replace(options, private=bool(private) or key_of is not None)
 
     if explain:
         from dds.apps.cli.policy import explain_puts
@@ -93,9 +114,11 @@ def put(
             chosen = options if path == STDIN and ack is None else replace(options, ack=usual)  # a stream cannot be handed over
             with progress_on(session) as report:
                 result = await client.put(source, chosen, report, confirm=confirm)
-            session.result({"path": path, **fields(result)}, cid_text(result.content))
+            session.result({"path": path, **fields(result)}, result.link)
             for line in [*summary(result), *older_versions(session, result.content)]:
                 session.say(line)
+            if options.private:
+                session.say(PRIVATE_NOTE)
 
     with_client(session, work)
 

@@ -66,6 +66,7 @@ class ContentRow:
     todo: str | None = None  # the command that keeps it, where nothing else does
     held_until: str | None = None  # of one that has ended: about until when nodes keep it yet; as `paid_until`
     held_until_ms: int | None = None
+    private: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,12 +115,13 @@ def _row(
     if state == "ended" and found.books is not None and term.ends_ms is not None:
         held_ms = held_until_ms(found.books.params, term.ends_ms)
     look = found.looks.get(note.cid) if live is None else look_of(found.needs.get(note.cid), live, now_ms)
+    inside = found.privates.get(note.cid) or note
     return ContentRow(
         content=note.cid,
         name=note.name,
-        kind=note.kind,
+        kind=inside.kind,
         class_name=note.class_name,
-        size_bytes=note.size_bytes,
+        size_bytes=inside.size_bytes,
         put_ms=note.put_ms,
         health="unknown" if look is None else health_of(Need(0, look.k, look.n), look.live),
         live=None if look is None else look.live,
@@ -139,6 +141,7 @@ def _row(
         todo=renew_command(note.name, note.cid) if term.renews is False else None,
         held_until=None if held_ms is None else iso_text(held_ms),
         held_until_ms=held_ms,
+        private=note.cid in found.privates,
     )
 
 

@@ -28,7 +28,7 @@ from dds.protocol.outlook import in_grace, looking_ahead
 from dds.protocol.terms import Books, content_end, paid_until_ms
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import cancel_all, gather_all
-from dds.storage.care_notes import Keep, Look
+from dds.storage.care_notes import Keep, Look, Private
 from dds.storage.catalog import Catalog, ContentNote
 from dds.storage.clock import wall_clock_ms
 from dds.storage.term_notes import Ahead, Kept, Need
@@ -251,6 +251,7 @@ class HomeTerms:
     terms: dict[CID, Term] = field(default_factory=dict)
     looks: Mapping[CID, Look] = field(default_factory=dict)  # how each was when its holders were asked last
     keeps: Mapping[CID, Keep] = field(default_factory=dict)  # what the home's daemon renews
+    privates: Mapping[CID, Private] = field(default_factory=dict)
 
 
 async def look_at_terms(
@@ -280,7 +281,7 @@ def noted_terms(catalog: Catalog) -> HomeTerms:
 
 
 def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
-    found.looks, found.keeps = catalog.care.looks(), catalog.care.kept()
+    found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
     noted, kept = catalog.terms.ends(), catalog.terms.kept()
     ahead = None if found.books is None else looking_ahead(found.books)
     fresh: dict[CID, int] = {}

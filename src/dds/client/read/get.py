@@ -29,6 +29,7 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.read.listing import list_entries, missing
 from dds.client.read.lone_block import as_file
 from dds.client.read.paths import check_kept, check_readable, find_path, split_path
+from dds.client.read.private import Key, plain_source
 from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard, UnsignedSizeError
 from dds.client.read.sources import MANIFESTS_TRIED_MAX, Sources
 from dds.client.read.write_behind import WriteBehind, Writer
@@ -61,6 +62,7 @@ class Reading:
     hints: Sequence[NodeID] = ()
     progress: Callable[[Progress], None] = lambda progress: None
     size_max: int | None = None  # bytes of files; more is refused before any is written
+    key: Key = field(default=b"", repr=False)  # of a private content
     fetcher: Fetcher = field(init=False)
     resolver: Resolver = field(init=False)
     _started: float = field(default_factory=time.monotonic)
@@ -220,8 +222,9 @@ class Reading:
         last: DDSError | None = None
         try:
             async with contextlib.aclosing(self._sources.all()) as sources:
-                async for blocks in sources:
+                async for source in sources:
                     try:
+                        blocks = await plain_source(source, self.key)
                         self._kind = ""  # of what is read, which need not be the whole: its first event tells
                         await attempt(blocks, await find_path(blocks.root, names, blocks.fetch))
                     except (FormatError, NotFoundError, NotEnoughFragments, UnsignedSizeError) as error:

@@ -85,12 +85,8 @@ def facts_of_dag(dag: CarDag) -> Facts:
     return Facts(dag.name, kind, UNKNOWN, dag.sums.content_bytes)
 
 
-def block_bytes(dag: CarDag, options: PutOptions) -> int:
-    """What it takes in segments at most, for the quote."""
-    return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), dag.unique_bytes, dag.blocks)
-
-
 def kept_source(dag: CarDag, options: PutOptions, publisher: bytes) -> KeptSource:
     """As a put takes it. The same DAG with the same options goes on where a put of it stopped, whichever file it comes from."""
     described = repr(replace(options, archive_after_days=None)).encode()
-    return KeptSource(dag, dag.name, tagged_hash(b"dds/put-dag/v1", publisher, dag.content, described))
+    packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), dag.unique_bytes, dag.blocks)
+    return KeptSource(dag, dag.name, tagged_hash(b"dds/put-dag/v1", publisher, dag.content, described), packed)

@@ -67,6 +67,7 @@ class KeptSource:
     blocks: Blocks
     name: str
     key: bytes
+    packed_bytes: int | None = None  # in segments at most, for the quote
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,159 @@
+"""Reading private content: the plain DAG as a source of blocks like any other, above the source of its encrypted file.
+
+Decides which pieces are fetched together, and that plain blocks never lie where blocks are looked up by their CID alone.
+Format: content/private.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import aclosing
+from typing import Any, Final
+
+from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
+from dds.client.read.edge_blocks import BlockSource
+from dds.client.read.opened import Held
+from dds.client.read.shelf import Shelf
+from dds.content.block import Ref
+from dds.content.events import Data
+from dds.content.private import TAIL, Envelope, Table, envelope_of, table_bytes
+from dds.content.reader import EMPTY_BLOCK, read_file
+from dds.primitives.cid import CID, DAG_PB, codec_of
+from dds.primitives.errors import PrivateError
+from dds.primitives.foreign_cid import inline_block
+from dds.primitives.ids import ID_TEXT_CHARS
+from dds.primitives.units import KIB, MIB
+from dds.runtime.tasks import gather_all
+
+GAP_BYTES_MAX: Final = 64 * KIB  # pieces that lie nearer are read as one range
+RANGES_AT_ONCE: Final = 8
+GET_SHELF_BYTES: Final = 32 * MIB  # neighbouring pieces share chunks of the file
+OPEN_MAX: Final = 8  # private contents whose tables and plain blocks a client keeps
+PLAIN_SHELF_BYTES: Final = 16 * MIB  # of each
+
+# As a link has it, or what finds it by the content's salt; empty: there is none.
+Key = bytes | Callable[[bytes], bytes]
+
+
+def _may_be_private(root: Ref) -> bool:
+    return codec_of(root.cid) == DAG_PB and inline_block(root.cid) is None
+
+
+async def find_envelope(root: Ref, fetch: Fetch) -> Envelope | None:
+    """None: the content is public. Raises what reading its root raises."""
+    return envelope_of(root.cid, (await fetch([root]))[0]) if _may_be_private(root) else None
+
+
+def _key_for(envelope: Envelope, key: Key) -> bytes:
+    found = key if isinstance(key, bytes) else key(envelope.salt)
+    if not found:
+        raise PrivateError(
+            "this content is private, and its key is missing or cut off",
+            hint=f"give the whole link, with # and the {ID_TEXT_CHARS} characters behind it; its owner has it: dds key link",
+        )
+    return found
+
+
+async def _read(file: Ref, fetch: Fetch, start: int, stop: int | None = None) -> bytes:
+    async with aclosing(drive(read_file(file, start, stop, READ_WINDOW), fetch)) as events:
+        return b"".join([event.data async for event in events if isinstance(event, Data)])
+
+
+async def _read_table(file: Ref, fetch: Fetch, key: bytes) -> Table:
+    size = table_bytes(await _read(file, fetch, -TAIL.size))
+    piece = (await _read(file, fetch, -TAIL.size - size))[: -TAIL.size]
+    return await asyncio.to_thread(Table, key, piece)
+
+
+class PlainBlocks:
+    """The blocks that `file` has encrypted; `fetch` gives the file's own."""
+
+    def __init__(self, table: Table, file: Ref, fetch: Fetch) -> None:
+        self.root, self.kind, self.content_bytes = table.root, "", table.root.tsize
+        self._table, self._file, self._fetch = table, file, fetch
+        self._room = asyncio.Semaphore(RANGES_AT_ONCE)
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        """Verified, in order."""
+        spans = {ref: self._table.span(ref) for ref in refs if ref.cid != EMPTY_BLOCK}
+        runs: list[list[Ref]] = []
+        for ref in sorted(spans, key=spans.__getitem__):
+            if not runs or spans[ref][0] - spans[runs[-1][-1]][1] > GAP_BYTES_MAX:
+                runs.append([])
+            runs[-1].append(ref)
+        blocks = {EMPTY_BLOCK: b""}
+
+        async def read(run: Sequence[Ref]) -> None:
+            first = spans[run[0]][0]
+            async with self._room:
+                data = await _read(self._file, self._fetch, first, spans[run[-1]][1])
+            for ref in run:
+                start, stop = spans[ref]
+                blocks[ref.cid] = self._table.block(ref, data[start - first : stop - first])
+
+        await gather_all([read(run) for run in runs])
+        return [blocks[ref.cid] for ref in refs]
+
+
+class _WithRoot:
+    """A source whose root block has been fetched already."""
+
+    def __init__(self, source: BlockSource, block: bytes) -> None:
+        self.root, self.kind, self.content_bytes = source.root, source.kind, source.content_bytes
+        self._source, self._block = source, block
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        return [self._block] if [ref.cid for ref in refs] == [self.root.cid] else await self._source.fetch(refs)
+
+
+async def plain_source(source: BlockSource, key: Key) -> BlockSource:
+    """For one read: a public content as it is, a private one decrypted.
+
+    Raises:
+        PrivateError: the key is missing, or another. Whatever the source raises.
+    """
+    if not _may_be_private(source.root):
+        return source
+    block = (await source.fetch([source.root]))[0]
+    envelope = envelope_of(source.root.cid, block)
+    if envelope is None:
+        return _WithRoot(source, block)
+    shelf = Shelf(GET_SHELF_BYTES)
+
+    async def fetch(refs: Sequence[Ref]) -> list[bytes]:
+        return await shelf.fetch(refs, source.fetch)
+
+    return PlainBlocks(await _read_table(envelope.file, fetch, _key_for(envelope, key)), envelope.file, fetch)
+
+
+class _PlainHeld:
+    def __init__(self, held: Held, blocks: PlainBlocks, shelf: Shelf) -> None:
+        self.root, self.shelf = blocks.root, shelf
+        self._held, self._blocks = held, blocks
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        return await self.shelf.fetch(refs, self._blocks.fetch)
+
+    def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        return self._held.in_background(work)
+
+
+class PlainContents:
+    """The same for contents that a client opens again and again. Each has a shelf of its own: a link in one content must not
+    lead to a plain block of another."""
+
+    def __init__(self) -> None:
+        self._open: dict[tuple[CID, bytes], tuple[Table, Shelf]] = {}  # opened last at the end
+
+    async def of(self, held: Held, key: Key) -> Held:
+        """Raises as `plain_source`."""
+        envelope = await find_envelope(held.root, held.fetch)
+        if envelope is None:
+            return held
+        name = held.root.cid, _key_for(envelope, key)
+        known = self._open.pop(name, None) or (await _read_table(envelope.file, held.fetch, name[1]), Shelf(PLAIN_SHELF_BYTES))
+        table, shelf = self._open[name] = known
+        while len(self._open) > OPEN_MAX:
+            del self._open[next(iter(self._open))]
+        return _PlainHeld(held, PlainBlocks(table, envelope.file, held.fetch), shelf)

@@ -1,0 +1,147 @@
+"""A source, encrypted, as the source of an ordinary put: nothing behind this module sees a plain byte or a name inside it.
+
+A path is read twice: first for its key, which follows from what it holds, so that the same put again gives the same link, goes
+on where it stopped and costs nothing more; then it is encrypted on its way. A stream, and what the home's daemon is to send,
+is encrypted into the spool first. Format: content/private.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import shutil
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from dds.client.results import Progress, PutOptions
+from dds.client.write.put import KeptSource
+from dds.client.write.stoppable_input import StoppableInput
+from dds.content.block import Block
+from dds.content.builder import FileBuilder, PostOrder, Sink, build_directory
+from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN, make_chunker
+from dds.content.private import ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
+from dds.erasure.geometry import class_geometry
+from dds.primitives.errors import SourceChangedError, UnavailableError
+from dds.primitives.hashing import tagged_hash
+from dds.protocol.quote import packed_bytes_max
+from dds.storage.fileops import disk_errors
+from dds.storage.scratch import make_scratch
+from dds.storage.source import BuiltTree, SourceOptions, build_dag, build_stream
+
+LINK_BYTES_MAX: Final = 64  # what a chunk adds to the nodes above it
+
+
+def name_of(source: Path | BinaryIO) -> str:
+    return os.path.basename(os.path.abspath(source)) if isinstance(source, Path) else ""
+
+
+def encrypted_dag_max(tsize: int, blocks: int, name: str) -> tuple[int, int]:
+    """Bytes and blocks that are stored at most for a plain DAG of so many."""
+    size = encrypted_bytes(tsize, blocks, os.fsencode(name))
+    chunks = size // FASTCDC_BYTES_MIN + 1
+    return size + chunks * LINK_BYTES_MAX + ROOT_BYTES_MAX, 2 * chunks
+
+
+class PrivateSource:
+    """Inside `prepared`: put what it gives, with `options`. `plain`: what was read; `salt`: of another content of this home,
+    whose key this one is to share."""
+
+    plain: BuiltTree
+
+    def __init__(
+        self, source: Path | BinaryIO, options: PutOptions, keys: Keys, salt: bytes, progress: Callable[[Progress], None]
+    ) -> None:
+        self.salt = salt
+        # Cut by its bytes: chunks say nothing of where files end, and are found again when something is inserted before them.
+        self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
+        self._source, self._how, self._keys, self._progress = source, SourceOptions.of(options), keys, progress
+        self._name, self._blocks, self._is_stopped = name_of(source), 0, False
+
+    @asynccontextmanager
+    async def prepared(self, spool: Path) -> AsyncIterator[Path | KeptSource]:
+        """
+        Raises:
+            InputError, SourceChangedError, LimitError: about the source. DiskFullError, StorageError: about the spool.
+        """
+        scratch = None
+        try:
+            what = secrets.token_bytes(32)
+            if isinstance(self._source, Path):
+                self.plain = await asyncio.to_thread(self._build, self._count, "reading")
+                what = self.plain.root.cid + os.fsencode(self._name)
+            self.salt = self.salt or self._keys.salt_for(what)
+            if isinstance(self._source, Path) and self.options.ack == "all":
+                yield self._on_its_way(what)
+            else:
+                with disk_errors(f"writing to {spool}"):
+                    scratch = await asyncio.to_thread(make_scratch, spool)
+                    written = await asyncio.to_thread(self._write, scratch / (self._name or "-"))
+                yield written
+        finally:
+            self._is_stopped = True
+            if scratch is not None:
+                await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
+
+    def _on_its_way(self, what: bytes) -> KeptSource:
+        options = replace(self.options, archive_after_days=None)
+        key = tagged_hash(b"dds/put-private/v1", self.salt, self._keys.salt_for(what), repr(options).encode())
+        size, blocks = encrypted_dag_max(self.plain.root.tsize, self._blocks, self._name)
+        packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), size, blocks)
+        return KeptSource(self, self._name, key, packed)
+
+    # -- in a thread ------------------------------------------------------------------------------------------------------
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        """The blocks of the directory that `_write` would make."""
+        out = PostOrder(sink)
+        chunker, file = make_chunker(FASTCDC), FileBuilder(out)
+
+        def write(data: bytes) -> None:
+            for chunk in chunker.feed(data):
+                file.add(chunk)
+
+        self._encrypt(write, "")
+        for chunk in chunker.finish():
+            file.add(chunk)
+        built = file.finish()
+        return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
+
+    def _write(self, directory: Path) -> Path:
+        directory.mkdir()
+        with (directory / entry_name(self.salt).decode()).open("xb") as file:
+
+            def write(data: bytes) -> None:
+                with disk_errors(f"writing to {directory}"):  # else it would be taken for a fault of the source
+                    file.write(data)
+
+            self._encrypt(write, "encrypting")
+        return directory
+
+    def _encrypt(self, write: Callable[[bytes], None], phase: str) -> None:
+        encrypting = Encrypting(self._keys.key_of(self.salt), write)
+        plain = self._build(encrypting.add, phase)
+        if isinstance(self._source, Path) and plain.root != self.plain.root:
+            raise SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
+        self.plain = plain
+        encrypting.finish(plain.root.cid, os.fsencode(self._name))
+
+    def _count(self, block: Block, _position: int) -> None:
+        self._blocks += bool(block.data)
+
+    def _build(self, sink: Sink, phase: str) -> BuiltTree:
+        """`phase`: empty where the put tells how far it is."""
+
+        def take(block: Block, position: int) -> None:
+            if self._is_stopped:
+                raise UnavailableError("the put was stopped")
+            sink(block, position)
+            if phase:
+                self._progress(Progress(phase, position + len(block.data)))
+
+        if isinstance(self._source, Path):
+            return build_dag(self._source, self._how, take)
+        return build_stream(StoppableInput(self._source, lambda: self._is_stopped), self._how, take)
