@@ -1,4 +1,4 @@
-"""`dds gateway run`: contents for browsers and IPFS tools, served on this machine. What, and how: apps/gateway."""
+"""`dds gateway run`: contents for browsers and IPFS tools, served on this machine. What, and how: gateway/hosting.py."""
 
 from __future__ import annotations
 
@@ -36,13 +36,10 @@ def run(session: Session, host: HostOption = "127.0.0.1", port: PortOption = Non
     async def work(client: Client) -> None:
         import asyncio
 
-        from dds.gateway.port import refused_by
-        from dds.gateway.server import DOMAINS, Gateway, serving
-        from dds.storage.refused import RefusedList
+        from dds.gateway.hosting import Settings, hosting
 
-        refused = refused_by(RefusedList(session.open_home().node.root))
-        gateway = Gateway(client, domains=(*DOMAINS, *(name.lower().strip(".") for name in domain or ())), refused=refused)
-        async with serving(gateway, host, *((PORT, 0) if port is None else (port,))) as bound:
+        settings = Settings(host, (PORT, 0) if port is None else (port,), domain or ())
+        async with hosting(client, session.open_home(), settings) as bound:
             address = f"http://{_name(host)}:{bound}"
             session.result({"address": address, "host": host, "port": bound}, address)
             session.say(f"open it in a browser, or {address}/ipfs/CONTENTID; Ctrl-C ends it")
