@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from rich.cells import cell_len
 
-from dds.apps.cli.top_picture import ContentHealth, NodeRow, Pay, Picture
+from dds.client.overview import ContentHealth, NodeRow, Pay, Picture
 from dds.apps.cli.top_screen import lines_of
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB

@@ -4,7 +4,7 @@
     piece:  nonce, AES-256-GCM of one block, tag      in post-order, so that a position (block.py) says which piece it is
 
 Nodes and gateways store and check the directory like any other. Decides keys and bytes; how they are stored and fetched is
-client/write/private.py's and client/read/private.py's. Browsers read the same in gateway/web/content.js.
+client/write/private.py's and client/read/private.py's. Browsers read the same in gateway/page/web/content.js.
 Source: docs/spec/private.md.
 """
 

@@ -1,7 +1,7 @@
 """Files, directories and whole sites, as a browser shows them.
 
-Decides that a directory is its index.html or a listing, and what a site's own rules say of paths that it does not have. What
-type a file is: types.py. Source: the IPFS specifications of the path gateway and of the web redirects file.
+Decides that a directory is its index.html, a listing or private, and what a site's own rules say of paths that it does not have.
+What type a file is: types.py. Source: the IPFS specifications of the path gateway and of the web redirects file.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client.read.opened import OpenedContent
+from dds.client.read.private import find_envelope
 from dds.gateway import headers
 from dds.gateway.address import Elsewhere, names_of
 from dds.gateway.formats import TYPES, Form
@@ -20,6 +21,7 @@ from dds.gateway.refusal import Refusal
 from dds.gateway.reply import Answer, Asked, about, not_in, part_of
 from dds.gateway.types import SNIFFED_BYTES, can_act, is_json, type_by_name, type_by_start
 from dds.gateway.walk import Found, Reading, Step, is_data
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import NoEntryError
 from dds.primitives.units import MIB
 
@@ -36,6 +38,9 @@ async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Ans
     opened = await reading.open(found.end)
     if opened.kind != "directory":
         return await _file(asked, opened, found, place.names[-1] if place.names else b"")
+    if "text/html" in asked.header("accept") and not place.names and await find_envelope(found.end.ref, reading.fetch):
+        # Browsers take what stands behind the "#" along, and tell no server.
+        return Elsewhere(f"{f'//{place.parent}' if place.is_isolated else ''}/open/{cid_text(place.root)}", 302)
     if not place.has_slash:
         return Elsewhere(place.address(place.names, has_slash=True) + (f"?{asked.query}" if asked.query else ""))
     index = await _below(reading, found.end, INDEX)

@@ -42,6 +42,14 @@ def format_tokens(amount: int) -> str:
     return f"{sign}{whole:,}{fraction} {SYMBOL}"
 
 
+def about_tokens(amount: int) -> str:
+    """An amount for comparing prices: four significant digits, and a sign that it is rounded."""
+    digits = len(str(abs(amount)))
+    step = 10 ** max(0, digits - 4)
+    near = (amount + step // 2) // step * step
+    return format_tokens(near) if near == amount else f"about {format_tokens(near)}"
+
+
 def parse_tokens(text: str) -> int:
     """`1.5`, `.5`, `1,000 ECHO`, `1_000` -> base units.
 

@@ -9,17 +9,19 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dds.ledger.months import month_epochs as month_epochs
+from dds.ledger.months import month_price as month_price
 from dds.primitives.amounts import YEAR_MS
 from dds.primitives.amounts import duration_text as duration_text
 from dds.primitives.errors import InputError
-from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, mul_div_ceil, parse_tokens, without_commas
+from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, parse_tokens, without_commas
+from dds.primitives.money import about_tokens as about_tokens
 from dds.primitives.text import printable
 from dds.primitives.units import GIB, MIB
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
 
-MONTH_MS: Final = 30 * 86_400_000  # what prices are told for: 30 days
 TIB: Final = GIB << 10
 YEARS_TOLD_MAX: Final = 1_000  # of an estimate: who says more knows nothing
 YEARS_FROM: Final = 10  # they are told as whole ones
@@ -86,27 +88,9 @@ def parse_span(text: str, params: Params) -> int:
     return parse_term(text, params.epoch_ms)
 
 
-def month_epochs(params: Params) -> int:
-    """Epochs in 30 days, at least one."""
-    return max(1, MONTH_MS // params.epoch_ms)
-
-
-def month_price(price: int, size: int, params: Params) -> int:
-    """What `size` bytes of fragments cost in 30 days at `price` per MiB-epoch; base units, ceiled."""
-    return mul_div_ceil(size * price, month_epochs(params), MIB)
-
-
 def price_text(price: int, params: Params) -> str:
     """A price as the ledger has it, and as people compare it."""
     return f"{price:,} per MiB-epoch ({about_tokens(month_price(price, TIB, params))} per TiB of fragments and 30 d)"
-
-
-def about_tokens(amount: int) -> str:
-    """An amount for comparing prices: four significant digits, and a sign that it is rounded."""
-    digits = len(str(abs(amount)))
-    step = 10 ** max(0, digits - 4)
-    near = (amount + step // 2) // step * step
-    return format_tokens(near) if near == amount else f"about {format_tokens(near)}"
 
 
 def parse_price(text: str, params: Params) -> int:

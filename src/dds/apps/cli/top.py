@@ -1,6 +1,6 @@
 """`dds top`: a live view of a network's health: its nodes, and how this home's contents are on them.
 
-Decides when it is drawn anew and how it ends. What is shown: top_picture.py; how: top_screen.py.
+Decides when it is drawn anew and how it ends. What is shown: client/overview.py; how: top_screen.py.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import typer
 from dds.apps.cli.session import Session, command, fields, run_async
 
 if TYPE_CHECKING:
-    from dds.apps.cli.top_picture import Observer, Picture
+    from dds.client.overview import Observer, Picture
 
 EVERY_S: Final = 2.0
 QUIT_KEYS: Final = b"qQ\x04"  # and Ctrl-C; the last is Ctrl-D
@@ -34,12 +34,18 @@ def top(
     """Watch the network: nodes with space, traffic and pay, and how healthy this home's contents are. 'q' ends it."""
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
-    from dds.apps.cli.top_picture import Observer
+    from dds.client.overview import NodeRow, Observer
+    from dds.devnet.devnet import Devnet
+
+    def members() -> list[NodeRow]:
+        devnet = Devnet(home)
+        found = devnet.status() if devnet.exists else []
+        return [NodeRow(each.name, each.id, each.state, each.region, each.operator, each.roles) for each in found]
 
     is_live = sys.stdout.isatty() and not (once or session.json)
 
     async def work() -> Picture | None:
-        async with Observer(home) as observer:
+        async with Observer(home, members) as observer:
             if not is_live:
                 return await observer.picture(whole=True)
             await _watch(observer, every)

@@ -14,7 +14,7 @@ from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.apps.cli.top_picture import NodeRow, Picture
+    from dds.client.overview import NodeRow, Picture
 
 HEAD: Final = (
     "node",

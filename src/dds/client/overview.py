@@ -1,23 +1,22 @@
-"""What `dds top` shows, gathered from what there is: nodes' metrics, the ledger, the home's contents, a devnet's processes.
+"""What `dds top` and the gateway's page show, gathered from nodes' metrics, the ledger and the home's contents.
 
 Decides who is asked and how often: nodes for each picture, the ledger and the holders of this home's contents now and then,
-beside it, so that no picture waits for them. What a node says of itself is shown, not believed. How it looks: top_screen.py.
+beside it, so that no picture waits for them. What a node says of itself is shown, not believed.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.apps.cli.ledger_text import month_epochs, month_price
 from dds.client.client import Client, open_client
 from dds.client.pay.care import Seen
 from dds.client.pay.home_terms import find_all
-from dds.devnet.devnet import Devnet, NodeStatus
+from dds.ledger.months import month_epochs, month_price
 from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDINGS, number_key
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
@@ -103,9 +102,17 @@ class _Looked:
 class Observer:
     """`async with Observer(home) as observer`: pictures, one after the other."""
 
-    def __init__(self, home: Home) -> None:
-        self._home, self._devnet, self._stack = home, Devnet(home), AsyncExitStack()
-        self._client: Client | None = None
+    def __init__(
+        self,
+        home: Home,
+        members: Callable[[], Sequence[NodeRow]] = list,
+        client: Client | None = None,
+        *,
+        contents: bool = True,
+    ) -> None:
+        """`members`: a devnet's processes. `client`: one that is open already. `contents`: look at the home's too."""
+        self._home, self._members, self._stack = home, members, AsyncExitStack()
+        self._client, self._with_contents = client, contents
         self._looked, self._looked_s = _Looked(), float("-inf")
         self._looking: asyncio.Task[_Looked] | None = None
         self._traffic: dict[str, tuple[float, float, float]] = {}  # by NodeID: when, received, sent
@@ -124,7 +131,7 @@ class Observer:
         Raises:
             UnavailableError: no node answers, and there is no devnet whose processes could be shown.
         """
-        members = await asyncio.to_thread(self._devnet.status) if self._devnet.exists else []
+        members = await asyncio.to_thread(self._members)
         problem = await self._connect()
         if problem is not None and not members:
             raise problem
@@ -153,9 +160,9 @@ class Observer:
 
     # -- nodes ------------------------------------------------------------------------------------------------------------
 
-    async def _rows(self, members: Sequence[NodeStatus]) -> tuple[list[NodeRow], int]:
+    async def _rows(self, members: Sequence[NodeRow]) -> tuple[list[NodeRow], int]:
         """Those in trouble first; and how many nodes are left out."""
-        rows = {each.id: NodeRow(each.name, each.id, each.state, each.region, each.operator, each.roles) for each in members}
+        rows = {each.id: each for each in members}
         if self._client is not None:
             network = self._client.network
             for node in network.known_nodes():
@@ -220,6 +227,8 @@ class Observer:
             found.notes = [f"the ledger cannot be asked: {error.message}"]
         try:
             await client.network.refresh()
+            if not self._with_contents:
+                return found
             seen = await client.look()
             listed = await client.rows_of(seen)
         except DDSError as error:

@@ -1,0 +1,116 @@
+"""What the page shows, as JSON: the network, one node's pay, where a content lies, and the home's contents.
+
+Money goes as text: a browser's numbers lose digits. Does not decide who may see what (doors.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import asdict
+from typing import Final
+
+from dds.client.client import Client
+from dds.client.overview import NodeRow, Observer
+from dds.client.pay.home_list import ContentRow
+from dds.client.results import SegmentStat
+from dds.client.write.held import held_here, notes_of
+from dds.gateway.refusal import Refusal
+from dds.ledger.events import Event
+from dds.ledger.explain import explain_node
+from dds.ledger.records import NUMBERS
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.ids import id_text
+from dds.primitives.money import about_tokens, format_tokens
+from dds.storage.home import Home
+
+FRESH_S: Final = 4.0  # nodes are asked no more often, however many watch
+SEGMENTS_SHOWN_MAX: Final = 50  # those that are worst off
+EVENTS_READ_MAX: Final = 50_000
+EVENTS_SHOWN_MAX: Final = 30
+
+Json = dict[str, object]
+
+
+class Figures:
+    def __init__(self, client: Client, home: Home, observer: Observer) -> None:
+        self._client, self._home, self._observer = client, home, observer
+        self._network: Json = {}
+        self._asking, self._fresh_until_s = asyncio.Lock(), float("-inf")
+
+    async def network(self) -> Json:
+        loop = asyncio.get_running_loop()
+        async with self._asking:
+            if loop.time() >= self._fresh_until_s:
+                found = await self._observer.picture(whole=False)
+                nodes = [_node(row) for row in found.nodes]
+                self._network = {"name": found.network, "nodes": nodes, "more": found.not_asked, "notes": found.notes}
+                self._fresh_until_s = loop.time() + FRESH_S
+        return self._network
+
+    async def node(self, node: bytes) -> Json:
+        """What the ledger's events say of it, as `dds explain` tells them."""
+        address = self._home.client_config().ledger
+        if not address:
+            raise Refusal(404, "nobody pays on this network")
+        ledger = self._client.network.ledger(address)
+        entry = await ledger.find(NUMBERS, node)
+        if entry is None:
+            raise Refusal(404, "the ledger does not know this node")
+        events: list[Event] = []
+        after = 0
+        while page := await ledger.events(node=entry.number, after=after):
+            events += [row.event for row in page]
+            after = page[-1].seq
+            if len(events) > EVENTS_READ_MAX:
+                raise Refusal(422, "this node has too many events for a page", f"dds explain {id_text(node)}")
+        told = explain_node(events, entry.number)
+        earned = sum(total.delta for total in told.totals if total.name in ("pay", "subsidy", "retrieval", "repair-pay"))
+        return {
+            "earned": format_tokens(earned),
+            "totals": [[total.what, total.count, _money(total.delta or total.amount)] for total in told.totals],
+            "events": [
+                [line.epoch, line.what, line.reason, _money(line.delta or line.amount)]
+                for line in reversed(told.lines[-EVENTS_SHOWN_MAX:])
+            ],
+        }
+
+    async def content(self, content: CID) -> Json:
+        stat = await self._client.stat(content)
+        worst = sorted(stat.segments, key=lambda segment: segment.live - segment.k)[:SEGMENTS_SHOWN_MAX]
+        names = ("class_name", "content_bytes", "nodes", "regions", "operators", "losses_survived", "term", "paid_until_ms")
+        return {
+            **{name: getattr(stat, name) for name in names},
+            "segments": [_segment(each) for each in worst],
+            "more": len(stat.segments) - len(worst),
+        }
+
+    async def home(self) -> Json:
+        found = await self._client.contents()
+        held = len(notes_of(await asyncio.to_thread(held_here, self._home)))
+        return {
+            "contents": [_row(row) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
+            "size_bytes": found.size_bytes,
+            "rent_month": _about(found.rent_month),
+            "notes": [*found.notes, *([f"{held:,} more are on this machine only so far: dds daemon send"] if held else [])],
+        }
+
+
+def _money(amount: int) -> str:
+    return format_tokens(amount) if amount else ""
+
+
+def _about(amount: int | None) -> str | None:
+    return None if amount is None else about_tokens(amount)
+
+
+def _node(row: NodeRow) -> Json:
+    return {**asdict(row), "pay": None if row.pay is None else {**asdict(row.pay), "month": _about(row.pay.month)}}
+
+
+def _segment(segment: SegmentStat) -> Json:
+    holders = [{**asdict(holder), "node": id_text(holder.node)} for holder in segment.holders]
+    return {"id": id_text(segment.segment), "k": segment.k, "n": segment.n, "live": segment.live, "holders": holders}
+
+
+def _row(row: ContentRow) -> Json:
+    return {**asdict(row), "content": cid_text(row.content), "rent_month": _about(row.rent_month)}

@@ -1,0 +1,175 @@
+"""Files that a browser sends to be stored: they gather in the home's spool, get a price, and are put once it is accepted.
+
+    receiving -> quoted -> storing -> stored
+                   ^---------'  the price has risen, or the put failed: the same files can be tried again
+
+A put goes on when its page is closed. What nobody has touched for IDLE_S is removed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import shutil
+from collections.abc import AsyncIterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from dds.client.client import Client
+from dds.client.pay.offers import Offer
+from dds.client.results import Progress, PutOptions
+from dds.content.names import name_text
+from dds.gateway.refusal import Refusal
+from dds.primitives.amounts import duration_text
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.money import format_tokens
+from dds.primitives.units import MIB
+from dds.runtime.tasks import cancel_all
+from dds.storage.fileops import disk_errors
+from dds.storage.scratch import make_scratch
+
+UPLOADS_MAX: Final = 64
+IDLE_S: Final = 3600.0
+FREE_BYTES_MIN: Final = 256 * MIB  # of the home's disk are left to the put itself
+
+
+class Upload:
+    """One file or directory. `told`: how it stands, for the page."""
+
+    def __init__(self, client: Client, directory: Path) -> None:
+        self.told: dict[str, object] = {"state": "receiving"}
+        self._client, self._directory = client, directory
+        self._top = b""
+        self._options, self._cost = PutOptions(), 0
+        self._coming: set[Sequence[bytes]] = set()
+        self._cut_off: set[Sequence[bytes]] = set()
+        self._putting: asyncio.Task[None] | None = None
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._coming) or self.told["state"] == "storing"
+
+    async def receive(self, names: tuple[bytes, ...], size: int, pieces: AsyncIterable[bytes] | None) -> None:
+        """A file, or without `pieces` a directory. All lie below one name.
+
+        Raises:
+            Refusal: no such name can be here, or there is no room. StorageError
+        """
+        self._expect("receiving")
+        if not names or b"\0" in b"".join(names) or self._top not in (b"", names[0]) or names in self._coming:
+            raise Refusal(400, "all files of an upload lie below one name, and each comes once")
+        if size + FREE_BYTES_MIN > shutil.disk_usage(self._directory).free:
+            raise Refusal(507, "the gateway's disk has no room for it", "'dds put' needs no copy")
+        self._top, path = names[0], self._directory.joinpath(*map(os.fsdecode, names))
+        self._coming.add(names)
+        self._cut_off.add(names)
+        try:
+            with disk_errors(f"receiving {name_text(b'/'.join(names))}"):
+                (path if pieces is None else path.parent).mkdir(parents=True, exist_ok=True)
+                if pieces is not None:
+                    with path.open("wb") as file:
+                        async for piece in pieces:
+                            await asyncio.to_thread(file.write, piece)
+            self._cut_off.remove(names)
+        finally:
+            self._coming.remove(names)
+
+    async def quote(self, options: PutOptions) -> None:
+        """
+        Raises:
+            Refusal: files are missing. InputError: about the files or the options, or the home cannot pay.
+        """
+        self._expect("receiving", "quoted")
+        if self._cut_off or not self._top:
+            raise Refusal(409, "not all files have come whole", "choose them again")
+        found = await self._client.explain(self._source, options)
+        if found.no_offer:
+            raise InputError(found.no_offer)
+        self._expect("receiving", "quoted")
+        self._options = options
+        self.told = {"state": "quoted", "size": found.content_bytes, "notes": found.notes, "private": options.private}
+        if found.offer is not None:
+            self._note_offer(found.offer)
+
+    def store(self) -> None:
+        """For no more than was quoted last."""
+        self._expect("quoted")
+        self.told |= {"state": "storing", "phase": "reading", "done": 0, "error": None}
+        self._putting = asyncio.create_task(self._put())
+
+    async def _put(self) -> None:
+        try:
+            result = await self._client.put(self._source, self._options, self._tell, confirm=self._confirm)
+        except DDSError as error:
+            self.told["error"] = {"message": error.message, "hint": error.hint}
+            return
+        finally:
+            self.told["state"] = "quoted"
+        paid = None if result.payment is None else format_tokens(result.payment.total)
+        self.told |= {"state": "stored", "link": result.link, "nodes": result.nodes, "paid": paid}
+        await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
+
+    def _confirm(self, offer: Offer) -> bool:
+        if offer.quote.total > self._cost:
+            self._note_offer(offer)
+            raise InputError("the price has risen meanwhile, and nothing was paid")
+        return True
+
+    def _note_offer(self, offer: Offer) -> None:
+        self._cost = offer.quote.total
+        self.told |= {"cost": format_tokens(self._cost), "term": duration_text(offer.quote.term_epochs * offer.epoch_ms)}
+
+    def _tell(self, progress: Progress) -> None:
+        self.told |= {"phase": progress.phase, "done": progress.done_bytes}
+
+    @property
+    def _source(self) -> Path:
+        return self._directory / os.fsdecode(self._top)
+
+    def _expect(self, *states: str) -> None:
+        if self.told["state"] not in states:
+            raise Refusal(409, f"this upload is {self.told['state']}, not {' or '.join(states)}")
+
+    async def close(self) -> None:
+        await cancel_all([] if self._putting is None else [self._putting])
+        await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
+
+
+class Uploads:
+    def __init__(self, client: Client, spool: Path, idle_s: float = IDLE_S) -> None:
+        self._client, self._spool, self._idle_s = client, spool, idle_s
+        self._open: dict[str, Upload] = {}
+        self._touched: set[str] = set()
+
+    def begin(self) -> str:
+        """The name of a new one."""
+        if len(self._open) >= UPLOADS_MAX:
+            raise Refusal(429, f"{UPLOADS_MAX} uploads are open already", "finish or cancel some")
+        name = secrets.token_hex(16)
+        with disk_errors(f"writing to {self._spool}"):
+            self._open[name] = Upload(self._client, make_scratch(self._spool))
+        self._touched.add(name)
+        return name
+
+    def named(self, name: str) -> Upload:
+        if name not in self._open:
+            raise Refusal(404, "this upload is over", "choose the files again")
+        self._touched.add(name)
+        return self._open[name]
+
+    async def end(self, name: str) -> None:
+        if (upload := self._open.pop(name, None)) is not None:
+            await upload.close()
+
+    async def run(self) -> None:
+        """Remove what was left; all, when this is cancelled."""
+        try:
+            while True:
+                await asyncio.sleep(self._idle_s)
+                touched, self._touched = self._touched, set()
+                for name in [name for name, upload in self._open.items() if name not in touched and not upload.is_busy]:
+                    await self.end(name)
+        finally:
+            for name in list(self._open):
+                await self.end(name)

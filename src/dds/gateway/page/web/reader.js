@@ -1,0 +1,172 @@
+// Shows what content.js reads: directories, pictures, films, sound, text. Nothing of a content runs: pages are shown as text.
+
+const ENTRIES_AT_ONCE = 200;
+const PICTURE_BYTES_MAX = 64 << 20;
+const TEXT_BYTES_MAX = 1 << 20;
+const SAVED_FROM_MEMORY_BYTES_MAX = 16 << 20; // where it can be streamed
+const WHOLE_BYTES_MAX = 2 ** 31; // where it cannot
+const KEEP_AWAKE_MS = 10_000; // browsers end a worker that hears nothing, with its streams
+const TYPES = new Map(Object.entries({
+  jpg: "image/jpeg", jpeg: "image/jpeg", png: "image/png", gif: "image/gif", webp: "image/webp", avif: "image/avif", bmp: "image/bmp",
+  mp4: "video/mp4", m4v: "video/mp4", mov: "video/mp4", webm: "video/webm", mkv: "video/webm", ogv: "video/ogg",
+  mp3: "audio/mpeg", m4a: "audio/mp4", ogg: "audio/ogg", opus: "audio/ogg", wav: "audio/wav", flac: "audio/flac",
+}));
+const ANY_TYPE = "application/octet-stream";
+
+const isOnDisk = location.protocol === "file:";
+const typeOf = (name) => TYPES.get(name.split(".").pop().toLowerCase()) ?? ANY_TYPE;
+const isPicture = (name, node) => node.kind === "file" && typeOf(name).startsWith("image/") && node.size <= PICTURE_BYTES_MAX;
+const streams = new Map();
+const blobs = [];
+let pasted, opened, worker;
+
+async function startWorker() {
+  const workers = navigator.serviceWorker;
+  workers.onmessage = ({ data, ports }) => streams.get(data.address)?.(data.range, ports[0]);
+  await workers.register("/open/stream.js");
+  const inCharge = workers.controller ?? new Promise((resolve) => (workers.oncontrollerchange = resolve));
+  const registration = await workers.ready;
+  const call = () => registration.active?.postMessage("");
+  call();
+  setInterval(call, KEEP_AWAKE_MS);
+  return inCharge;
+}
+
+const canStream = async () => !isOnDisk && (await (worker ??= startWorker().catch(() => false)));
+
+// An address at which the browser gets any range of a file (stream.js).
+function streamed(tree, node, headers, failed) {
+  const address = `/open/stream/${crypto.randomUUID()}`;
+  streams.set(address, (range, port) => {
+    const [isPart, first = 0, last] = /^bytes=(\d+)-(\d*)$/.exec(range) ?? [];
+    const start = Math.min(+first, node.size), stop = Math.max(start, Math.min(last ? +last + 1 : Infinity, node.size));
+    const pieces = tree.pieces(node, start, stop);
+    const told = (error) => (failed(error), { error: error.message });
+    port.onmessage = async () => port.postMessage(await pieces.next().catch(told));
+    const all = { ...headers, "Accept-Ranges": "bytes", "Content-Length": stop - start, "X-Content-Type-Options": "nosniff" };
+    if (isPart) all["Content-Range"] = `bytes ${start < stop ? `${start}-${stop - 1}` : "*"}/${node.size}`;
+    port.postMessage({ status: !isPart ? 200 : start < stop ? 206 : 416, headers: all });
+  });
+  return address;
+}
+
+async function whole(tree, node, type, said = el("div")) {
+  if (node.size > WHOLE_BYTES_MAX) throw failure("This file is too large for this page.", "dds get LINK fetches it.");
+  const parts = [], bar = el("progress", { max: node.size || 1, value: 0, "aria-label": "Fetching" });
+  fill(said, bar);
+  for await (const piece of tree.pieces(node)) {
+    parts.push(new Blob([piece]));
+    bar.value += piece.length;
+  }
+  fill(said);
+  blobs.push(URL.createObjectURL(new Blob(parts, { type })));
+  return blobs.at(-1);
+}
+
+async function save(tree, node, name, said, failed) {
+  if (node.size > SAVED_FROM_MEMORY_BYTES_MAX && (await canStream())) {
+    const called = encodeURIComponent(name).replaceAll("'", "%27");
+    const headers = { "Content-Type": ANY_TYPE, "Content-Disposition": `attachment; filename*=UTF-8''${called}` };
+    document.body.append(el("iframe", { hidden: "", src: streamed(tree, node, headers, failed) }));
+    fill(said, quiet("Keep this page open until the file is saved."));
+  } else {
+    el("a", { href: await whole(tree, node, ANY_TYPE, said), download: name }).click();
+  }
+}
+
+// By its byte-order mark, else UTF-8; null: it is no text.
+function textOf(bytes) {
+  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.subarray(0, 2).join()] ?? "utf-8";
+  try {
+    const text = new TextDecoder(encoding, { fatal: true }).decode(bytes, { stream: true });
+    return text.includes("\0") ? null : text;
+  } catch {
+    return null;
+  }
+}
+
+async function drawFile(place, tree, node, name) {
+  const type = typeOf(name), kind = type.split("/")[0], said = el("div");
+  const failed = (error) => fill(said, problem(error));
+  place.append(button(`Save (${bytesText(node.size)})`, () => save(tree, node, name, said, failed).catch(failed), "main"), said);
+  const onerror = () => said.firstChild || failed(failure("This browser cannot show it.", "Save it, and open it with another program."));
+  if (isPicture(name, node)) {
+    place.append(el("img", { class: "whole", alt: name, onerror, src: await whole(tree, node, type, said) }));
+  } else if (kind === "video" || kind === "audio") {
+    const src = (await canStream()) ? streamed(tree, node, { "Content-Type": type }, failed) : await whole(tree, node, type, said);
+    place.append(el(kind, { class: "whole", controls: "", preload: "metadata", "aria-label": name, onerror, src }));
+  } else {
+    const text = textOf(await tree.read(node, 0, Math.min(node.size, TEXT_BYTES_MAX)));
+    if (text) place.append(el("pre", null, text), node.size > TEXT_BYTES_MAX ? quiet("This is its beginning.") : "");
+  }
+}
+
+// Fetched when it comes into view.
+function thumbnail(tree, entry, href) {
+  const picture = el("img", { alt: "" }), item = el("li", null, el("a", { href }, picture, shown(entry.name)));
+  const watcher = new IntersectionObserver(async (seen) => {
+    if (!seen.some((each) => each.isIntersecting)) return;
+    watcher.disconnect();
+    try {
+      const node = await tree.node(entry);
+      if (isPicture(entry.name, node)) picture.src = await whole(tree, node, typeOf(entry.name));
+    } catch (error) {
+      item.append(problem(error));
+    }
+  });
+  watcher.observe(item);
+  return item;
+}
+
+// From the links alone: an entry's own blocks are fetched when it is opened.
+async function drawDirectory(place, tree, entries, addressOf) {
+  const found = [];
+  for (let next; found.length < ENTRIES_AT_ONCE && !(next = await entries.next()).done; ) found.push(next.value);
+  found.sort((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
+  const pictures = found.filter(({ name }) => typeOf(name).startsWith("image/"));
+  const rows = found.filter((entry) => !pictures.includes(entry)).map(({ name, size }) => [el("a", { href: addressOf(name) }, shown(name)), bytesText(size ?? 0)]);
+  const more = el("div");
+  if (found.length === ENTRIES_AT_ONCE) {
+    more.append(button("Show more", () => drawDirectory(fill(more), tree, entries, addressOf).catch((error) => fill(more, problem(error)))));
+  }
+  place.append(
+    rows.length ? table(["Name", "Size"], rows) : "",
+    pictures.length ? el("ul", { class: "cards" }, pictures.map((entry) => thumbnail(tree, entry, addressOf(entry.name)))) : "",
+    found.length ? more : quiet("No more entries."),
+  );
+}
+
+function drawQuestion(place) {
+  const link = el("input", { "aria-label": "Link", placeholder: "bafy…#key", required: "", autocomplete: "off", spellcheck: "false" });
+  const gateway = el("input", { "aria-label": "Gateway", type: "url", placeholder: "Gateway: that of the link, or http://localhost:8080" });
+  const open = () => {
+    const found = readLink(link.value);
+    if (!isOnDisk) return location.assign(readerAddress(found, found.names));
+    pasted = { ...found, gateway: new URL(gateway.value || found.gateway || "http://localhost:8080").origin };
+    history.pushState(null, "", "#" + (pathText(found.names) || "/"));
+    showAgain();
+  };
+  fill(place, el("h1", null, "Open a link"), form(open, link, isOnDisk && gateway, el("button", { class: "main" }, "Open")),
+    quiet("Every block is checked here against the ContentID. The key of a private link is sent to no server."));
+}
+
+async function drawReader(place) {
+  blobs.splice(0).forEach(URL.revokeObjectURL);
+  if (isOnDisk ? !(pasted && location.hash) : /^\/open\/?$/.test(location.pathname)) return drawQuestion(place);
+  const link = isOnDisk ? { ...pasted, names: readLink(pasted.content + location.hash).names } : readLink(location.href);
+  const which = [link.gateway, link.content, link.key].join();
+  if (opened?.which !== which) opened = { which, tree: await openContent(link) };
+  const { tree } = opened, { names } = link, node = await tree.find(names);
+  const addressOf = (path) => (isOnDisk ? "#" + (pathText(path) || "/") : readerAddress(link, path));
+  const trail = [tree.name || link.content, ...names];
+  const step = (name, at) => (at === names.length ? shown(name) : [el("a", { href: addressOf(names.slice(0, at)) }, shown(name)), " / "]);
+  document.title = shown(trail.at(-1));
+  fill(place, el("h1", null, trail.map(step)),
+    el("p", { class: "good" }, tree.isPrivate ? "Private: checked and decrypted in this browser." : "Checked in this browser against its ContentID."));
+  if (node.kind === "directory") await drawDirectory(place, tree, tree.entries(node), (name) => addressOf([...names, name]));
+  else if (node.kind === "file") await drawFile(place, tree, node, trail.at(-1));
+  else place.append(quiet("A symbolic link to ", el("code", null, shown(utf8(node.data)))));
+}
+
+for (const each of document.querySelectorAll(".served")) each.hidden = isOnDisk;
+showByAddress(drawReader);

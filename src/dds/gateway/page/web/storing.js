@@ -1,0 +1,161 @@
+// Storing from the page: files go to the gateway, which names the price; nothing is paid until a person accepts it (uploads.py).
+
+const FILES_AT_ONCE = 4;
+const PROGRESS_MS = 300;
+
+const token = () => sessionStorage.getItem("token");
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const askHome = async (path, method = "GET") =>
+  (await request(`/page/home/${path}`, { method, headers: { Authorization: `Bearer ${token()}` } })).json();
+const uploads = el("div"); // outlives the view: they go on while a person looks at the network
+
+// Not by fetch, which tells no progress. Without a file it is a directory.
+function sendFile(upload, { names, file }, sent, signal) {
+  return new Promise((resolve, reject) => {
+    const sending = new XMLHttpRequest(), abort = () => sending.abort();
+    let before = 0;
+    signal.throwIfAborted();
+    signal.addEventListener("abort", abort);
+    sending.open("PUT", `/page/home/${upload}/files${pathText(names)}${file ? "" : "/"}`);
+    sending.setRequestHeader("Authorization", `Bearer ${token()}`);
+    sending.upload.onprogress = ({ loaded }) => (sent(loaded - before), (before = loaded));
+    sending.onloadend = () => {
+      signal.removeEventListener("abort", abort);
+      if (sending.status === 200) resolve();
+      else reject(sending.status ? refusal(sending.status, sending.responseText) : unreachable());
+    };
+    sending.send(file ?? "");
+  });
+}
+
+async function filesBelow(entry, above = []) {
+  const names = [...above, entry.name];
+  if (entry.isFile) return [{ names, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) }];
+  const reader = entry.createReader(), found = [[{ names }]];
+  for (let some; (some = await new Promise((resolve, reject) => reader.readEntries(resolve, reject))).length; ) {
+    for (const each of some) found.push(await filesBelow(each, names));
+  }
+  return found.flat();
+}
+
+function shareRow(link) {
+  const href = `${location.origin}/ipfs/${link}`;
+  const field = el("input", { readonly: "", value: href, "aria-label": "Link to share", onfocus: () => field.select() });
+  const copy = button("Copy", () => navigator.clipboard.writeText(href).then(() => fill(copy, "Copied"), () => field.focus()));
+  return el("div", { class: "row" }, field, navigator.clipboard && copy, el("a", { href, target: "_blank" }, "Open"));
+}
+
+// One card, from the first byte to the link.
+class Upload {
+  status = el("p", { role: "status" });
+  body = el("div");
+  stop = new AbortController();
+  cancel = button("Cancel", () => (this.end(), this.card.remove()));
+  who = el("select", { onchange: () => this.attempt(this.quote) },
+    el("option", { value: "public" }, "Everybody"), el("option", { value: "private" }, "Only those with the link (encrypted)"));
+  term = el("select", { onchange: () => this.attempt(this.quote) }, ["30 days", "1 year", "5 years"].map((each) => el("option", null, each)));
+  choices = el("div", { class: "row", hidden: "" }, el("label", null, "Readers ", this.who), el("label", null, "Paid for ", this.term));
+  quoting = Promise.resolve();
+
+  constructor(items) {
+    const isOne = items.every(({ names }) => names[0] === items[0].names[0]);
+    this.items = isOne ? items : items.map((item) => ({ ...item, names: ["files", ...item.names] }));
+    this.card = el("div", { class: "card" }, el("b", { class: "n" }, shown(this.items[0].names[0])), this.choices, this.status, this.body);
+    uploads.prepend(this.card);
+    this.attempt(this.send);
+  }
+
+  async attempt(step) {
+    try {
+      await step.call(this);
+    } catch (error) {
+      this.show("", problem(error), this.cancel);
+    }
+  }
+
+  show(words, ...body) {
+    const hadFocus = this.body.contains(document.activeElement);
+    fill(this.status, words);
+    fill(this.body, ...body);
+    if (hadFocus) this.body.querySelector("input, progress, button")?.focus();
+  }
+
+  bar(words, max) {
+    const bar = el("progress", { max: max || 1, value: 0, "aria-label": words, tabindex: -1 });
+    this.show(words, bar, this.cancel);
+    return bar;
+  }
+
+  async send() {
+    const bar = this.bar("Sending to the gateway…", this.items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0));
+    this.path = `uploads/${(await askHome("uploads", "POST")).upload}`;
+    const left = this.items.values();
+    await Promise.all(Array.from({ length: FILES_AT_ONCE }, async () => {
+      for (const item of left) await sendFile(this.path, item, (bytes) => (bar.value += bytes), this.stop.signal);
+    }));
+    this.choices.hidden = false;
+    await this.quote();
+  }
+
+  // One after the other, and only the last can be accepted: what is stored is what the choices show.
+  async quote() {
+    this.show("Asking for the price…", this.cancel);
+    const ask = () => askHome(`${this.path}/${this.who.value}?term=${encodeURIComponent(this.term.value)}`, "POST");
+    const asked = (this.quoting = this.quoting.then(ask, ask)), told = await asked;
+    if (asked === this.quoting) this.offer(told);
+  }
+
+  offer(told) {
+    const store = button(told.private ? "Store privately" : "Publish", () => this.attempt(() => this.store(told.size)), "main");
+    this.choices.hidden = false;
+    this.show(`${bytesText(told.size)}: ${told.cost ? `at most ${told.cost} for ${told.term}` : "free on this network"}.`,
+      told.error && problem(told.error), told.notes.map((note) => quiet(note)), el("div", { class: "row" }, store, this.cancel));
+  }
+
+  async store(size) {
+    this.choices.hidden = true;
+    const bar = this.bar("Storing on the network…", size);
+    let told = await askHome(`${this.path}/store`, "POST");
+    while (told.state === "storing") {
+      bar.value = told.phase === "reading" ? 0 : told.done;
+      await pause(PROGRESS_MS);
+      if (this.stop.signal.aborted) return;
+      told = await askHome(this.path);
+    }
+    if (told.state !== "stored") return this.offer(told);
+    this.show(`Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`, shareRow(told.link),
+      told.private && quiet("All who get this link can read it, for good."));
+    this.end();
+    dispatchEvent(new Event("stored"));
+  }
+
+  end() {
+    this.stop.abort();
+    if (this.path) askHome(this.path, "DELETE").catch(() => {}); // else the gateway removes it later
+  }
+}
+
+function dropZone() {
+  const chooser = (words, kind) => {
+    const input = el("input", { type: "file", hidden: "", [kind]: "" });
+    input.onchange = () => {
+      if (input.files.length) new Upload([...input.files].map((file) => ({ file, names: (file.webkitRelativePath || file.name).split("/") })));
+      input.value = "";
+    };
+    return [button(words, () => input.click()), input];
+  };
+  const zone = el("div", { class: "drop" }, el("p", null, "Drop files or a folder here. You see the price before anything is stored."),
+    el("div", { class: "row" }, chooser("Choose files", "multiple"), chooser("Choose a folder", "webkitdirectory")));
+  zone.ondragover = (event) => (event.preventDefault(), zone.classList.add("over"));
+  zone.ondragleave = () => zone.classList.remove("over");
+  zone.ondrop = (event) => {
+    event.preventDefault();
+    zone.classList.remove("over");
+    const dropped = [...event.dataTransfer.items].filter((item) => item.kind === "file").map((item) => {
+      const entry = item.webkitGetAsEntry(), file = item.getAsFile();
+      return entry?.isDirectory ? filesBelow(entry) : [{ file, names: [file.name] }];
+    });
+    if (dropped.length) Promise.all(dropped).then((found) => new Upload(found.flat()), (error) => uploads.prepend(problem(error)));
+  };
+  return zone;
+}

@@ -1,0 +1,23 @@
+"""A ledger counts by the epoch; people compare prices and pay by the month."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from dds.primitives.money import mul_div_ceil
+from dds.primitives.units import MIB
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+
+MONTH_MS: Final = 30 * 86_400_000
+
+
+def month_epochs(params: Params) -> int:
+    """Epochs in 30 days, at least one."""
+    return max(1, MONTH_MS // params.epoch_ms)
+
+
+def month_price(price: int, size: int, params: Params) -> int:
+    """What `size` bytes of fragments cost in 30 days at `price` per MiB-epoch; base units, ceiled."""
+    return mul_div_ceil(size * price, month_epochs(params), MIB)
