@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 from rich.cells import cell_len
 
-from dds.client.overview import ContentHealth, NodeRow, Pay, Picture
 from dds.apps.cli.top_screen import lines_of
+from dds.client.overview import ContentHealth, NodeRow, Pay, Picture
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.runtime.metrics import Registry, read_page

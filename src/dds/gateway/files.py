@@ -1,6 +1,6 @@
 """Files, directories and whole sites, as a browser shows them.
 
-Decides that a directory is its index.html, a listing or private, and what a site's own rules say of paths that it does not have.
+Decides that a directory is its index.html, a listing or private, and what a site's own rules say of paths that it lacks.
 What type a file is: types.py. Source: the IPFS specifications of the path gateway and of the web redirects file.
 """
 

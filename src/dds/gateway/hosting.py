@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from dds.client.client import Client
+from dds.gateway.page.doors import page_doors
 from dds.gateway.port import Door, refused_by
 from dds.gateway.server import DOMAINS, Gateway, serving
 from dds.storage.home import Home
@@ -35,6 +36,7 @@ async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterat
     domains = (*(name.lower().strip(".") for name in settings.domains), *DOMAINS)
     refused = refused_by(RefusedList(home.node.root))
     doors: dict[str, Door] = {}
-    gateway = Gateway(client, domains=domains, refused=refused, doors=doors)
-    async with serving(gateway, settings.host, *settings.ports) as port:
-        yield port
+    async with page_doors(client, home, refused) as pages:
+        gateway = Gateway(client, domains=domains, refused=refused, doors=doors | pages)
+        async with serving(gateway, settings.host, *settings.ports) as port:
+            yield port

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from dds.apps.cli.gateway_page import reader, token
 from dds.apps.cli.session import Session, command, group, with_client
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ def app() -> typer.Typer:
     """The `gateway` group."""
     made = group("gateway", "Open contents in a browser, and with IPFS tools.")
     command(made)(run)
+    command(made)(token)
+    command(made)(reader)
     return made
 
 

@@ -1,0 +1,308 @@
+"""A private album on a paid network, by command and from Python; and the gateway's pages, in a real Chromium.
+
+Screenshots of the pages are left in each test's directory.
+"""
+
+import json
+import shutil
+import signal
+import subprocess
+from http.client import HTTPConnection
+
+import fsspec
+import pytest
+from playwright.async_api import async_playwright, expect
+
+from dds import SyncClient
+from dds.apps.cli import exits
+from dds.primitives.errors import PrivateError
+from dds.primitives.units import MIB
+from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
+from tests.patience import HANG_S
+
+pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("private")]
+
+WORDS = "we meet at the old lighthouse"
+MARKUP = "<img src=x onerror=alert(1)> 100% ü#.txt"
+POLICY = '[[rule]]\nclass = "custom"\nk = 4\nm = 2\n'
+
+
+@pytest.fixture(scope="module")
+def dds(tmp_path_factory):
+    home = tmp_path_factory.mktemp("private") / "home"
+    shape = ("--nodes", "6", "--regions", "3", "--operators", "6", "--epoch", "3600")
+    with running_devnet(home, *shape, "--ledger", "embedded") as program:
+        (home / "policy.toml").write_text(POLICY)
+        yield program
+
+
+@pytest.fixture
+def stranger(dds, tmp_path):
+    (tmp_path / "other").mkdir(mode=0o700)
+    shutil.copy(dds.home / "config.toml", tmp_path / "other")
+    return Program(tmp_path / "other")
+
+
+@pytest.fixture(scope="module")
+def album(tmp_path_factory):
+    made = tmp_path_factory.mktemp("input") / "summer-by-the-sea"
+    (made / "many").mkdir(parents=True)
+    for number in range(1100):  # a sharded directory
+        (made / "many" / f"{number}-{'x' * 200}").write_text(f"number {number % 7}")
+    (made / MARKUP).write_text(WORDS)
+    (made / "empty").touch()
+    (made / "link").symlink_to("empty")
+    write_random(made / "negatives.raw", 17 * MIB, seed=1)
+    if shutil.which("ffmpeg"):
+        film = "testsrc=size=320x180:rate=2:duration=120,noise=alls=40:allf=t"
+        how = ["-pix_fmt", "yuv420p", "-preset", "ultrafast", "-qp", "1", "-g", "4"]
+        subprocess.run(["ffmpeg", "-v", "error", "-f", "lavfi", "-i", film, *how, made / "film.mp4"], check=True)
+        subprocess.run(
+            ["ffmpeg", "-v", "error", "-f", "lavfi", "-i", "mandelbrot", "-frames:v", "3", made / "%d.jpg"], check=True
+        )
+    return made
+
+
+@pytest.fixture(scope="module")
+def link(dds, album):
+    (dds.home.parent / "words").write_text("a long passphrase")
+    dds.run("key", "backup", dds.home.parent / "backup", "--passphrase-file", dds.home.parent / "words")
+    return dds.text("put", "--private", album)
+
+
+@pytest.fixture(scope="module")
+def port(dds):
+    with dds.start("--json", "gateway", "run", "--port", "0") as gateway:
+        try:
+            yield json.loads(gateway.stdout.readline())["port"]
+        finally:
+            gateway.send_signal(signal.SIGINT)
+        assert b"Traceback" not in gateway.communicate(timeout=HANG_S)[1]
+
+
+@pytest.fixture
+async def page():
+    """`page.asked`: every address that it asked for. `page.errors`: of its console; none may be left at the end."""
+    if not (shutil.which("chromium") and shutil.which("ffmpeg")):
+        pytest.skip("the pages' tests need chromium and ffmpeg")
+    async with async_playwright() as playwright:
+        only_here = "--host-resolver-rules=MAP *localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[only_here])
+        made = await browser.new_page(viewport={"width": 1000, "height": 700})
+        made.set_default_timeout(HANG_S * 1000)
+        expect.set_options(timeout=HANG_S * 1000)
+        made.errors, made.asked = [], []
+        made.on("console", lambda said: said.type == "error" and made.errors.append(said.text))
+        made.on("pageerror", lambda error: made.errors.append(str(error)))
+        made.context.on("request", lambda request: made.asked.append(request.url.partition("#")[0]))
+        yield made
+        await browser.close()
+    assert made.errors == []
+
+
+def ask(port, method, path, body=None, **headers):
+    connection = HTTPConnection("127.0.0.1", port, timeout=HANG_S)
+    connection.request(method, path, body, headers)
+    return connection.getresponse()
+
+
+async def seek(page, seconds):
+    video = page.locator("video")
+    await expect(video).to_have_js_property("duration", 120)
+    await video.evaluate("(video, at) => { video.currentTime = at }", seconds)
+    await expect(video).to_have_js_property("seeking", False)
+    assert await video.evaluate("video => [video.currentTime, video.videoWidth, video.error]") == [seconds, 320, None]
+
+
+# -- commands and Python ------------------------------------------------------------------------------------------------------
+
+
+def test_the_link_opens_an_album_and_its_contentid_does_not(dds, link, album, stranger, tmp_path):
+    content, _, key = link.partition("#")
+    stranger.run("get", link, "-o", tmp_path / "copy")
+    subprocess.run(["diff", "-r", "--no-dereference", album, tmp_path / "copy"], check=True)
+    part = stranger.json("get", f"{link}/negatives.raw", "--range", "9000000-9000099", "-o", tmp_path / "part")
+    assert (tmp_path / "part").read_bytes() == (album / "negatives.raw").read_bytes()[9_000_000:9_000_100]
+    assert part["content_bytes"] == 100
+    assert MARKUP in stranger.text("ls", link) and MARKUP in dds.text("ls", content)
+    for wrong in (content, link[:-3], f"{content}#{key[::-1]}"):
+        assert stranger.error("get", wrong, "-o", tmp_path / "no", code=exits.BAD_INPUT)["code"] == "private"
+    assert not (tmp_path / "no").exists()
+
+
+def test_nodes_ledger_and_gateway_hold_no_plain_byte_no_name_and_no_key(dds, link, album, port):
+    content, _, key = link.partition("#")
+    secrets = [WORDS.encode(), b"negatives", album.name.encode(), key.encode(), (album / "negatives.raw").read_bytes()[:32]]
+    served = ask(port, "GET", f"/ipfs/{content}?format=car").read()
+    kept = subprocess.run(["tar", "-c", dds.home / "devnet"], capture_output=True, check=False).stdout  # they write meanwhile
+    assert len(kept) > len(served) > 17 * MIB
+    assert [each for each in secrets if each in served or each in kept] == []
+    assert ask(port, "GET", f"/ipfs/{content}/negatives.raw").status == 404, "though its home has the key"
+
+
+def test_the_same_again_costs_nothing_and_a_forgotten_option_publishes_nothing(dds, link, album):
+    again = dds.json("put", "--private", album)
+    assert (again["link"], again["encoded_bytes"], again["payment"]["segments"]) == (link, 0, 0)
+    assert "--public" in dds.error("put", album, code=exits.BAD_INPUT)["hint"]
+    assert link in dds.text("key", "list") and dds.text("key", "link", album.name) == link
+    assert f"{album.name}/ (private)" in dds.text("list")
+
+
+def test_a_backup_from_before_the_put_brings_the_link_back(dds, link, stranger):
+    content = link.partition("#")[0]
+    assert "another identity" in stranger.error("key", "link", content, code=exits.BAD_INPUT)["message"]
+    stranger.run("key", "restore", dds.home.parent / "backup", "--replace", "--passphrase-file", dds.home.parent / "words")
+    assert stranger.text("key", "link", content) == link
+
+
+def test_programs_pipes_and_the_daemon_store_privately_too(dds, link, tmp_path):
+    piped = dds.text("put", "-", "--key-of", link, stdin=b"from a pipe")
+    assert piped.partition("#")[2] == link.partition("#")[2]
+    (tmp_path / "post").write_text("for friends")
+    dds.run("daemon", "start")
+    post = dds.text("put", "--private", "--ack", "local", tmp_path / "post")
+    assert post in dds.text("key", "list")
+    dds.run("daemon", "send")
+    dds.run("daemon", "stop")
+    with SyncClient(dds.home) as client:
+        assert (client.read(piped), client.read(post, -7)) == (b"from a pipe", b"friends")
+        stored = client.put(b"a,b\n", name="t.csv", private=True, max_cost=client.quote(b"a,b\n", private=True).cost)
+        assert (stored.kind, stored.size, client.link(stored.content)) == ("file", 4, stored.link)
+        with pytest.raises(PrivateError):
+            client.read(stored.content)  # a program may read what strangers name
+    with fsspec.open(f"dds://{link}/many/8-{'x' * 200}", "rt", home=dds.home) as file:
+        assert file.read() == "number 1"
+
+
+# -- the pages ----------------------------------------------------------------------------------------------------------------
+
+
+def test_only_the_token_writes_and_only_into_its_own_upload(dds, port, link):
+    uploads = "/page/home/uploads"
+    dds.run("gateway", "token", "--revoke")
+    assert ask(port, "POST", uploads, Authorization="Bearer ").status == 401
+    own = {"Authorization": f"Bearer {dds.text('gateway', 'token')}"}
+    for path in (uploads, "/page/home/contents", f"/page/home/links/{link[:59]}"):
+        assert {ask(port, method, path, Authorization="Bearer x").status for method in ("GET", "POST", "OPTIONS")} == {401}
+    assert ask(port, "POST", uploads, Host=f"{link[:59]}.ipfs.localhost", **own).status == 405
+    upload = f"{uploads}/{json.load(ask(port, 'POST', uploads, **own))['upload']}"
+    assert ask(port, "PUT", f"{upload}/files/a/b", b"x", **own).status == 200
+    for name in ("../x", "a/%2e%2e/%2e%2e/x", "a%2f..%2f..%2fx", "a/%00", "another"):
+        assert ask(port, "PUT", f"{upload}/files/{name}", b"x", **own).status == 400
+    assert ask(port, "PUT", f"{upload}/files/a/c", **own, **{"Content-Length": str(1 << 60)}).status == 507
+    assert ask(port, "POST", f"{upload}/store", **own).status == 409, "nothing is paid without a quote"
+    cut_off = HTTPConnection("127.0.0.1", port)
+    cut_off.request("PUT", f"{upload}/files/a/half", b"x", {**own, "Content-Length": "2"})
+    wait_until(lambda: any(dds.home.glob("spool/*/a/half")))
+    cut_off.close()
+    assert ask(port, "POST", f"{upload}/public", **own).status == 409
+    assert ask(port, "DELETE", upload, **own).status == 200 and not any(dds.home.glob("spool/*/a"))
+    dds.run("gateway", "token", "--revoke")
+    assert ask(port, "POST", uploads, **own).status == 401
+
+
+async def test_a_browser_opens_the_album_by_its_link_and_tells_the_gateway_nothing(dds, link, album, port, page, tmp_path):
+    await page.goto(f"http://localhost:{port}/ipfs/{link}")
+    for picture in range(3):
+        await expect(page.locator("img").nth(picture)).to_have_js_property("naturalWidth", 640)
+    await page.screenshot(path=tmp_path / "album.png")
+    await page.get_by_role("link", name="film.mp4").click()
+    await seek(page, 100)
+    assert "/open/stream/" in await page.locator("video").get_attribute("src")
+    middle = """async video => [...new Uint8Array(
+        await (await fetch(video.src, {headers: {Range: "bytes=5242875-5242884"}})).arrayBuffer())]"""
+    assert bytes(await page.locator("video").evaluate(middle)) == (album / "film.mp4").read_bytes()[5 * MIB - 5 :][:10]
+    await page.screenshot(path=tmp_path / "film.png")
+    for name in ("negatives.raw", "empty", MARKUP):
+        await page.get_by_role("link", name=album.name).click()
+        await page.get_by_role("link", name=name).click()
+        async with page.expect_download() as saving:
+            await page.get_by_role("button", name="Save").click()
+        assert same_file(await (await saving.value).path(), album / name)
+    await expect(page.locator("pre")).to_have_text(WORDS)
+    assert dds.text("get", page.url, "-o", "-") == WORDS
+    assert [url for url in page.asked if link[60:] in url or "negatives" in url] == []
+
+    for wrong, why in ((link[:-1], "cut off"), (link[:60] + "a" * 52, "does not open")):
+        await page.goto(f"http://127.0.0.1:{port}/ipfs/{wrong}")
+        await expect(page.get_by_role("alert")).to_contain_text(why)
+
+    dds.run("gateway", "reader", "-o", tmp_path / "reader.html")
+    await page.goto((tmp_path / "reader.html").as_uri())
+    await page.get_by_label("Link").fill(f"http://localhost:{port}/ipfs/{link}/many/1000-{'x' * 200}")
+    await page.keyboard.press("Enter")
+    await expect(page.locator("pre")).to_have_text("number 6")
+
+
+async def test_a_site_has_its_own_origin_and_a_lying_gateway_is_noticed(dds, album, port, page, tmp_path):
+    (site := tmp_path / "site").mkdir()
+    for name in ("1.jpg", "film.mp4"):
+        shutil.copy(album / name, site)
+    (site / "index.html").write_text(
+        "<link rel=icon href=1.jpg><h1>A site</h1><img src=1.jpg><video src=film.mp4 controls></video>"
+    )
+    content = dds.text("put", site)
+    await page.goto(f"http://localhost:{port}/")
+    await page.evaluate("sessionStorage.token = 'secret'")
+    await page.get_by_label("ContentID or link").fill(f"ipfs://{content}")
+    await page.keyboard.press("Enter")
+    await expect(page).to_have_url(f"http://{content}.ipfs.localhost:{port}/")
+    await expect(page.locator("img")).to_have_js_property("naturalWidth", 640)
+    await seek(page, 90)
+    await page.screenshot(path=tmp_path / "site.png")
+    assert await page.evaluate("sessionStorage.length") == 0
+    await page.goto(f"http://127.0.0.1:{port}/ipfs/{content}/")
+    assert await page.evaluate("origin") == "null", "where all share one address, a page has no origin at all"
+
+    await page.goto(f"http://localhost:{port}/open/{content}/index.html")
+    await expect(page.locator("pre")).to_contain_text("<h1>A site</h1>")
+    await page.route("**/page/blocks/*/bafk*", lambda route: route.fulfill(body="forged"))
+    await page.reload()
+    await expect(page.get_by_role("alert")).to_contain_text("not the bytes that the ContentID names")
+
+
+async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, port, page, tmp_path):
+    await page.goto(f"http://localhost:{port}/#/mine")
+    await page.get_by_label("Token").fill(dds.text("gateway", "token"))
+    await page.keyboard.press("Enter")
+    dropped = "name => { const some = new DataTransfer(); some.items.add(new File(['dropped'], name)); return some }"
+    await page.locator(".drop").dispatch_event("drop", {"dataTransfer": await page.evaluate_handle(dropped, MARKUP)})
+    await expect(page.get_by_role("status")).to_contain_text("at most")
+    await page.get_by_label("Readers").select_option("private")
+    await page.get_by_role("button", name="Store privately").click()
+    shared = await page.get_by_label("Link to share").input_value()
+    assert "#" in shared and dds.text("get", shared, "-o", "-") == "dropped"
+
+    (folder := tmp_path / "folder" / "below").mkdir(parents=True)
+    write_random(folder / "data", 2 * MIB + 1, seed=2)
+    await page.locator("[webkitdirectory]").set_input_files(folder.parent)
+    await page.get_by_role("button", name="Publish").click()
+    row = page.get_by_role("row").filter(has=page.get_by_role("link", name="folder"))
+    await expect(row).to_contain_text("healthy 6/6")
+    await expect(row).to_contain_text("ECHO")
+    await expect(page.get_by_label("Link to share").first).to_have_value(
+        f"http://localhost:{port}/ipfs/{dds.text('cid', folder.parent)}"
+    )
+    await expect(page.get_by_role("link", name=MARKUP)).to_be_visible()
+    await page.screenshot(path=tmp_path / "mine.png", full_page=True)
+
+    dds.run("devnet", "kill", dds.names()[-1])
+    try:
+        await row.get_by_role("link").click()
+        await expect(page.get_by_text("5 of 6 fragments are there")).to_be_visible()
+        await page.screenshot(path=tmp_path / "fragments.png")
+        await page.locator(".fragment").first.click()
+        await expect(page.get_by_text("collateral locked for an assignment").first).to_be_visible()
+        await page.screenshot(path=tmp_path / "node.png")
+        await page.get_by_role("link", name="Network").click()
+        await expect(page.get_by_text("ECHO").first).to_be_visible()
+        await expect(page.get_by_role("heading", name="region-")).to_have_count(3)
+        await page.screenshot(path=tmp_path / "network.png")
+    finally:
+        dds.heal()
+    await page.emulate_media(color_scheme="dark")
+    await page.set_viewport_size({"width": 360, "height": 700})
+    await page.get_by_role("link", name="My content").click()
+    await expect(row).to_be_visible()
+    assert await page.evaluate("document.documentElement.scrollWidth") <= 360
+    await page.screenshot(path=tmp_path / "phone.png", full_page=True)
