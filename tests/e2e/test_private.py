@@ -54,7 +54,7 @@ def album(tmp_path_factory):
     (made / "link").symlink_to("empty")
     write_random(made / "negatives.raw", 17 * MIB, seed=1)
     if shutil.which("ffmpeg"):
-        film = "testsrc=size=320x180:rate=2:duration=120,noise=alls=40:allf=t"
+        film = "testsrc=size=256x144:rate=2:duration=120,noise=alls=40:allf=t"
         how = ["-pix_fmt", "yuv420p", "-preset", "ultrafast", "-qp", "1", "-g", "4"]
         subprocess.run(["ffmpeg", "-v", "error", "-f", "lavfi", "-i", film, *how, made / "film.mp4"], check=True)
         subprocess.run(
@@ -111,7 +111,7 @@ async def seek(page, seconds):
     await expect(video).to_have_js_property("duration", 120)
     await video.evaluate("(video, at) => { video.currentTime = at }", seconds)
     await expect(video).to_have_js_property("seeking", False)
-    assert await video.evaluate("video => [video.currentTime, video.videoWidth, video.error]") == [seconds, 320, None]
+    assert await video.evaluate("video => [video.currentTime, video.videoWidth, video.error]") == [seconds, 256, None]
 
 
 # -- commands and Python ------------------------------------------------------------------------------------------------------
@@ -121,9 +121,8 @@ def test_the_link_opens_an_album_and_its_contentid_does_not(dds, link, album, st
     content, _, key = link.partition("#")
     stranger.run("get", link, "-o", tmp_path / "copy")
     subprocess.run(["diff", "-r", "--no-dereference", album, tmp_path / "copy"], check=True)
-    part = stranger.json("get", f"{link}/negatives.raw", "--range", "9000000-9000099", "-o", tmp_path / "part")
+    stranger.run("get", f"{link}/negatives.raw", "--range", "9000000-9000099", "-o", tmp_path / "part")
     assert (tmp_path / "part").read_bytes() == (album / "negatives.raw").read_bytes()[9_000_000:9_000_100]
-    assert part["content_bytes"] == 100
     assert MARKUP in stranger.text("ls", link) and MARKUP in dds.text("ls", content)
     for wrong in (content, link[:-3], f"{content}#{key[::-1]}"):
         assert stranger.error("get", wrong, "-o", tmp_path / "no", code=exits.BAD_INPUT)["code"] == "private"

@@ -66,7 +66,7 @@ function termText(row) {
   const date = row.paid_until_ms ? dateText(row.paid_until_ms) : "not known";
   if (row.term === "ended") return marked("bad", `ended: ${date}`);
   if (row.renews) return [date, el("div", { class: "q" }, "renews itself")];
-  return [row.in_grace ? marked("warn", `in grace until ${date}`) : date, row.todo && el("div", { class: "q" }, el("code", null, row.todo))];
+  return [row.in_grace ? marked("warn", `in grace until ${date}`) : date, row.todo && el("div", { class: "q" }, "to keep it: ", el("code", null, row.todo))];
 }
 
 function contentRow(row, shared) {
@@ -126,7 +126,7 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
     tiles(
       [bytesText(found.content_bytes), `class ${found.class_name}`],
       [count(found.nodes, "node"), `${count(found.operators, "operator")}, ${count(found.regions, "region")}`],
-      [Math.max(0, found.losses_survived), "more nodes may be lost"],
+      [Math.max(0, found.losses_survived), "more of them may be lost"],
       found.paid_until_ms && [dateText(found.paid_until_ms), found.term === "ended" ? "its term ended" : "paid until"],
     ),
     found.segments.map(segmentView),

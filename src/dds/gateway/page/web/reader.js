@@ -118,13 +118,21 @@ function thumbnail(tree, entry, href) {
   return item;
 }
 
-// From the links alone: an entry's own blocks are fetched when it is opened.
+// Its link does not say what an entry is. Its own block does, and is fetched where the name looks like a directory's.
+function entryRow(tree, entry, href) {
+  const name = el("span", { class: "f" }, el("a", { href }, shown(entry.name)));
+  if (entry.cid[1] === DAG_PB && !/\.\w{2,4}$/.test(entry.name)) {
+    tree.node(entry).then(({ kind }) => kind === "directory" && (name.className = "d"), () => {}); // told when it is opened
+  }
+  return [name, bytesText(entry.size ?? 0)];
+}
+
 async function drawDirectory(place, tree, entries, addressOf) {
   const found = [];
   for (let next; found.length < ENTRIES_AT_ONCE && !(next = await entries.next()).done; ) found.push(next.value);
   found.sort((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
   const pictures = found.filter(({ name }) => typeOf(name).startsWith("image/"));
-  const rows = found.filter((entry) => !pictures.includes(entry)).map(({ name, size }) => [el("a", { href: addressOf(name) }, shown(name)), bytesText(size ?? 0)]);
+  const rows = found.filter((entry) => !pictures.includes(entry)).map((entry) => entryRow(tree, entry, addressOf(entry.name)));
   const more = el("div");
   if (found.length === ENTRIES_AT_ONCE) {
     more.append(button("Show more", () => drawDirectory(fill(more), tree, entries, addressOf).catch((error) => fill(more, problem(error)))));
