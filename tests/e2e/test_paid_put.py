@@ -404,7 +404,7 @@ def test_the_manuals_python_programs_do_what_it_says(dds: Program, tmp_path: Pat
     page = (Path(__file__).parents[2] / "docs" / "manual" / "python.md").read_text()
     programs = [each.split("```")[0] for each in page.split("```python\n")[1:]]
     whole = [each for each in programs if "import" in each]  # the others need pandas and duckdb
-    assert len(whole) == 5
+    assert len(whole) == 6
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "index.html").write_text("Hello")
     (dds.home / "policy.toml").write_text('[[rule]]\nclass = "custom"\nk = 4\nm = 2\n')  # this network is small
