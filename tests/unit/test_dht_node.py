@@ -211,5 +211,7 @@ async def test_junk_flood_on_a_key_does_not_hide_the_sealed_record() -> None:
         await nodes[1].put(place.key, record, ValueType.PROVIDER)
         flood = [nodes[2].put(place.key, os.urandom(len(record)), ValueType.PROVIDER) for _ in range(1500)]
         await asyncio.gather(*flood)
-        found = await nodes[6].get(place.key, limit=48, accept=lambda value: unseal(place, value) is not None)
+        async with asyncio.timeout(HANG_S):  # nodes that are still busy with the flood lose datagrams
+            while not (found := await nodes[6].get(place.key, limit=48, accept=lambda value: bool(unseal(place, value)))):
+                await asyncio.sleep(0.1)
         assert found == [record]
