@@ -19,6 +19,7 @@ from dds.client.read.beside import as_named_by
 from dds.client.read.content_blocks import Kept
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.fetcher import Fetcher, PieceCache
+from dds.client.read.own_parts import OwnParts
 from dds.client.read.shelf import Shelf
 from dds.client.read.sources import Sources
 from dds.content.block import Ref
@@ -34,6 +35,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
+from dds.storage.catalog import Catalog
 
 log = logging.getLogger(__name__)
 
@@ -45,8 +47,9 @@ ANEW_S: Final = 10.0  # what fails after that is looked for anew, before anybody
 class HeldContents:
     """Of one client; `close` ends it."""
 
-    def __init__(self, network: Network, hints: Callable[[CID], Sequence[NodeID]]) -> None:
-        """`hints`: nodes that this home remembers as holders of a content."""
+    def __init__(self, network: Network, hints: Callable[[CID], Sequence[NodeID]], catalog: Catalog | None = None) -> None:
+        """`hints`: nodes that this home remembers as holders of a content. `catalog`: by which parts of its own are found."""
+        self.own = None if catalog is None else OwnParts(catalog)
         self.network, self.hints = network, hints
         self.shelf, self.pieces = Shelf(), PieceCache()
         self.under_way: set[asyncio.Task[None]] = set()  # what is fetched ahead, for streams that nobody may ever read on
@@ -157,7 +160,7 @@ class _Search:
         self._resolver = Resolver(held.network)
         fetcher = Fetcher(held.network, Patience(SILENCE_BORNE_S), pieces=held.pieces)
         sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, KEPT)
-        self._further: AsyncGenerator[BlockSource, None] = sources.all()
+        self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
         self._next: asyncio.Task[BlockSource | None] | None = None
         self._found: list[BlockSource] = []
         self._best = 0  # which of them served last

@@ -6,14 +6,17 @@ block after the one that links to it: so the links of what was given are remembe
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
 from dds.client.read.held import HeldContents
 from dds.content.block import Ref, child_refs
+from dds.content.dag_links import block_links
 from dds.content.dagpb import decode_node
 from dds.primitives.cid import CID, DAG_PB, codec_of
 from dds.primitives.errors import FormatError
+from dds.primitives.foreign_cid import kept_cid
 
 PLACES_MAX: Final = 65_536  # some 300 bytes each
 
@@ -45,11 +48,15 @@ class SingleBlocks:
 
     def remember(self, content: CID, ref: Ref, block: bytes) -> None:
         """What a block of a content links to can be asked for by itself from now on."""
-        if codec_of(ref.cid) != DAG_PB:
-            return
         with suppress(FormatError):  # what it says is the business of whoever asked
-            for child in child_refs(ref.start, decode_node(block).links):
+            for child in _children(ref, block):
                 self._places.pop(child.cid, None)
                 self._places[child.cid] = content, child
         while len(self._places) > PLACES_MAX:
             del self._places[next(iter(self._places))]
+
+
+def _children(ref: Ref, block: bytes) -> Iterable[Ref]:
+    if codec_of(ref.cid) == DAG_PB:
+        return child_refs(ref.start, decode_node(block).links)
+    return (Ref(kept, None) for link in block_links(ref.cid, block) if (kept := kept_cid(link)) is not None)

@@ -22,6 +22,7 @@ from dds.client.read.content_blocks import ContentBlocks, Kept
 from dds.client.read.edge_blocks import BlockSource, EdgeFirst, Edges, Upcoming, open_edges
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.origin_blocks import OriginBlocks
+from dds.client.read.own_parts import OwnPart, OwnParts
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.foreign_cid import inline_block
@@ -55,8 +56,9 @@ class Sources:
         """Of the blocks that came from edges."""
         return 0 if self._edges is None else self._edges.used_bytes
 
-    async def all(self) -> AsyncGenerator[BlockSource, None]:
-        """An edge near by with the first of the ordinary sources behind it, then the others.
+    async def all(self, own: OwnParts | None = None) -> AsyncGenerator[BlockSource, None]:
+        """An edge near by with the first of the ordinary sources behind it, then the others. Before them `own`, where it is a
+        part of what this home has stored.
 
         Raises:
             NotFoundError, UnavailableError: see `_ordinary`.
@@ -66,6 +68,8 @@ class Sources:
                 self._network, self._content, (), self._fetcher.culprits
             )  # nobody needs to be asked for the root
             return
+        if own is not None and await own.has(self._content):
+            yield OwnPart(own, self._content, self._fetcher)
         async with contextlib.aclosing(self._ordinary()) as ordinary:
             self._edges = open_edges(self._network, self._content, self._fetcher.culprits)
             if self._edges is not None:

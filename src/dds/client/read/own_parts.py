@@ -1,0 +1,99 @@
+"""Parts of what this home has put or imported, by their own CIDs: a file of a directory, one block of a file.
+
+No manifest is published of a part, so the network cannot find one. The home's catalog knows each block's segment, and that
+segment's record, index and holders. Decides what counts as such a part, and how many indexes stay in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from dds.client.find.segments import Segment, open_segment
+from dds.client.read.fetcher import Fetcher
+from dds.content.block import Ref
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, LongBlockError, NotFoundError
+from dds.primitives.ids import SegmentID
+from dds.storage.catalog import Catalog
+from dds.wire.segment import IndexEntry
+
+SEGMENTS_KEPT_MAX: Final = 8  # with their indexes, for all parts together
+
+
+class OwnParts:
+    """Of one client."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self._segments: dict[SegmentID, Segment] = {}  # used last at the end
+
+    async def has(self, cid: CID) -> bool:
+        """Whether the home has stored this block, and not as a content by itself."""
+        return await asyncio.to_thread(lambda: self._catalog.content(cid) is None and bool(self._catalog.lookup([cid])))
+
+    async def fetch(self, refs: Sequence[Ref], fetcher: Fetcher) -> list[bytes]:
+        """Verified bytes of the blocks, in order.
+
+        Raises:
+            NotFoundError: the catalog does not know one. LongBlockError, NotEnoughFragments, IntegrityError: as any source.
+        """
+        places = await asyncio.to_thread(self._catalog.lookup, [ref.cid for ref in refs])
+        groups: dict[SegmentID, list[Ref]] = {}
+        for ref in refs:
+            if ref.cid not in places:
+                raise _unknown(ref.cid)
+            groups.setdefault(places[ref.cid].segment_id, []).append(ref)
+        blocks: dict[CID, bytes] = {}
+        for segment_id, group in groups.items():
+            blocks |= zip((ref.cid for ref in group), await self._of_segment(segment_id, group, fetcher), strict=True)
+        return [blocks[ref.cid] for ref in refs]
+
+    async def _of_segment(self, segment_id: SegmentID, refs: Sequence[Ref], fetcher: Fetcher) -> list[bytes]:
+        segment = self._segments.pop(segment_id, None) or await asyncio.to_thread(self._load, segment_id, fetcher.network.name)
+        if segment is None:
+            raise _unknown(refs[0].cid)
+        self._segments[segment_id] = segment
+        if len(self._segments) > SEGMENTS_KEPT_MAX:
+            del self._segments[next(iter(self._segments))]
+        entries = [_entry(segment, ref.cid) for ref in refs]
+        if too_long := [ref.cid for ref, entry in zip(refs, entries, strict=True) if entry.raw_bytes > ref.bytes_max]:
+            raise LongBlockError(too_long)
+        try:
+            return await fetcher.blocks(segment, entries)
+        except DDSError:
+            self._segments.pop(segment_id, None)  # it may have been moved or repaired since
+            raise
+
+    def _load(self, segment_id: SegmentID, network: str) -> Segment | None:
+        cached = self._catalog.segment(segment_id)
+        segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, network)
+        if cached is None or segment is None or not segment.accepts_index(cached.index_raw):
+            return None
+        segment.learn_holders(cached.holders)
+        return segment
+
+
+class OwnPart:
+    """A BlockSource: one part, and all below it."""
+
+    kind = ""
+    content_bytes: int | None = None
+
+    def __init__(self, parts: OwnParts, cid: CID, fetcher: Fetcher) -> None:
+        self.root, self._parts, self._fetcher = Ref(cid), parts, fetcher
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        return await self._parts.fetch(refs, self._fetcher)
+
+
+def _entry(segment: Segment, cid: CID) -> IndexEntry:
+    entry = segment.entry_of(cid)
+    if entry is None:
+        raise _unknown(cid)
+    return entry
+
+
+def _unknown(cid: CID) -> NotFoundError:
+    return NotFoundError(f"this home does not know where block {cid_text(cid)} is", hint="ask for it by its content and path")
