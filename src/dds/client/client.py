@@ -80,7 +80,7 @@ class Client:
         self.network = network
         self._catalog, self._home = catalog, home
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
-        self._contents = HeldContents(network, self._holders)
+        self._contents = HeldContents(network, self._holders, catalog)
         self._blocks = SingleBlocks(self._contents)
 
     async def put(
