@@ -371,3 +371,10 @@ async def test_what_the_operator_refuses_is_gone_from_the_next_request_on(site: 
         assert [(await browser.get(here)).status for _ in range(2)] == [200, 200]
         operator.add([cid_text(root.cid)])
         assert (await browser.get(here)).status == 410
+
+
+async def test_an_address_as_proxies_get_it_is_answered_here(site: tuple[Store, Ref]) -> None:
+    async with browsing(ContentsHere(site[0].blocks)) as browser:
+        address = f"http://{cid_text(site[1].cid)}.ipfs.localhost/film"
+        async with browser.session.get(address, proxy=f"http://127.0.0.1:{browser.port}") as response:
+            assert await response.read() == SITE[b"film"]

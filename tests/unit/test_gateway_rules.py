@@ -41,6 +41,8 @@ def test_an_address_leads_to_a_content_and_a_path() -> None:
         (f"/ipfs/{V1}/a%20b/?q=%20&r", "example.net", f"http://{V1}.ipfs.example.net/a%20b/?q=%20&r"),
         ("/x", "f01701220" + CID[4:].hex() + ".ipfs.localhost", f"http://{V1}.ipfs.localhost/x"),  # one origin for one content
         (f"/ipfs/?uri=ipfs%3A%2F%2F{V0}%2Fa%2Fb", HOST, f"/ipfs/{V0}/a/b"),
+        ("/ipns/my-site.test/a/?b", "localhost:81", "http://my--site-test.ipns.localhost:81/a/?b"),
+        ("/ipns/?uri=ipns%3A%2F%2Fsite.test%2Fa", HOST, "/ipns/site.test/a"),
         (f"/ipfs/?uri=dds://{V1}/%25", HOST, f"/ipfs/{V1}/%25"),
     ],
 )
@@ -55,8 +57,8 @@ def test_an_address_is_sent_on_to_where_its_content_has_an_origin(target: str, h
         (f"/ipfs/{V1}/a/../../b", HOST, 400, "no '..'"),
         (f"/ipfs/{V1}/a/%2e%2E/b", HOST, 400, "no '..'"),
         (f"/ipfs/{V1}" + "/a" * 600, HOST, 414, "more than 512"),
-        ("/ipns/docs.ipfs.tech/", HOST, 501, "not resolved here"),
-        ("/", "docs-ipfs-tech.ipns.localhost", 501, "not resolved here"),
+        ("/ipns/no%20name/", HOST, 400, "not an IPNS or DNSLink name"),
+        ("/ipns/" + "a-" * 25 + "a.test", "localhost", 400, "DNS label length limit of 63"),
         ("/favicon.ico", HOST, 404, "nothing is at"),
         ("/ipfs/?uri=nonsense", HOST, 400, "not a ContentID"),
         ("/ipfs/?uri=x" + "&a=1" * 40, HOST, 400, "too many parameters"),

@@ -3,6 +3,7 @@
     http://127.0.0.1:8080/ipfs/CID/path          all contents share one origin
     http://CID.ipfs.localhost:8080/path          each content is an origin of its own
     http://localhost:8080/ipfs/CID/path          leads there
+    /ipns/NAME/path, NAME.ipns.localhost         the same by a name (names.py)
 
 Decides what a request means and where it is sent on to. Does not decide what is answered (server.py) nor read anything.
 Source: the IPFS specifications of the path gateway and the subdomain gateway.
@@ -17,6 +18,7 @@ from typing import Final
 from urllib.parse import parse_qs, quote, unquote_to_bytes
 
 from dds.client.links import parse_link
+from dds.gateway.name_text import label_of, read_name
 from dds.gateway.refusal import Refusal
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
@@ -25,8 +27,6 @@ from dds.primitives.foreign_cid import cid_in_text, read_spelled_cid
 LABEL_CHARS_MAX: Final = 63  # of one part of a host's name
 PATH_NAMES_MAX: Final = 512
 _PATH_SAFE: Final = "!$&'()*+,;=:@"  # besides letters, digits and -._~
-_MUTABLE: Final = "IPNS and DNSLink names are not resolved here"
-_MUTABLE_HINT: Final = "find out what the name stands for now, as with 'ipfs name resolve', and open /ipfs/ with that"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +40,9 @@ class Place:
     has_slash: bool
     prefix: str = ""
     parent: str = ""
+    name: str = ""  # under /ipns/, that it was asked for by
+    base: tuple[bytes, ...] = ()  # the path in the content that the name stands for: `names` begin there
+    ttl_s: int = 0  # for how long the name's word may be kept
 
     @property
     def is_isolated(self) -> bool:
@@ -49,11 +52,23 @@ class Place:
     @property
     def shown(self) -> str:
         """The content path, as it is told in headers."""
-        return f"/ipfs/{cid_in_text(self.spelled)}{path_text(self.names, has_slash=self.has_slash)}"
+        top = f"/ipns/{self.name}" if self.name else f"/ipfs/{cid_in_text(self.spelled)}"
+        return top + path_text(self.names, has_slash=self.has_slash)
 
     def address(self, names: Sequence[bytes], *, has_slash: bool = False) -> str:
         """Of another path in the same content."""
         return self.prefix + path_text(names, has_slash=has_slash)
+
+
+@dataclass(frozen=True, slots=True)
+class Named:
+    """A Place whose content is yet to be found out."""
+
+    name: str
+    names: tuple[bytes, ...]
+    has_slash: bool
+    prefix: str = ""
+    parent: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,55 +91,100 @@ def path_text(names: Sequence[bytes], *, has_slash: bool = False) -> str:
 
 def is_of_content(host: str, domains: Collection[str]) -> bool:
     """Whether a host's name is the origin of one content."""
-    labels = _split_host(host)[0].split(".")
-    return len(labels) > 2 and labels[1] in ("ipfs", "ipns") and ".".join(labels[2:]) in domains
+    return _subdomain(split_host(host)[0], domains) is not None
 
 
-def read_address(target: str, host: str, domains: Collection[str], scheme: str = "http") -> Place | Elsewhere | Front:
+def _subdomain(name: str, domains: Collection[str]) -> tuple[str, str, str] | None:
+    """Of `LABEL.KIND.DOMAIN`, these three."""
+    for kind in ("ipfs", "ipns"):
+        if f".{kind}." in name:
+            for domain in domains:
+                if name.endswith(tail := f".{kind}.{domain}"):
+                    return name.removesuffix(tail), kind, domain
+    return None
+
+
+def at_own_origin(name: str, target: str, parent: str) -> Named:
+    """What is asked for of a host that stands for a name.
+
+    Raises:
+        Refusal: it is no path.
+    """
+    path = target.partition("?")[0]
+    names = names_of(path)
+    return Named(name, names, path.endswith("/") or not names, parent=parent)
+
+
+def read_address(target: str, host: str, domains: Collection[str], scheme: str = "http") -> Place | Named | Elsewhere | Front:
     """`target`: path and query as they came; `host`: with its port. Below `domains` contents have names of their own.
 
     Raises:
         Refusal: it leads to no content.
     """
     path, _, query = target.partition("?")
-    name, port = _split_host(host)
-    if is_of_content(host, domains):
-        labels = name.split(".")
-        return _of_subdomain(labels[0], labels[1], path, query, ".".join(labels[2:]) + port, scheme)
+    name, port = split_host(host)
+    if (below := _subdomain(name, domains)) is not None:
+        label, kind, domain = below
+        return _of_subdomain(label, kind, path, query, domain + port, scheme)
     if path in ("", "/"):
         return Front()
     kind, _, rest = path.lstrip("/").partition("/")
-    if kind == "ipns":
-        raise Refusal(501, _MUTABLE, _MUTABLE_HINT)
-    if kind != "ipfs":
+    if kind not in ("ipfs", "ipns"):
         raise Refusal(404, f"nothing is at {path[:200]}", "contents are at /ipfs/CONTENTID")
     if uri := _field(query, "uri"):
         return _of_uri(uri)
     text, _, behind = rest.partition("/")
     is_apart = name in domains
+    names, has_slash = names_of(behind), path.endswith("/")
+    if kind == "ipns":
+        called = _name(text)
+        if is_apart:
+            return _moved(f"{scheme}://{_label(called)}.ipns.{name}{port}", names, path, query)
+        if called != text:
+            return Elsewhere(f"/ipns/{called}{path_text(names, has_slash=has_slash)}" + (f"?{query}" if query else ""), 302)
+        return Named(called, names, has_slash, f"/ipns/{called}")
     cid, spelled = _content(text, path, is_label=is_apart)
-    names = names_of(behind)
-    has_slash = path.endswith("/")
     if is_apart:
-        label = cid_text(cid)
-        tail = path_text(names, has_slash=has_slash and bool(names)) or "/"
-        return Elsewhere(f"{scheme}://{label}.ipfs.{name}{port}{tail}" + (f"?{query}" if query else ""))
+        return _moved(f"{scheme}://{cid_text(cid)}.ipfs.{name}{port}", names, path, query)
     return Place(cid, spelled, names, has_slash, f"/ipfs/{text}")
 
 
-def _of_subdomain(label: str, kind: str, path: str, query: str, parent: str, scheme: str) -> Place | Elsewhere:
-    if kind == "ipns":
-        raise Refusal(501, _MUTABLE, _MUTABLE_HINT)
-    cid, spelled = _content(label, f"/ipfs/{label}", is_label=True)
+def _of_subdomain(label: str, kind: str, path: str, query: str, parent: str, scheme: str) -> Place | Named | Elsewhere:
     names = names_of(path)
+    if kind == "ipns":
+        called = _name(label)
+        if label not in (called, label_of(called)):
+            return _moved(f"{scheme}://{_label(called)}.ipns.{parent}", names, path, query)
+        return at_own_origin(called, path, parent)
+    cid, spelled = _content(label, f"/ipfs/{label}", is_label=True)
     if label != cid_text(cid):  # one content has one origin, however it is spelled
-        tail = path_text(names, has_slash=path.endswith("/") and bool(names)) or "/"
-        return Elsewhere(f"{scheme}://{cid_text(cid)}.ipfs.{parent}{tail}" + (f"?{query}" if query else ""))
+        return _moved(f"{scheme}://{cid_text(cid)}.ipfs.{parent}", names, path, query)
     return Place(cid, spelled, names, path.endswith("/") or not names, parent=parent)
+
+
+def _moved(origin: str, names: Sequence[bytes], path: str, query: str) -> Elsewhere:
+    return Elsewhere(origin + path_text(names, has_slash=path.endswith("/") or not names) + (f"?{query}" if query else ""))
+
+
+def _name(text: str) -> str:
+    name = read_name(text)
+    if name is None:
+        raise Refusal(400, f"not an IPNS or DNSLink name: {text[:80]!r}", "one looks like k51... or example.org")
+    return name
+
+
+def _label(name: str) -> str:
+    label = label_of(name)
+    if len(label) > LABEL_CHARS_MAX:
+        hint = "open it by the gateway's number, as http://127.0.0.1:PORT/ipns/NAME"
+        raise Refusal(400, f"name incompatible with DNS label length limit of {LABEL_CHARS_MAX}", hint)
+    return label
 
 
 def _of_uri(uri: str) -> Elsewhere:
     """What a browser hands over that was told to open ipfs:// here, or a person typed."""
+    if named := re.match(r"(?:ipns://|/ipns/)([^/?#]*)([^?#]*)", uri):
+        return Elsewhere(f"/ipns/{_name(named[1])}{path_text(names_of(named[2]))}")
     try:
         link = parse_link(uri)
     except InputError as error:
@@ -168,7 +228,7 @@ def names_of(path: str) -> tuple[bytes, ...]:
     return names
 
 
-def _split_host(host: str) -> tuple[str, str]:
+def split_host(host: str) -> tuple[str, str]:
     """The name in small letters, and the port with its colon."""
     name, colon, port = host.rpartition(":")
     if colon and port.isdecimal():

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
+from dds.gateway import headers
 from dds.gateway.address import Elsewhere
 from dds.gateway.archives import car, raw_block, tar
 from dds.gateway.data import data_block
@@ -31,9 +33,14 @@ async def answer(asked: Asked, contents: Contents, refused: Refused, stack: Asyn
         raise Refusal(412, "this content is not at hand, and was to be had only if it is")
     held, root = await stack.enter_async_context(contents.reading(place.root))
     reading = Reading(held, Step(place.spelled, root), refused, contents.saw)
+    if place.base:
+        top = (await reading.find(place.base)).end
+        reading, asked = reading.at(top), replace(asked, place=replace(place, root=top.ref.cid, spelled=top.spelled, base=()))
     found = await _answer(asked, reading)
     if isinstance(found, Answer):
         found.parts = reading.checked
+        if place.name:
+            found.headers["Cache-Control"] = headers.for_seconds(place.ttl_s)
     return found
 
 

@@ -43,6 +43,8 @@ def car(asked: Asked, reading: Reading, found: Found) -> Answer:
         return Answer(304, made)
 
     async def pieces() -> Pieces:
+        if wanted.scope != "all":
+            await reading.block(found.end.ref)  # who asks so goes on to what it links to
         async with contextlib.aclosing(car_blocks(found, wanted, reading.fetch)) as blocks:
             head = car_header([found.steps[0].spelled])  # goes out with the first block: without that there is no answer
             async for cid, block in blocks:

@@ -31,6 +31,11 @@ CORS: Final = {
 }
 
 
+def for_seconds(seconds: int) -> str:
+    """Cache-Control of what may change."""
+    return f"public, max-age={seconds}"
+
+
 def matches_etag(if_none_match: str, etag: str) -> bool:
     """Whether the client has what `etag` names; weak ones are as good here."""
     bare = etag.removeprefix("W/")

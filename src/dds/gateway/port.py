@@ -31,6 +31,15 @@ Door = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 Refused = Callable[[CID], tuple[int, str] | None]
 
 
+def host_of(request: web.BaseRequest) -> str:
+    """By which the asker has come, with its port."""
+    return request.headers.get("X-Forwarded-Host") or request.headers.get("Host") or ""
+
+
+def scheme_of(request: web.BaseRequest) -> str:
+    return "https" if request.headers.get("X-Forwarded-Proto", "").lower() == "https" else "http"
+
+
 def refused_by(operator: RefusedList) -> Refused:
     """By what `dds node refuse` and the operator's editor have put on the list: it counts from the next request on."""
 

@@ -14,6 +14,7 @@ from dds.primitives.errors import (
     NotFoundError,
     PeerTimeout,
     RemoteError,
+    StorageError,
     UnavailableError,
 )
 
@@ -23,6 +24,7 @@ _BY_KIND: Final = (  # the first that fits
     (NoEntryError | NotFoundError, HTTPStatus.NOT_FOUND),
     (IntegrityError | BadBytesError, HTTPStatus.BAD_GATEWAY),
     (FormatError, HTTPStatus.NOT_FOUND),  # a DAG that leads nowhere
+    (StorageError, HTTPStatus.SERVICE_UNAVAILABLE),
     (PeerTimeout, HTTPStatus.GATEWAY_TIMEOUT),
     (UnavailableError | RemoteError, HTTPStatus.BAD_GATEWAY),
 )

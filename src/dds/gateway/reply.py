@@ -6,7 +6,8 @@ Decides the headers of any answer about content, when a client has it already, a
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from dds.gateway import headers
 from dds.gateway.address import Place, fields_of
@@ -19,16 +20,25 @@ from dds.primitives.cid import CID
 Pieces = AsyncGenerator[bytes, None]
 
 
+class Span(NamedTuple):
+    """Bytes [start, stop) of a file, and what gives any of them."""
+
+    read: Callable[[int, int], Pieces]
+    start: int
+    stop: int
+
+
 @dataclass(slots=True)
 class Answer:
     """`body`: the bytes, or what makes them; nothing runs before it is iterated. `size`: None where it is not known yet.
-    `parts`: what it was made of, as far as an operator might refuse it."""
+    `parts`: what it was made of, as far as an operator might refuse it. `span`: the body once more, where it is of a file."""
 
     status: int
     headers: dict[str, str]
     body: bytes | Pieces = b""
     size: int | None = None
     parts: Sequence[CID] = ()
+    span: Span | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,17 +99,17 @@ def part_of(asked: Asked, made: dict[str, str], size: int, read: Callable[[int, 
     text = asked.header("range")
     span = read_range(text, asked.header("if-range"), made["ETag"], size) if text else None
     if span is None:
-        return Answer(200, made, read(0, size), size)
+        return Answer(200, made, read(0, size), size, span=Span(read, 0, size))
     start, stop = span
     made["Content-Range"] = f"bytes {start}-{stop - 1}/{size}"
-    return Answer(206, made, read(start, stop), stop - start)
+    return Answer(206, made, read(start, stop), stop - start, span=Span(read, start, stop))
 
 
 def part_of_block(asked: Asked, made: dict[str, str], block: bytes) -> Answer:
     async def read(start: int, stop: int) -> Pieces:
         yield block[start:stop]
 
-    return part_of(asked, made, len(block), read)
+    return replace(part_of(asked, made, len(block), read), span=None)  # it is in memory, however it is sent
 
 
 def not_in(form: Form) -> Refusal:

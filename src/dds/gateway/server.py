@@ -1,8 +1,7 @@
 """The gateway's server: HTTP/1.1 on one address, for browsers and tools, reading only.
 
 Decides how much at a time, how long anybody may take, and what is told when something fails. Does not decide what is answered
-(answers.py). A reader that takes nothing is let go after a while; until then it holds one piece of what it reads, which all
-readers of the same place share.
+(answers.py). A reader that takes nothing is let go after a while; what it holds until then: file_streams.py.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import socket
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -18,25 +18,44 @@ from typing import Final, Self
 from aiohttp import web
 
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere, Front, is_of_content, read_address
+from dds.gateway.address import (
+    Elsewhere,
+    Front,
+    Named,
+    Place,
+    at_own_origin,
+    fields_of,
+    is_of_content,
+    read_address,
+    split_host,
+)
 from dds.gateway.answers import answer
+from dds.gateway.file_streams import FileStreams
+from dds.gateway.formats import Form, read_form
 from dds.gateway.kept import SMALL_BYTES_MAX, KeptAnswers, Request
+from dds.gateway.name_text import is_dns_name
+from dds.gateway.names import Names
 from dds.gateway.pages import error_page, front_page
-from dds.gateway.port import Contents, Door, Refused, nothing_refused
+from dds.gateway.port import Contents, Door, Refused, host_of, nothing_refused, scheme_of
 from dds.gateway.ranges import NotInFile
+from dds.gateway.record_answer import record_answer
 from dds.gateway.refusal import RETRY_AFTER_S, Refusal, refusal_of
 from dds.gateway.reply import Answer, Asked, Pieces
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.units import KIB
 
-REQUESTS_MAX: Final = 1024  # under way at once; more are told to come back
-STREAMS_MAX: Final = 256  # of them, that are too long for memory: a reader who is slow holds some 1.5 MiB
+REQUESTS_MAX: Final = 3072  # under way at once; more are told to come back
+STREAMS_MAX: Final = 2048  # of them, that are too long to be sent in one piece
+HELD_MAX: Final = 256  # of those, that are no files: blocks and archives stay in memory while their readers are slow
+BACKLOG: Final = 1024  # connections that wait to be taken
+UNSENT_BYTES_MAX: Final = 64 * KIB  # in the kernel for one reader among many; by itself it takes some MiB
 ANSWER_S: Final = 120.0  # until the first byte
 STALLED_S: Final = 60.0  # without taking a byte
 IDLE_S: Final = 75.0  # of a connection without a request
 LINE_BYTES_MAX: Final = 8 * KIB
 HEADERS_MAX: Final = 100
 SPECIAL: Final = ("Range", "If-None-Match", "Cache-Control", "Service-Worker")  # headers that change an answer
+CHECKED: Final = (Form.RAW, Form.CAR, Form.IPNS_RECORD)  # by programs; no browser runs them
 DOMAINS: Final = ("localhost",)  # browsers lead each name below it to this machine
 
 _log = logging.getLogger(__name__)
@@ -54,7 +73,7 @@ class Times:
 
 class Gateway:
     """Answers requests; `domains`: below which each content has an origin of its own. `doors`: who answers what is no content,
-    by the first name of the path; never in the origin of a content."""
+    by the first name of the path; never in the origin of a content. `names`: what is known under /ipns/."""
 
     def __init__(
         self,
@@ -63,14 +82,16 @@ class Gateway:
         domains: Collection[str] = DOMAINS,
         refused: Refused = nothing_refused,
         doors: Mapping[str, Door] | None = None,
+        names: Names | None = None,
         times: Times | None = None,
         requests_max: int = REQUESTS_MAX,
         streams_max: int = STREAMS_MAX,
     ) -> None:
         self._contents, self._refused, self._kept = contents, refused, KeptAnswers(refused)
-        self._domains, self._times, self._requests_max = frozenset(domains), times or Times(), requests_max
+        self._domains, self._times, self._requests_max = tuple(domains), times or Times(), requests_max
         self._streams_max, self._doors = streams_max, doors or {}
-        self._under_way = self._streams = 0
+        self._names, self._files = names or Names(), FileStreams()
+        self._under_way = self._streams = self._held = 0
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if self._under_way >= self._requests_max:
@@ -83,15 +104,24 @@ class Gateway:
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
+            host = host_of(request)
+            site = await self._site(host)
             door = self._doors.get(request.path[1:].partition("/")[0])
-            if door is not None and not is_of_content(_host(request), self._domains):
+            if door is not None and not site and await self._is_own_origin(request):
                 return await door(request)
             if request.method == "OPTIONS":
                 return web.Response(status=204, headers={**headers.CORS, "Allow": "GET, HEAD, OPTIONS"})
             if request.method not in ("GET", "HEAD"):
                 raise Refusal(405, "this gateway is for reading only")
-            async with asyncio.timeout(self._times.answer_s):
-                found = await self._find(request)
+            known = request.headers
+            same = Request(request.raw_path, host, known.get("Accept", ""))
+            is_plain = request.method == "GET" and not site and not any(map(known.__contains__, SPECIAL))
+            found: Answer | Elsewhere | None = self._kept.get(same) if is_plain else None
+            if found is None:
+                async with asyncio.timeout(self._times.answer_s):
+                    found = await self._find(request, site)
+                if is_plain and isinstance(found, Answer):
+                    self._kept.keep(same, found)
         except Refusal as refusal:
             return _refused(request, refusal)
         except DDSError as error:
@@ -102,15 +132,40 @@ class Gateway:
             return web.Response(status=found.status, headers={**headers.CORS, "Location": found.location})
         return await self._send(request, found)
 
-    async def _find(self, request: web.BaseRequest) -> Answer | Elsewhere:
+    async def _site(self, host: str) -> str:
+        """The host's name, where that stands for a content by a DNSLink; else nothing."""
+        name = split_host(host)[0]
+        if name in self._domains or not is_dns_name(name) or is_of_content(name, self._domains):
+            return ""
+        async with asyncio.timeout(self._times.answer_s):
+            return name if await self._names.link(name) else ""
+
+    async def _is_own_origin(self, request: web.BaseRequest) -> bool:
+        """By Host too: a content's script may say X-Forwarded-Host as it likes."""
+        for host in {host_of(request), request.headers.get("Host", "")}:
+            if is_of_content(host, self._domains) or await self._site(host):
+                return False
+        return True
+
+    def _address(self, request: web.BaseRequest, site: str, form: Form) -> Place | Named | Elsewhere | Front:
+        target = request.raw_path if request.raw_path.startswith("/") else request.rel_url.raw_path_qs  # as sent to a proxy
+        host = host_of(request)
+        name, port = split_host(host)
+        if site:
+            return at_own_origin(site, target, (self._domains or DOMAINS)[0] + port)
+        stays = form in CHECKED and name in self._domains  # it needs no origin, and not all who want it follow to one
+        return read_address(target, host, () if stays else self._domains, scheme_of(request))
+
+    async def _find(self, request: web.BaseRequest, site: str) -> Answer | Elsewhere:
         """The answer, with the first of its bytes there if it has any: what fails up to then is told as it should be."""
-        known, host = request.headers, _host(request)
-        same = Request(request.raw_path, host, known.get("Accept", ""))
-        is_plain = request.method == "GET" and not any(name in known for name in SPECIAL)
-        if is_plain and (kept := self._kept.get(same)) is not None:
-            return kept
-        scheme = "https" if known.get("X-Forwarded-Proto", "").lower() == "https" else "http"
-        place = read_address(request.raw_path, host, self._domains, scheme)
+        known, query = request.headers, request.raw_path.partition("?")[2]
+        fields = fields_of(query)
+        form = read_form(fields, known.get("Accept", "")).form
+        place = self._address(request, site, form)
+        if isinstance(place, Named):
+            if form is Form.IPNS_RECORD and not place.names:
+                return record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
+            place = await self._names.place(place)
         if isinstance(place, Front):
             page = front_page()
             made = {"Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": headers.OWN_PAGE}
@@ -120,7 +175,7 @@ class Gateway:
         if known.get("Service-Worker") == "script" and not place.is_isolated:
             raise Refusal(400, "no service worker runs where contents share one origin", "open the content at its own one")
         wanted = {name.lower(): value for name, value in known.items()}
-        asked = Asked(place, request.raw_path.partition("?")[2], wanted, is_head=request.method == "HEAD")
+        asked = Asked(place, query, wanted, is_head=request.method == "HEAD")
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
             if isinstance(found, Answer) and not isinstance(found.body, bytes) and not asked.is_head:
@@ -128,9 +183,7 @@ class Gateway:
                     async with contextlib.aclosing(found.body) as pieces:
                         found.body = b"".join([piece async for piece in pieces])
                 else:
-                    found.body = await _begun(found.body)
-        if is_plain and isinstance(found, Answer):
-            self._kept.keep(same, found)
+                    found.body = await _begun(found.body if found.span is None else self._files.pieces(found.span))
         return found
 
     async def _send(self, request: web.BaseRequest, found: Answer) -> web.StreamResponse:
@@ -141,11 +194,15 @@ class Gateway:
         if isinstance(found.body, bytes) or request.method == "HEAD":
             await response.prepare(request)
             return response
+        is_held = found.span is None
         self._streams += 1
+        self._held += is_held
         try:
             async with contextlib.aclosing(found.body) as pieces:
-                if self._streams > self._streams_max:
+                if self._streams > self._streams_max or (is_held and self._held > HELD_MAX):
                     return _refused(request, _busy())
+                if self._files.is_crowded:
+                    _keep_little_unsent(request.transport)
                 await response.prepare(request)
                 with _Patience(request.transport, self._times.stalled_s) as patience:
                     async for piece in pieces:
@@ -157,6 +214,7 @@ class Gateway:
                 request.transport.abort()  # the only way to say that this is not all
         finally:
             self._streams -= 1
+            self._held -= is_held
         return response
 
 
@@ -191,23 +249,25 @@ class _Patience:
 
 async def _begun(pieces: Pieces) -> Pieces:
     """The same, with its first piece there."""
-    try:
-        first = await anext(pieces, b"")
-    except BaseException:
-        await pieces.aclose()
-        raise
 
     async def all_() -> Pieces:
         async with contextlib.aclosing(pieces):
-            yield first
+            piece = await anext(pieces, b"")
+            yield b""
+            yield piece
             async for piece in pieces:
                 yield piece
 
-    return all_()
+    begun = all_()
+    await anext(begun)  # from here on, closing it closes `pieces`
+    return begun
 
 
-def _host(request: web.BaseRequest) -> str:
-    return request.headers.get("X-Forwarded-Host") or request.headers.get("Host") or ""
+def _keep_little_unsent(transport: asyncio.Transport | None) -> None:
+    connection = None if transport is None else transport.get_extra_info("socket")
+    if connection is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        with contextlib.suppress(OSError):
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
 
 
 def _busy() -> Refusal:
@@ -260,7 +320,7 @@ async def serving(gateway: Gateway, host: str, *ports: int) -> AsyncIterator[int
 async def _bound(runner: web.ServerRunner, host: str, ports: Sequence[int]) -> int:
     for port in ports:
         try:
-            await web.TCPSite(runner, host, port).start()
+            await web.TCPSite(runner, host, port, backlog=BACKLOG).start()
         except OSError as error:
             if port != ports[-1]:
                 continue

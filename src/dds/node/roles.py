@@ -71,8 +71,9 @@ def make_dialback(node: NodeContext) -> DialbackHost:
 
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     """Of the home's own daemon: its origin, and all that it does for the home, that one too."""
+    gateway = _make_gateway(node)
     if "origin" not in node.config.roles:
-        return None, []
+        return None, gateway
     from dds.node.home.knowing import Knowing
     from dds.node.home.mending import Mending
     from dds.node.home.renewing import Renewing
@@ -93,7 +94,16 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         watching,
         Renewing(session, watching),
         Knowing(node.peers, home.known_nodes_file),
+        *gateway,
     ]
+
+
+def _make_gateway(node: NodeContext) -> list[Part]:
+    if "gateway" not in node.config.roles:
+        return []
+    from dds.node.home.gateway import GatewayPart
+
+    return [GatewayPart(node.config, node.files)]
 
 
 def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:

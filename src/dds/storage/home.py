@@ -9,6 +9,7 @@
       spool/           data space of uploads in progress
       terms/           how long puts are paid for where nobody says otherwise (storage/standing_terms.py)
       policy.toml      which class a put gets, where somebody has written one (storage/policy_file.py)
+      names/           what names under /ipns/ stand for, as the gateway's operator says (gateway/names.py)
       repairs          what its daemon repairs (storage/repair_notes.py); a node has one, too
       node/            one node, if this home runs one: node.toml, node.key, store/, origin/, edge/, node.log, ports.json,
                        state.json
@@ -46,6 +47,7 @@ HOME_VARIABLE: Final = "DDS_HOME"
 PORTS_NAME: Final = "ports.json"
 PRIVATE_DIRECTORY_MODE: Final = 0o700
 BOOTSTRAP_COUNT_MAX: Final = 1024
+DOMAINS_COUNT_MAX: Final = 64
 DAY_S: Final = 86_400
 TIME_S_MAX: Final = 3650 * DAY_S
 
@@ -95,6 +97,14 @@ Relays = Annotated[tuple[Relay, ...], msgspec.Meta(max_length=2)]
 RoundTrip = Annotated[int, msgspec.Meta(ge=0, le=10_000)]  # milliseconds
 ArchiveDays = Annotated[int, msgspec.Meta(ge=0, le=ARCHIVE_AFTER_DAYS_MAX)]
 Peers = Annotated[tuple[NodeAddress, ...], msgspec.Meta(max_length=BOOTSTRAP_COUNT_MAX)]
+Domain = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9._-]{1,253}\Z", description="a name in the DNS, example.net")]
+DnsResolver = Annotated[
+    str,
+    msgspec.Meta(
+        pattern=r"^(system|[0-9A-Fa-f.:\[\]]{2,53})?\Z",
+        description='"system", or the IP address of a DNS resolver, perhaps with a port ("" stands for none)',
+    ),
+]
 Hosts = Annotated[tuple[HostPort, ...], msgspec.Meta(max_length=BOOTSTRAP_COUNT_MAX)]
 
 
@@ -162,6 +172,10 @@ class NodeConfig:
     simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
     lan: bool = False  # be found, and look for others, on the local network that `host` is on
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+    gateway_host: Host = "127.0.0.1"  # bound by the role gateway
+    gateway_port: Port = 8080  # 0: any free one, at each start
+    gateway_domains: Annotated[tuple[Domain, ...], msgspec.Meta(max_length=DOMAINS_COUNT_MAX)] = ()  # names that lead to it
+    gateway_dns: DnsResolver = ""  # who is asked for DNSLink names
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,6 +330,10 @@ class Home:
     @property
     def policy_file(self) -> Path:
         return self.root / "policy.toml"
+
+    @property
+    def names_dir(self) -> Path:
+        return self.root / "names"
 
     @property
     def spool_dir(self) -> Path:

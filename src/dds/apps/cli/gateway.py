@@ -21,6 +21,10 @@ DomainOption = Annotated[
     list[str] | None,
     typer.Option("--domain", metavar="NAME", help="A name that leads here: each content gets an address CID.ipfs.NAME."),
 ]
+DnsOption = Annotated[
+    str,
+    typer.Option("--dns", metavar="RESOLVER", help="Ask it for DNSLink names: 'system', or IP[:PORT].", show_default=False),
+]
 
 
 def app() -> typer.Typer:
@@ -30,7 +34,9 @@ def app() -> typer.Typer:
     return made
 
 
-def run(session: Session, host: HostOption = "127.0.0.1", port: PortOption = None, domain: DomainOption = None) -> None:
+def run(
+    session: Session, host: HostOption = "127.0.0.1", port: PortOption = None, domain: DomainOption = None, dns: DnsOption = ""
+) -> None:
     """Serve contents over HTTP until it is interrupted. For reading only."""
 
     async def work(client: Client) -> None:
@@ -38,7 +44,7 @@ def run(session: Session, host: HostOption = "127.0.0.1", port: PortOption = Non
 
         from dds.gateway.hosting import Settings, hosting
 
-        settings = Settings(host, (PORT, 0) if port is None else (port,), domain or ())
+        settings = Settings(host, (PORT, 0) if port is None else (port,), domain or (), dns)
         async with hosting(client, session.open_home(), settings) as bound:
             address = f"http://{_name(host)}:{bound}"
             session.result({"address": address, "host": host, "port": bound}, address)

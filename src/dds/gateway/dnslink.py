@@ -1,0 +1,87 @@
+"""DNSLink: the path that the TXT record of `_dnslink.NAME` names.
+
+Decides whom to ask, how patiently, and for how long an answer is kept. The resolver is believed: DNSSEC is its business.
+Source: the IPFS specification of the DNSLink gateway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from ipaddress import ip_address
+from typing import Final
+
+import dns.asyncresolver
+import dns.exception
+import dns.resolver
+
+from dds.gateway.names import Pointer
+from dds.gateway.refusal import Refusal
+from dds.primitives.errors import ConfigError, InputError
+from dds.storage.clock import wall_clock_ms
+from dds.storage.home import parse_host_port
+
+SYSTEM: Final = "system"
+DNS_PORT: Final = 53
+ASK_S: Final = 10.0
+ASKED_AT_ONCE: Final = 32
+KEPT_MAX: Final = 4096
+KEPT_S_MAX: Final = 3600
+ABSENT_S: Final = 30  # for so long a name without a link is not asked for again
+PATH_BYTES_MAX: Final = 2048
+_MARK: Final = b"dnslink="
+
+
+class DnsLinks:
+    def __init__(self, server: str, clock_ms: Callable[[], int] = wall_clock_ms) -> None:
+        """`server`: "system", or a resolver's IP address, with a port or without.
+
+        Raises:
+            ConfigError: it is neither, or the system names none.
+        """
+        self._resolver, self._clock_ms = _resolver(server), clock_ms
+        self._room = asyncio.Semaphore(ASKED_AT_ONCE)
+        self._kept: dict[str, tuple[str, int]] = {}  # the path or nothing, and until when; the oldest first
+
+    async def find(self, name: str) -> Pointer | None:
+        """
+        Raises:
+            Refusal: the resolver does not say whether there is one.
+        """
+        now_s = self._clock_ms() // 1000
+        path, until_s = self._kept.get(name, ("", now_s))
+        if not 0 < until_s - now_s <= KEPT_S_MAX:
+            async with self._room:
+                path, ttl_s = await self._ask(name)
+            until_s = now_s + min(ttl_s, KEPT_S_MAX)
+            self._kept.pop(name, None)
+            self._kept[name] = path, until_s
+            if len(self._kept) > KEPT_MAX:
+                del self._kept[next(iter(self._kept))]
+        return Pointer(path, until_s - now_s) if path else None
+
+    async def _ask(self, name: str) -> tuple[str, int]:
+        try:
+            answer = await self._resolver.resolve(f"_dnslink.{name}.", "TXT", lifetime=ASK_S)
+        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+            return "", ABSENT_S
+        except dns.exception.DNSException as error:
+            status = 504 if isinstance(error, dns.exception.Timeout) else 502
+            raise Refusal(status, f"the DNS does not say what {name} stands for", "try again") from None
+        texts = (b"".join(record.strings).strip() for record in answer)
+        paths = [text.removeprefix(_MARK) for text in texts if text.startswith((_MARK + b"/ipfs/", _MARK + b"/ipns/"))]
+        first = min((path for path in paths if len(path) <= PATH_BYTES_MAX), default=b"")
+        return first.decode("utf-8", "replace"), answer.chaining_result.minimum_ttl
+
+
+def _resolver(server: str) -> dns.asyncresolver.Resolver:
+    try:
+        resolver = dns.asyncresolver.Resolver(configure=server == SYSTEM)
+        if server != SYSTEM:
+            has_port = server.count(":") == 1 or server.startswith("[")
+            host, resolver.port = parse_host_port(server) if has_port else (server, DNS_PORT)
+            resolver.nameservers = [str(ip_address(host))]
+    except (ValueError, InputError, dns.exception.DNSException):
+        hint = f"name one by its IP address, as 127.0.0.1:{DNS_PORT}, or this machine's by {SYSTEM!r}"
+        raise ConfigError(f"there is no DNS resolver {server[:80]!r}", hint=hint) from None
+    return resolver

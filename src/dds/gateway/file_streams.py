@@ -1,0 +1,62 @@
+"""Long files on their way to readers, who may be many and slow.
+
+A stream holds the block that it is at, the nodes above that, and what is read ahead. Only the first readers get one. For each
+further reader a portion of the file is laid into a temporary file and sent from there in small pieces: that takes next to no
+memory, and nothing is fetched, or paid for, twice. Decides who is served which way; a reader moves up when there is room.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import tempfile
+from typing import IO, Final
+
+from dds.gateway.reply import Pieces, Span
+from dds.primitives.units import KIB, MIB
+from dds.storage.fileops import disk_errors
+
+IN_MEMORY_MAX: Final = 32
+FILLING_MAX: Final = 16  # portions that are being fetched at once
+PORTION_BYTES_FIRST: Final = MIB  # portions end at multiples of it, as the blocks of most files do
+PORTION_BYTES_MAX: Final = 4 * MIB
+PIECE_BYTES: Final = 32 * KIB
+
+
+class FileStreams:
+    def __init__(self) -> None:
+        self._in_memory = 0
+        self._filling = asyncio.Semaphore(FILLING_MAX)
+
+    @property
+    def is_crowded(self) -> bool:
+        return self._in_memory >= IN_MEMORY_MAX
+
+    async def pieces(self, span: Span) -> Pieces:
+        """
+        Raises:
+            StorageError: there is no room for a portion. Whatever reading raises.
+        """
+        at, portion = span.start, PORTION_BYTES_FIRST
+        while self.is_crowded:
+            until = min(span.stop, at - at % PORTION_BYTES_FIRST + portion)
+            with disk_errors("laying aside what a reader is to get"), tempfile.TemporaryFile() as file:
+                await self._fill(file, span.read(at, until))
+                while piece := file.read(PIECE_BYTES):
+                    yield piece
+            if until == span.stop:
+                return
+            at, portion = until, min(2 * portion, PORTION_BYTES_MAX)
+        self._in_memory += 1
+        try:
+            async with contextlib.aclosing(span.read(at, span.stop)) as pieces:
+                async for piece in pieces:
+                    yield piece
+        finally:
+            self._in_memory -= 1
+
+    async def _fill(self, file: IO[bytes], pieces: Pieces) -> None:
+        async with self._filling, contextlib.aclosing(pieces):
+            async for piece in pieces:
+                await asyncio.to_thread(file.write, piece)
+        file.seek(0)

@@ -1,0 +1,45 @@
+"""The role `gateway`: the node serves what `dds gateway run` would in its home, for as long as it runs.
+
+Decides that this is a job and no condition of the start: while the network does not answer, or the port is taken, the node does
+all else, logs why, and tries again. Source: docs/manual/node.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from dds.client.client import open_client
+from dds.gateway.hosting import Settings, hosting
+from dds.node.part import Job, Part
+from dds.runtime.logs import event
+from dds.storage.home import Home, NodeConfig, NodeHome
+
+_log: Final = logging.getLogger("dds.node")
+
+
+class GatewayPart(Part):
+    def __init__(self, config: NodeConfig, files: NodeHome) -> None:
+        self._settings = Settings(config.gateway_host, (config.gateway_port,), config.gateway_domains, config.gateway_dns)
+        self._files, self._port = files, 0
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"gateway": self._serve}
+
+    def health(self) -> Mapping[str, object]:
+        return {"gateway": {"serving": bool(self._port), "port": self._port}}
+
+    async def _serve(self) -> None:
+        home = Home(self._files.root.parent)
+        if home.node != self._files:
+            event(_log, logging.WARNING, "no gateway: this is not the node of a home")
+            return
+        async with open_client(home) as client, hosting(client, home, self._settings) as port:
+            event(_log, logging.INFO, "gateway serves", host=self._settings.host, port=port)
+            self._port = port
+            try:
+                await asyncio.Event().wait()
+            finally:
+                self._port = 0
