@@ -206,6 +206,7 @@ async def test_the_gateway_names_itself_as_provider_of_what_it_serves() -> None:
         own = {"Schema": "peer", "ID": peer_text(KEY), "Addrs": [address], "Protocols": ["transport-ipfs-gateway-http"]}
         assert await found(asked) == await found(f"/routing/v1/peers/{NAME}") == [own]
         assert (await browser.get(asked, Accept="application/x-ndjson")).text == json.dumps(own) + "\n"
+        assert await found(asked, host=f"localhost:{browser.port}") == [own]
         behind = await found(asked + "?filter-addrs=tls", X_Forwarded_Host="gw.test", X_Forwarded_Proto="https")
         assert behind[0]["Addrs"] == ["/dns/gw.test/tcp/443/https"]
         assert (await found(asked, host="[::1]:81"))[0]["Addrs"] == ["/ip6/::1/tcp/81/http"]

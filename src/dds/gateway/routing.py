@@ -117,6 +117,8 @@ def _headers(keep_s: int) -> dict[str, str]:
 
 def _multiaddr(request: web.BaseRequest) -> str:
     (name, port), scheme = split_host(host_of(request)), scheme_of(request)
+    if (name, scheme) == ("localhost", "http"):  # without TLS boxo dials numbers only
+        name = "::1" if request.remote == "::1" else "127.0.0.1"
     try:
         number = ip_address(name.strip("[]"))
         where = f"ip{number.version}/{number}"
