@@ -12,11 +12,10 @@ import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from dds.client.class_choice import Choice, Explanation, choose_class, explain_put
+from dds.client.class_choice import Explanation
 from dds.client.find.network import Network, open_network
 from dds.client.links import link_text
 from dds.client.mend.contents import Repair
@@ -27,7 +26,7 @@ from dds.client.pay.adopting import Adoption, find_adopted
 from dds.client.pay.care import Seen, look
 from dds.client.pay.content_removal import Removal, RemovalPlan
 from dds.client.pay.content_term import add_term, tell_end, tell_unpaid
-from dds.client.pay.contract_desk import ContractDesk, open_desk
+from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.home_list import HomeList, list_rows
 from dds.client.pay.home_terms import LIST_PATIENCE_S, all_contents, look_at_terms
@@ -44,29 +43,23 @@ from dds.client.read.paths import check_kept
 from dds.client.read.private import Key, PlainContents, find_envelope
 from dds.client.read.single_blocks import SingleBlocks
 from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult
+from dds.client.storing import Storing, on_network
 from dds.client.write.held import give_up, held_here, hint_of, removal_of_held, send_held
-from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
-from dds.client.write.origin_client import OriginClient
-from dds.client.write.private import PrivateSource
-from dds.client.write.put import KeptSource, Put, Source
+from dds.client.write.importing import ImportedRoot
 from dds.content.block import Ref
 from dds.content.private import Envelope, Keys
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry
+from dds.erasure.geometry import class_geometry
 from dds.ledger.records import SEGMENTS
-from dds.placement.policy import Facts
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, PrivateError
 from dds.primitives.foreign_cid import inline_block, kept_cid
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.keys import SEED_BYTES, SigningKey
-from dds.protocol.quote import packed_bytes_max
 from dds.storage.care_notes import Private
 from dds.storage.catalog import Catalog, ContentNote
 from dds.storage.home import ClientConfig, Home, in_region
 from dds.storage.known_nodes import load_known_nodes
 from dds.storage.named_path import readable
-from dds.storage.policy_file import load_policy
-from dds.storage.source import SourceOptions, measure_dag
 from dds.storage.standing_terms import StandingTerms
 from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_freed_memory
 from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
@@ -86,6 +79,7 @@ class Client:
         self.network = network
         self._catalog, self._home = catalog, home
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
+        self._storing = Storing(network, catalog, home, self._claims, self._standing)
         self._plain = PlainContents()
         self._contents = HeldContents(network, self._holders, catalog)
         self._blocks = SingleBlocks(self._contents)
@@ -112,51 +106,10 @@ class Client:
             ConfigError: the home's rule file of class policy does not hold.
             NotEnoughNodes: too few nodes took their fragments; running it again resumes where it stopped.
         """
+        options = options or PutOptions()
+        salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
         with readable(source) as opened:
-            return await self._put(opened, options or PutOptions(), progress, total_bytes, confirm)
-
-    async def _put(
-        self,
-        source: Path | BinaryIO,
-        options: PutOptions,
-        progress: Callable[[Progress], None],
-        total_bytes: int | None,
-        confirm: Confirm,
-    ) -> PutResult:
-        self._catalog.check_writable()
-        choice = await self._choose(source, options)
-        store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
-        if not options.private and options.key_of is None:
-            result = await store(source, choice.options)
-        else:
-            salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
-            private = PrivateSource(source, choice.options, self.keys, salt, progress)
-            async with private.prepared(self._home.spool_dir) as encrypted:
-                result = await store(encrypted, private.options)
-            plain, link = private.plain, link_text(result.content, self.keys.key_of(private.salt))
-            note = Private(private.salt, plain.kind, plain.content_bytes)
-            await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
-            result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
-        return replace(result, notes=[*choice.notes, *result.notes])
-
-    async def _store(
-        self,
-        source: Source,
-        options: PutOptions,
-        progress: Callable[[Progress], None],
-        total_bytes: int | None,
-        confirm: Confirm,
-    ) -> PutResult:
-        desk = self._desk(options, confirm)
-        packed_bytes = None if desk is None else await dag_bytes(source, options)
-        if options.ack == "all" or isinstance(source, KeptSource):
-            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk)
-            result = await put.run(source, total_bytes, packed_bytes)
-        else:
-            if desk is not None and not confirm(await desk.offer(packed_bytes)):
-                raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
-            result = await OriginClient(self._home, self.network.client).put(source, options, progress)
-        return replace(result, link=link_text(result.content))
+            return await self._storing.put(opened, options, progress, total_bytes, confirm, salt)
 
     @property
     def keys(self) -> Keys:
@@ -200,17 +153,9 @@ class Client:
             InputError, SourceChangedError: about the source or the options.
             ConfigError: the home's rule file does not hold.
         """
-        choice = await self._choose(source, options or PutOptions())
-        found = await explain_put(source, choice)
-        desk = self._desk(choice.options, accept)
-        if desk is None:
-            return found
-        try:
-            return replace(found, offer=await desk.offer(found.packed_bytes))
-        except InputError as error:  # the price is above the limit, or the account has too little
-            return replace(found, no_offer=error.message)
+        return await self._storing.explain(source, options or PutOptions())
 
-    async def import_car(
+    def import_car(
         self,
         source: Path | BinaryIO,
         options: PutOptions | None = None,
@@ -225,29 +170,7 @@ class Client:
             InputError: blocks are missing, or nothing in it says where a DAG begins. FormatError: it is no CAR, or damaged.
             As `put` does.
         """
-        self._catalog.check_writable()
-        if options is not None and (options.private or options.key_of is not None):
-            raise InputError("a CAR file is stored under its own root, which cannot be private", hint="put the file itself")
-        async with read_car(source, self._home.spool_dir, progress) as dags:
-            for dag in dags:
-                choice = await self._choose(facts_of_dag(dag), replace(options or PutOptions(), ack="all"))
-                kept = kept_source(dag, choice.options, self.network.key.public)
-                result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
-                yield ImportedRoot(dag.root, replace(result, notes=[*choice.notes, *result.notes]))
-
-    async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions) -> Choice:
-        await self.network.keep_current()
-        policy = await asyncio.to_thread(load_policy, self._home)
-        config = self._home.client_config()
-        has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
-        choice = await choose_class(source, options, policy, has_archive=has_archive)
-        return replace(choice, options=on_network(choice.options, config))
-
-    def _desk(self, options: PutOptions, confirm: Confirm) -> ContractDesk | None:
-        address = self._home.client_config().ledger
-        if not address:
-            return None
-        return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+        return self._storing.import_car(source, options or PutOptions(), progress, confirm)
 
     async def get(
         self,
@@ -573,22 +496,6 @@ class Client:
     async def close(self) -> None:
         """End what is still being asked for contents that were opened. `open_client` does it."""
         await self._contents.close()
-
-
-def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
-    """With the geometry that class archive has on this network: whoever goes on with the put need not know the network's."""
-    if options.class_name != ARCHIVE_CLASS or options.k is not None:
-        return options
-    k, m = ARCHIVES[config.archive]
-    return replace(options, k=k, m=m)
-
-
-async def dag_bytes(source: Source, options: PutOptions) -> int | None:
-    """What a source takes in segments at most, blocks and index rows, from its metadata; None for a stream."""
-    if not isinstance(source, Path):
-        return source.packed_bytes if isinstance(source, KeptSource) else None
-    tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
-    return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)
 
 
 @asynccontextmanager

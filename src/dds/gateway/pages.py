@@ -1,4 +1,4 @@
-"""The pages that the gateway makes itself: a directory's entries, an error, the front page.
+"""The pages that the gateway writes out itself: a directory's entries, a block of data, an error.
 
 Everything that others named is text here, never markup. No scripts, no requests to anybody: one page, light or dark as the
 reader's system is, for a phone and for the keyboard. Does not decide what is listed (listing.py).
@@ -109,19 +109,6 @@ def error_page(status: int, words: str, hint: str) -> bytes:
     if hint:
         body.append(f"<p class=q>{_text(hint)}</p>")
     return _page(f"{status}", body)
-
-
-def front_page(examples: Sequence[str] = ()) -> bytes:
-    """Where a ContentID is typed or pasted."""
-    field = '<input name="uri" aria-label="ContentID or link" placeholder="bafy… or ipfs://…" autofocus required>'
-    return _page(
-        "DDS gateway",
-        [
-            "<h1>DDS gateway</h1>",
-            "<p>Open a file, a directory or a site by its ContentID.</p>",
-            f'<form action="/ipfs/">{field}<button>Open</button></form>',
-        ],
-    )
 
 
 VERSION: Final = hashlib.sha256(STYLE.encode() + FRAME.encode()).hexdigest()[:8]  # of the look: a part of a listing's ETag

@@ -1,4 +1,4 @@
-"""The gateway's server: HTTP/1.1 on one address, for browsers and tools, reading only.
+"""The gateway's server: HTTP/1.1 on one address, for browsers and tools; contents are only read.
 
 Decides how much at a time, how long anybody may take, and what is told when something fails. Does not decide what is answered
 (answers.py). A reader that takes nothing is let go after a while; what it holds until then: file_streams.py.
@@ -35,7 +35,8 @@ from dds.gateway.formats import Form, read_form
 from dds.gateway.kept import SMALL_BYTES_MAX, KeptAnswers, Request
 from dds.gateway.name_text import is_dns_name
 from dds.gateway.names import Names
-from dds.gateway.pages import error_page, front_page
+from dds.gateway.page import assets
+from dds.gateway.pages import error_page
 from dds.gateway.port import Contents, Door, Refused, host_of, nothing_refused, scheme_of
 from dds.gateway.ranges import NotInFile
 from dds.gateway.record_answer import record_answer
@@ -167,9 +168,8 @@ class Gateway:
                 return record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
             place = await self._names.place(place)
         if isinstance(place, Front):
-            page = front_page()
-            made = {"Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": headers.OWN_PAGE}
-            return Answer(200, made, page, len(page))
+            page = assets.page_text("home").encode()
+            return Answer(200, dict(assets.PAGE_HEADERS), page, len(page))
         if isinstance(place, Elsewhere):
             return place
         if known.get("Service-Worker") == "script" and not place.is_isolated:

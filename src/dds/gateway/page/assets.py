@@ -26,6 +26,7 @@ _HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
+PAGE_HEADERS: Final = {**_HEADERS, "Content-Type": "text/html; charset=utf-8"}
 
 
 @cache
@@ -50,8 +51,8 @@ def page_text(name: str) -> str:
     )
 
 
-def page(name: str) -> web.Response:
-    return web.Response(text=page_text(name), content_type="text/html", headers=_HEADERS)
+def reader() -> web.Response:
+    return web.Response(text=page_text("reader"), headers=PAGE_HEADERS)
 
 
 def worker() -> web.Response:

@@ -1,6 +1,6 @@
 """Which request of the pages leads where, and who may make it.
 
-    /  /open/CID/path                     the pages; /open/stream.js lets the second play what it decrypts
+    /open/CID/path                        the reader; /open/stream.js lets it play what it decrypts
     /page/blocks/CONTENT/CID              one block of a content; for pages of any origin, and for the reader on a disk
     /page/network  nodes/ID  contents/CID what all can know
     /page/home/...                        with the token only: the home's list, its links, and storing
@@ -52,7 +52,7 @@ async def page_doors(client: Client, home: Home, refused: Refused) -> AsyncItera
     try:
         async with Observer(home, client=client, contents=False) as observer:
             desk = _Desk(client, home, refused, Figures(client, home, observer), uploads)
-            yield {"": _static, "open": _static, "page": desk.answer}
+            yield {"open": _static, "page": desk.answer}
     finally:
         await cancel_all([tidying])
 
@@ -60,9 +60,7 @@ async def page_doors(client: Client, home: Home, refused: Refused) -> AsyncItera
 async def _static(request: web.BaseRequest) -> web.Response:
     if request.method not in ("GET", "HEAD"):
         raise Refusal(405, "a page can only be read")
-    if request.path == "/open/stream.js":
-        return assets.worker()
-    return assets.page("home" if request.path == "/" else "reader")
+    return assets.worker() if request.path == "/open/stream.js" else assets.reader()
 
 
 class _Desk:

@@ -1,0 +1,139 @@
+"""What comes before a put's first byte, in order: its class, its encryption, its quote, and who sends it, this process or the
+home's daemon. What callers may rely on is said at client.py's methods of the same names; sending is write/put.py's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from dds.client.class_choice import Choice, Explanation, choose_class, explain_put
+from dds.client.find.network import Network
+from dds.client.links import link_text
+from dds.client.pay.contract_desk import ContractDesk, open_desk
+from dds.client.pay.escrow_claims import EscrowClaims
+from dds.client.pay.offers import Confirm, accept
+from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
+from dds.client.write.origin_client import OriginClient
+from dds.client.write.private import PrivateSource
+from dds.client.write.put import KeptSource, Put, Source
+from dds.content.private import Keys
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry
+from dds.placement.policy import Facts
+from dds.primitives.errors import InputError
+from dds.protocol.quote import packed_bytes_max
+from dds.storage.care_notes import Private
+from dds.storage.catalog import Catalog
+from dds.storage.home import ClientConfig, Home
+from dds.storage.policy_file import load_policy
+from dds.storage.source import SourceOptions, measure_dag
+from dds.storage.standing_terms import StandingTerms
+
+
+class Storing:
+    def __init__(self, network: Network, catalog: Catalog, home: Home, claims: EscrowClaims, standing: StandingTerms) -> None:
+        self.network, self._catalog, self._home = network, catalog, home
+        self._claims, self._standing = claims, standing
+
+    async def put(
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+        salt: bytes,
+    ) -> PutResult:
+        """`salt`: of the content that `options.key_of` names."""
+        self._catalog.check_writable()
+        choice = await self._choose(source, options)
+        store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
+        if not options.private and options.key_of is None:
+            result = await store(source, choice.options)
+        else:
+            keys = Keys(self.network.key.seed)
+            private = PrivateSource(source, choice.options, keys, salt, progress)
+            async with private.prepared(self._home.spool_dir) as encrypted:
+                result = await store(encrypted, private.options)
+            plain, link = private.plain, link_text(result.content, keys.key_of(private.salt))
+            note = Private(private.salt, plain.kind, plain.content_bytes)
+            await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
+            result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
+        return replace(result, notes=[*choice.notes, *result.notes])
+
+    async def _store(
+        self,
+        source: Source,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+    ) -> PutResult:
+        desk = self._desk(options, confirm)
+        packed_bytes = None if desk is None else await dag_bytes(source, options)
+        if options.ack == "all" or isinstance(source, KeptSource):
+            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk)
+            result = await put.run(source, total_bytes, packed_bytes)
+        else:
+            if desk is not None and not confirm(await desk.offer(packed_bytes)):
+                raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+            result = await OriginClient(self._home, self.network.client).put(source, options, progress)
+        return replace(result, link=link_text(result.content))
+
+    async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:
+        choice = await self._choose(source, options)
+        found = await explain_put(source, choice)
+        desk = self._desk(choice.options, accept)
+        if desk is None:
+            return found
+        try:
+            return replace(found, offer=await desk.offer(found.packed_bytes))
+        except InputError as error:  # the price is above the limit, or the account has too little
+            return replace(found, no_offer=error.message)
+
+    async def import_car(
+        self, source: Path | BinaryIO, options: PutOptions, progress: Callable[[Progress], None], confirm: Confirm
+    ) -> AsyncGenerator[ImportedRoot, None]:
+        self._catalog.check_writable()
+        if options.private or options.key_of is not None:
+            raise InputError("a CAR file is stored under its own root, which cannot be private", hint="put the file itself")
+        async with read_car(source, self._home.spool_dir, progress) as dags:
+            for dag in dags:
+                choice = await self._choose(facts_of_dag(dag), replace(options, ack="all"))
+                kept = kept_source(dag, choice.options, self.network.key.public)
+                result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
+                yield ImportedRoot(dag.root, replace(result, notes=[*choice.notes, *result.notes]))
+
+    async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions) -> Choice:
+        await self.network.keep_current()
+        policy = await asyncio.to_thread(load_policy, self._home)
+        config = self._home.client_config()
+        has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
+        choice = await choose_class(source, options, policy, has_archive=has_archive)
+        return replace(choice, options=on_network(choice.options, config))
+
+    def _desk(self, options: PutOptions, confirm: Confirm) -> ContractDesk | None:
+        address = self._home.client_config().ledger
+        if not address:
+            return None
+        return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+
+
+def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
+    """With the geometry that class archive has on this network: whoever goes on with the put need not know the network's."""
+    if options.class_name != ARCHIVE_CLASS or options.k is not None:
+        return options
+    k, m = ARCHIVES[config.archive]
+    return replace(options, k=k, m=m)
+
+
+async def dag_bytes(source: Source, options: PutOptions) -> int | None:
+    """What a source takes in segments at most, blocks and index rows, from its metadata; None for a stream."""
+    if not isinstance(source, Path):
+        return source.packed_bytes if isinstance(source, KeptSource) else None
+    tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+    return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)
