@@ -15,7 +15,7 @@ from playwright.async_api import async_playwright, expect
 
 from dds import SyncClient
 from dds.apps.cli import exits
-from dds.primitives.errors import PrivateError
+from dds.primitives.errors import InputError, PrivateError
 from dds.primitives.units import MIB
 from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
 from tests.patience import HANG_S
@@ -143,6 +143,10 @@ def test_the_same_again_costs_nothing_and_a_forgotten_option_publishes_nothing(d
     again = dds.json("put", "--private", album)
     assert (again["link"], again["encoded_bytes"], again["payment"]["segments"]) == (link, 0, 0)
     assert "--public" in dds.error("put", album, code=exits.BAD_INPUT)["hint"]
+    (unfinished := album.parent / "unfinished").write_text(WORDS)
+    assert dds.attempt("put", "--private", "--ack", "local", unfinished), "no daemon runs"
+    with SyncClient(dds.home) as client, pytest.raises(InputError, match="was private"):
+        client.put(unfinished)
     assert link in dds.text("key", "list") and dds.text("key", "link", album.name) == link
     assert f"{album.name}/ (private)" in dds.text("list")
 
@@ -155,7 +159,7 @@ def test_a_backup_from_before_the_put_brings_the_link_back(dds, link, stranger):
 
 
 def test_programs_pipes_and_the_daemon_store_privately_too(dds, link, tmp_path):
-    piped = dds.text("put", "-", "--key-of", link, stdin=b"from a pipe")
+    piped = dds.text("put", "-", "--key-of", "summer-by-the-sea", stdin=b"from a pipe")
     assert piped.partition("#")[2] == link.partition("#")[2]
     (tmp_path / "post").write_text("for friends")
     dds.run("daemon", "start")
@@ -163,6 +167,7 @@ def test_programs_pipes_and_the_daemon_store_privately_too(dds, link, tmp_path):
     assert post in dds.text("key", "list")
     dds.run("daemon", "send")
     dds.run("daemon", "stop")
+    assert dds.text("get", post, "-o", f"{tmp_path}/into/") == f"{tmp_path}/into/post"
     with SyncClient(dds.home) as client:
         assert (client.read(piped), client.read(post, -7)) == (b"from a pipe", b"friends")
         stored = client.put(b"a,b\n", name="t.csv", private=True, max_cost=client.quote(b"a,b\n", private=True).cost)
@@ -205,6 +210,10 @@ async def test_a_browser_opens_the_album_by_its_link_and_tells_the_gateway_nothi
     for picture in range(3):
         await expect(page.locator("img").nth(picture)).to_have_js_property("naturalWidth", 640)
     await page.screenshot(path=tmp_path / "album.png")
+    await page.goto(f"http://localhost:{port}/ipfs/{link.replace('#', '/2.jpg#')}")
+    await page.get_by_role("link", name="Next picture").click()
+    await expect(page.get_by_alt_text("3.jpg")).to_be_visible()
+    await page.get_by_role("link", name=album.name).click()
     await page.get_by_role("link", name="film.mp4").click()
     await seek(page, 100)
     assert "/open/stream/" in await page.locator("video").get_attribute("src")
@@ -268,9 +277,14 @@ async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, po
     await page.locator(".drop").dispatch_event("drop", {"dataTransfer": await page.evaluate_handle(dropped, MARKUP)})
     await expect(page.get_by_role("status")).to_contain_text("at most")
     await page.get_by_label("Readers").select_option("private")
+    await expect(page.get_by_role("button", name="Store privately")).to_be_visible()
+    await page.reload()  # the upload is still there, and still private
     await page.get_by_role("button", name="Store privately").click()
     shared = await page.get_by_label("Link to share").input_value()
     assert "#" in shared and dds.text("get", shared, "-o", "-") == "dropped"
+    await page.locator(".drop").dispatch_event("drop", {"dataTransfer": await page.evaluate_handle(dropped, MARKUP)})
+    await expect(page.get_by_role("button", name="Store privately")).to_be_visible()  # as its name was before
+    await page.get_by_role("button", name="Cancel").click()
 
     (folder := tmp_path / "folder" / "below").mkdir(parents=True)
     write_random(folder / "data", 2 * MIB + 1, seed=2)

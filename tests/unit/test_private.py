@@ -167,6 +167,7 @@ def test_a_newer_version_is_called_newer():
     ("form", "path"),
     [
         ("{cid}#{key}", ""),
+        ("{cid}%23{key}", ""),
         (" <{cid}#{KEY}> ", ""),
         ("https://example.net/ipfs/{cid}#{key}.", ""),
         ("{cid}#{key}/a b/c", "a b/c"),

@@ -119,6 +119,8 @@ class Client:
         client, home = self._opened()
         if isinstance(source, str | PathLike):  # other sources are gone when this returns
             options.setdefault("ack", home.client_config().ack)
+        elif not name:  # nothing says that it is a version of what was private
+            options.setdefault("private", False)
         chosen = _put_options(options)
         async with as_path(source, home.spool_dir, name) as path:
             return stored_of(await client.put(path, chosen, progress, confirm=self._accepts(max_cost, "storing")))
@@ -208,7 +210,7 @@ class Client:
         """
         client, _ = self._opened()
         cid, path, key = await self._find(content)
-        name = default_name(cid, path)
+        name = (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
         target = Path(out if out is not None else name)
         is_into = target.is_dir()
         result = await client.get(cid, target, path=path, name=name, overwrite=overwrite, progress=progress, key=key)

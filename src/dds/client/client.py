@@ -124,6 +124,15 @@ class Client:
         """
         return link_text(content, self.keys.key_of(await self._own_salt(content)))
 
+    async def was_private(self, name: str) -> bool:
+        """Whether this home has put something of this name privately."""
+        return await asyncio.to_thread(self._catalog.care.is_guarded, name)
+
+    async def name_inside(self, content: CID, key: bytes) -> str:
+        """What its author called a private content, where a file here may be called so; else nothing. Raises as `open`."""
+        async with self.telling_its_end(content):
+            return await self._plain.name_of(self._contents.of(content), key)
+
     async def _own_salt(self, content: CID) -> bytes:
         found: Private | Envelope | None = (await asyncio.to_thread(self._catalog.care.privates)).get(content)
         if found is None:

@@ -28,7 +28,7 @@ FILENAME_BYTES_MAX: Final = 255  # of a name on a disk
 
 # A ContentID alone, with what ended the sentence that it stood in.
 _IN_A_SENTENCE: Final = re.compile(r"^((?:dds://|ipfs://|/ipfs/)?[A-Za-z0-9]{46,})[.,;:!?)]+$")
-_KEY: Final = re.compile(r"#([A-Za-z2-7]{52})(?:(?=/)|[.,;:!?)]*$)")
+_KEY: Final = re.compile(r"(?:#|%23)([A-Za-z2-7]{52})(?:(?=/)|[.,;:!?)]*$)")
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(?=/)")
 _BARE_SCHEME: Final = re.compile(r"(dds|ipfs|ipns):(?!/)", re.IGNORECASE)
 _QUOTES: Final = {'"': '"', "'": "'", "<": ">", "`": "`", "“": "”", "‘": "’", "«": "»", "(": ")", "[": "]"}
@@ -149,10 +149,10 @@ def _split_address(rest: str) -> tuple[str, str]:
         named = parse_qs(query, errors="replace", max_num_fields=100).get("filename", [""])[0]
     except ValueError:  # a query with hundreds of fields is none of ours
         named = ""
-    return path, named if _is_plain_name(named) else ""
+    return path, named if is_plain_name(named) else ""
 
 
-def _is_plain_name(name: str) -> bool:
+def is_plain_name(name: str) -> bool:
     """Whether a stranger's link may name a file here: not one in another directory, nor one that is hidden, as settings are."""
     encoded = name.encode("utf-8", "surrogateescape")
     return 0 < len(encoded) <= FILENAME_BYTES_MAX and name[0] != "." and name.isprintable() and "/" not in name

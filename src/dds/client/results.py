@@ -23,7 +23,7 @@ class PutOptions:
     price_max: int | None = None  # per MiB-epoch; None: twice the price that was quoted
     archive_after_days: int | None = None  # unread, then 'dds tier' archives it; from the policy's rule; None: no rule says so
     exclude: tuple[str, ...] = field(default=(), repr=False)  # patterns of what is left out, in the syntax of .gitignore
-    private: bool = field(default=False, repr=False)  # encrypted here; only its link opens it
+    private: bool | None = field(default=None, repr=False)  # encrypted here; None: public, but refused if its name was private
     key_of: CID | None = field(default=None, repr=False)  # private, with the key of that content of this home
 
 

@@ -19,11 +19,12 @@ from dds.client.pay.offers import Confirm, accept
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import OriginClient
-from dds.client.write.private import PrivateSource
+from dds.client.write.private import PrivateSource, name_of
 from dds.client.write.put import KeptSource, Put, Source
 from dds.content.private import Keys
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry
 from dds.placement.policy import Facts
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.care_notes import Private
@@ -52,16 +53,24 @@ class Storing:
         self._catalog.check_writable()
         choice = await self._choose(source, options)
         store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
+        name, care = name_of(source), self._catalog.care
         if not options.private and options.key_of is None:
+            if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
+                raise InputError(
+                    f"{name} was private when this home put it before",
+                    hint="say which this one is: --private or --public; in Python private=True or False",
+                )
             result = await store(source, choice.options)
         else:
+            await asyncio.to_thread(care.guard, name)
             keys = Keys(self.network.key.seed)
             private = PrivateSource(source, choice.options, keys, salt, progress)
             async with private.prepared(self._home.spool_dir) as encrypted:
                 result = await store(encrypted, private.options)
             plain, link = private.plain, link_text(result.content, keys.key_of(private.salt))
             note = Private(private.salt, plain.kind, plain.content_bytes)
-            await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
+            await asyncio.to_thread(care.note_private, result.content, note)
+            await asyncio.to_thread(care.guard, cid_text(result.content))  # what a get may call its copy
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
         return replace(result, notes=[*choice.notes, *result.notes])
 

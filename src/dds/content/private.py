@@ -180,6 +180,7 @@ class Table:
         if len(lengths) != count * TAIL.size or root not in (cid_from_digest(root[-32:], codec) for codec in (RAW, DAG_PB)):
             raise _malformed("its table is cut off, or names no root")
         self._ends = array("Q", accumulate((length for (length,) in TAIL.iter_unpack(lengths)), initial=0))
+        self.name = table[_HEAD.size : _HEAD.size + name_bytes]
         self.root = Ref(CID(root), 0, self._ends[-1])
 
     def span(self, ref: Ref) -> tuple[int, int]:

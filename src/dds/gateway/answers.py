@@ -9,7 +9,7 @@ from dds.gateway import headers
 from dds.gateway.address import Elsewhere
 from dds.gateway.archives import car, raw_block, tar
 from dds.gateway.data import data_block
-from dds.gateway.files import file_or_directory, turned
+from dds.gateway.files import file_or_directory, to_reader, turned
 from dds.gateway.formats import Form
 from dds.gateway.port import Contents, Refused
 from dds.gateway.refusal import Refusal
@@ -46,6 +46,8 @@ async def answer(asked: Asked, contents: Contents, refused: Refused, stack: Asyn
 
 async def _answer(asked: Asked, reading: Reading) -> Answer | Elsewhere:
     place, form = asked.place, asked.wanted.form
+    if form is Form.PLAIN and (reader := await to_reader(asked, reading)) is not None:
+        return reader
     try:
         found = await reading.find(place.names)
     except NoEntryError:

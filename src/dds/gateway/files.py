@@ -12,7 +12,7 @@ from typing import Final
 from dds.client.read.opened import OpenedContent
 from dds.client.read.private import find_envelope
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere, names_of
+from dds.gateway.address import Elsewhere, names_of, path_text
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.listing import PAGES_MAX, read_page
 from dds.gateway.pages import VERSION, listing_page
@@ -38,15 +38,23 @@ async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Ans
     opened = await reading.open(found.end)
     if opened.kind != "directory":
         return await _file(asked, opened, found, place.names[-1] if place.names else b"")
-    if "text/html" in asked.header("accept") and not place.names and await find_envelope(found.end.ref, reading.fetch):
-        # Browsers take what stands behind the "#" along, and tell no server.
-        return Elsewhere(f"{f'//{place.parent}' if place.is_isolated else ''}/open/{cid_text(place.root)}", 302)
     if not place.has_slash:
         return Elsewhere(place.address(place.names, has_slash=True) + (f"?{asked.query}" if asked.query else ""))
     index = await _below(reading, found.end, INDEX)
     if index is None or is_data(index):
         return await _listing(asked, reading, found)
     return await _file(asked, await reading.open(index), found, INDEX)
+
+
+async def to_reader(asked: Asked, reading: Reading) -> Elsewhere | None:
+    """Where a browser goes that opens a private content. It takes what stands behind the "#" along, and tells no server."""
+    place = asked.place
+    if "text/html" not in asked.header("accept"):
+        return None
+    if await find_envelope((await reading.find([])).end.ref, reading.fetch) is None:
+        return None
+    gateway = f"//{place.parent}" if place.is_isolated else ""
+    return Elsewhere(f"{gateway}/open/{cid_text(place.root)}{path_text(place.names)}", 302)
 
 
 async def turned(asked: Asked, reading: Reading) -> Answer | Elsewhere | None:

@@ -5,6 +5,7 @@
     rounds    one row a job of the daemon's: when it is due, so that a restart does not begin anew
     manifests one row a content: the manifest that this home signed, for when no node has it any more
     privates  one row a private content: what is inside, and its salt, from which the home's identity gives its key
+    guarded   one row a name that was put privately, or begun to be: it is not published unless its owner says so
     lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
 
 Part of the catalog (storage/catalog.py), whose file it is in; releases before these tables leave them alone. Decides nothing of
@@ -13,6 +14,7 @@ what is looked at or paid (node/home), nor what it means (client/pay/care.py).
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -28,6 +30,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS rounds(name TEXT PRIMARY KEY, due_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS manifests(cid BLOB PRIMARY KEY, raw BLOB)",
     "CREATE TABLE IF NOT EXISTS privates(cid BLOB PRIMARY KEY, salt BLOB, kind TEXT, size INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS guarded(name BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS lacks(segment BLOB PRIMARY KEY, since_ms INT) WITHOUT ROWID",
 )
 
@@ -142,6 +145,13 @@ class CareNotes:
     def privates(self) -> dict[CID, Private]:
         rows = self._run("looking up private contents", lambda: self._db.execute("SELECT * FROM privates").fetchall())
         return {CID(cid): Private(*row) for cid, *row in rows}
+
+    def guard(self, name: str) -> None:
+        self._run("noting a private name", lambda: self._db.execute("REPLACE INTO guarded VALUES (?)", (os.fsencode(name),)))
+
+    def is_guarded(self, name: str) -> bool:
+        query = "SELECT 1 FROM guarded WHERE name = ?"
+        return bool(self._run("looking up a private name", lambda: self._db.execute(query, (os.fsencode(name),)).fetchone()))
 
     # Segments that are not whole
 

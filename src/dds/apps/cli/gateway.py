@@ -40,7 +40,7 @@ def app() -> typer.Typer:
 def run(
     session: Session, host: HostOption = "127.0.0.1", port: PortOption = None, domain: DomainOption = None, dns: DnsOption = ""
 ) -> None:
-    """Serve contents over HTTP until it is interrupted. For reading only."""
+    """Serve contents over HTTP until it is interrupted. It only reads, until 'dds gateway token' lets its page store."""
 
     async def work(client: Client) -> None:
         import asyncio

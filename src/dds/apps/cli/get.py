@@ -71,7 +71,10 @@ def get(
     root, inner = link.cid, link.path
     window = parse_range(byte_range) if byte_range is not None else None
     size_max = session.size(max_size) if max_size is not None else None
-    name = link.filename or default_name(root, inner)
+    name = link.filename
+    if link.key and not (name or inner) and (out is None or out.endswith("/") or Path(out).is_dir()):
+        name = with_client(session, lambda client: client.name_inside(root, link.key))
+    name = name or default_name(root, inner)
     target = None if out == STDOUT else Path(out or name)
     is_directory = (out or "").endswith("/")  # a path forgets that
     if target is not None:

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from dds.apps.cli.ledger_text import table
-from dds.apps.cli.own_contents import any_contents, private_contents
+from dds.apps.cli.own_contents import newest_private, private_contents
 from dds.apps.cli.session import Session, command, fields, group, with_client
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
@@ -46,7 +46,7 @@ def list_links(session: Session) -> None:
     rows = [(note.name, date_text(note.put_ms), text or "(put with another identity)") for note, text in links]
     session.result(
         {"contents": [{"content": note.cid, "name": note.name, "put_ms": note.put_ms, "link": text} for note, text in links]},
-        table(("name", "put", "link"), rows) if rows else "this home has put nothing with --private",
+        table(("name", "put", "link"), rows) if rows else "none is noted in this home; after a restore: dds key link CONTENTID",
     )
 
 
@@ -55,7 +55,7 @@ def link(
     content: Annotated[str, typer.Argument(metavar="CONTENTID|NAME", help="A private content of this home's identity.")],
 ) -> None:
     """Print the link of a private content again; after 'dds key restore' its ContentID is enough."""
-    cid = any_contents(session, [content])[0]
+    cid = newest_private(session, content)
     text = with_client(session, lambda client: client.link(cid))
     session.result({"content": cid, "link": text}, text)
 

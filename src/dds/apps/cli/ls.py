@@ -46,7 +46,7 @@ def ls(
         piped = [row(entry, exact=session.verbose, name_of=one_line) for entry in entries]
         session.result({"content": root, "path": path, "entries": entries}, shown, exact="\n".join(piped))
         if any(entry.path for entry in entries):
-            example = command_hint(f"get {pasteable(root, entries)}{'#KEY' if link.key else ''}", session)
+            example = command_hint(f"get {pasteable(root, entries, '#KEY' if link.key else '')}", session)
             session.say(f"to fetch one, name it by its path: {example}")
     for entry in entries:
         if entry.problem is not None:
@@ -55,10 +55,10 @@ def ls(
         raise typer.Exit(exits.UNAVAILABLE)
 
 
-def pasteable(root: CID, entries: list[Entry]) -> str:
+def pasteable(root: CID, entries: list[Entry], key: str = "") -> str:
     """What 'dds get' takes for the first entry whose name a terminal shows as it is; for a shell."""
     shown = [entry.path for entry in entries if entry.problem is None and printable(entry.path) == entry.path]
-    return shlex.quote(f"{cid_text(root)}/{shown[0]}") if shown else f"{cid_text(root)}/PATH"
+    return shlex.quote(f"{cid_text(root)}{key}/{shown[0]}") if shown else f"{cid_text(root)}{key}/PATH"
 
 
 def row(entry: Entry, *, exact: bool, name_of: Callable[[str], str] = printable) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
@@ -64,19 +63,10 @@ def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
     return [(note, privates[note.cid].salt) for note in notes if note.cid in privates]
 
 
-def check_not_private(session: Session, paths: Sequence[str]) -> None:
-    """A forgotten option must not publish the next version of what was private, nor a copy that `dds get` has named.
-
-    Raises:
-        InputError: a path has the name of a private content of this home.
-    """
-    names = {name for note, _ in private_contents(session) for name in (note.name, cid_text(note.cid))}
-    for path in paths:
-        if path != STDIN and (name := os.path.basename(os.path.abspath(path))) in names:
-            raise InputError(
-                f"{printable(name)} was private when this home put it before",
-                hint="say which this one is: --private or --public",
-            )
+def newest_private(session: Session, text: str) -> CID:
+    """By its name the newest private content of this home; else as `any_contents`."""
+    named = [note for note, _ in private_contents(session) if note.name == text.rstrip("/")]
+    return max(named, key=lambda note: note.put_ms).cid if named else any_contents(session, [text])[0]
 
 
 def older_versions(session: Session, content: CID) -> list[str]:
@@ -89,7 +79,8 @@ def older_versions(session: Session, content: CID) -> list[str]:
         return []
     count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
     end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
-    return [f"note: {count} of {printable(older[0].name)} stay stored, and paid for where that costs; to end one: {end_one}"]
+    what = f"{count} of {printable(older[0].name)} {'stays' if len(older) == 1 else 'stay'}"
+    return [f"note: {what} stored, and paid for where that costs; to end one: {end_one}"]
 
 
 def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:

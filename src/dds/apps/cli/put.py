@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from dds.apps.cli.cid import STDIN, Chunker, ChunkerOption, ExcludeOption, FollowOption, HiddenOption, QuietOption, check_paths
-from dds.apps.cli.own_contents import any_contents, check_not_private, older_versions
+from dds.apps.cli.own_contents import newest_private, older_versions
 from dds.apps.cli.session import Session, command, fields, progress_on, with_client
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
@@ -95,10 +95,8 @@ def put(
     if key_of is not None:
         if private is False:
             raise InputError("--key-of is for private content", hint="leave out --public, or --key-of")
-        options = replace(options, key_of=any_contents(session, [key_of])[0])
-    elif private is None and not explain:
-        check_not_private(session, paths)
-    options = replace(options, private=bool(private) or key_of is not None)
+        options = replace(options, key_of=newest_private(session, key_of))
+    options = replace(options, private=key_of is not None or private)
 
     if explain:
         from dds.apps.cli.policy import explain_puts

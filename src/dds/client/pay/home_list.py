@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from dds.client.find.holders import held_anywhere
@@ -87,6 +88,10 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         stripes = [{segment: need.stripes for segment, need in found.needs[cid].items()} for cid in known]
         rents = dict(zip(known, month_rents(found.books, stripes), strict=True))
     rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
+    names = Counter(row.name for row in rows)  # a command takes no name that several have
+    rows = [
+        replace(row, todo=f"dds renew {cid_text(row.content)}") if row.todo and names[row.name] > 1 else row for row in rows
+    ]
     rows.sort(key=lambda row: (row.paid_until_ms is None, row.paid_until_ms or 0, -row.put_ms, row.name))
     month = sum(rents.values()) if found.books is not None else None
     missing = len(found.notes) - len(known)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
+from dds.client.links import is_plain_name
 from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.opened import Held
@@ -157,3 +158,9 @@ class PlainContents:
         while len(self._open) > OPEN_MAX:
             del self._open[next(iter(self._open))]
         return _PlainHeld(held, PlainBlocks(table, envelope.file, held.fetch), shelf)
+
+    async def name_of(self, held: Held, key: bytes) -> str:
+        if await self.of(held, key) is held:
+            return ""
+        name = self._open[held.root.cid, key][0].name.decode("utf-8", "surrogateescape")
+        return name if is_plain_name(name) else ""

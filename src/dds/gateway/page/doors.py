@@ -99,18 +99,22 @@ class _Desk:
                 return await self._figures.home()
             case "GET", ["links", content]:
                 return {"link": await self._client.link(read_spelled_cid(content)[0])}
+            case "GET", ["uploads"]:
+                return self._uploads.all()
             case "POST", ["uploads"]:
                 return {"upload": self._uploads.begin()}
             case "DELETE", ["uploads", name]:
+                upload = self._uploads.named(name)
                 await self._uploads.end(name)
-                return {}
+                return upload.told  # it may have been stored just before
             case "PUT", ["uploads", name, "files", *path] if path:
                 if request.content_length is None:
                     raise Refusal(411, "a file comes with its length")
                 pieces = _body(request) if path[-1] else None
                 await self._uploads.named(name).receive(names_of("/".join(path)), request.content_length, pieces)
-            case "POST", ["uploads", name, "public" | "private" as how]:
-                await self._uploads.named(name).quote(PutOptions(term=request.query.get("term", ""), private=how == "private"))
+            case "POST", ["uploads", name, "public" | "private" | "as-before" as how]:
+                private = {"public": False, "private": True}.get(how)
+                await self._uploads.named(name).quote(PutOptions(term=request.query.get("term", ""), private=private))
             case "POST", ["uploads", name, "store"]:
                 self._uploads.named(name).store()
             case "GET", ["uploads", name]:

@@ -13,6 +13,7 @@ import os
 import secrets
 import shutil
 from collections.abc import AsyncIterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -62,6 +63,7 @@ class Upload:
         if size + FREE_BYTES_MIN > shutil.disk_usage(self._directory).free:
             raise Refusal(507, "the gateway's disk has no room for it", "'dds put' needs no copy")
         self._top, path = names[0], self._directory.joinpath(*map(os.fsdecode, names))
+        self.told["name"] = name_text(self._top)
         self._coming.add(names)
         self._cut_off.add(names)
         try:
@@ -76,26 +78,30 @@ class Upload:
             self._coming.remove(names)
 
     async def quote(self, options: PutOptions) -> None:
-        """
+        """Where the options do not say whether it is private, it is if its name was.
+
         Raises:
             Refusal: files are missing. InputError: about the files or the options, or the home cannot pay.
         """
         self._expect("receiving", "quoted")
         if self._cut_off or not self._top:
             raise Refusal(409, "not all files have come whole", "choose them again")
+        if options.private is None:
+            options = replace(options, private=await self._client.was_private(self._source.name))
         found = await self._client.explain(self._source, options)
         if found.no_offer:
             raise InputError(found.no_offer)
         self._expect("receiving", "quoted")
         self._options = options
-        self.told = {"state": "quoted", "size": found.content_bytes, "notes": found.notes, "private": options.private}
+        self.told |= {"state": "quoted", "size": found.content_bytes, "notes": found.notes, "error": None}
+        self.told |= {"private": options.private, "asked_term": options.term}
         if found.offer is not None:
             self._note_offer(found.offer)
 
     def store(self) -> None:
         """For no more than was quoted last."""
         self._expect("quoted")
-        self.told |= {"state": "storing", "phase": "reading", "done": 0, "error": None}
+        self.told |= {"state": "storing", "done": 0, "error": None}
         self._putting = asyncio.create_task(self._put())
 
     async def _put(self) -> None:
@@ -121,7 +127,7 @@ class Upload:
         self.told |= {"cost": format_tokens(self._cost), "term": duration_text(offer.quote.term_epochs * offer.epoch_ms)}
 
     def _tell(self, progress: Progress) -> None:
-        self.told |= {"phase": progress.phase, "done": progress.done_bytes}
+        self.told["done"] = progress.done_bytes
 
     @property
     def _source(self) -> Path:
@@ -157,6 +163,10 @@ class Uploads:
             raise Refusal(404, "this upload is over", "choose the files again")
         self._touched.add(name)
         return self._open[name]
+
+    def all(self) -> dict[str, object]:
+        """How each stands, for a page that was opened again."""
+        return {name: upload.told for name, upload in self._open.items()}
 
     async def end(self, name: str) -> None:
         if (upload := self._open.pop(name, None)) is not None:

@@ -70,7 +70,7 @@ function decoded(name) {
 
 // As people paste it: CID, CID#KEY/path, CID/path#KEY, dds://, ipfs://, or a gateway's address.
 function readLink(text) {
-  const [address, behind = ""] = text.trim().replace(/^["'<]|["'>]$/g, "").split("#");
+  const [address, behind = ""] = text.trim().replace(/^["'<]|["'>]$/g, "").split(/(?:#|%23(?=\w{52}))(.*)/s);
   const found = /\b(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{58}|B[A-Z2-7]{58})\b[^/?]*([^?]*)/.exec(address);
   if (!found) throw failure("This names no ContentID.", "A ContentID looks like bafy… or Qm…");
   const [key, ...inner] = behind.split("/");
@@ -97,6 +97,7 @@ function showByAddress(draw) {
     } catch (error) {
       fill(place, el("h1", null, "This cannot be shown"), problem(error), button("Try again", show));
     }
+    if (place.isConnected) document.title = `${place.querySelector("h1").textContent} - DDS`;
   };
   addEventListener("hashchange", show);
   show();

@@ -43,7 +43,7 @@ async function keepDrawn(place, everyMs, make) {
 function drawOpen(place) {
   const field = el("input", { "aria-label": "ContentID or link", placeholder: "bafy… or a link", required: "", autocomplete: "off", spellcheck: "false" });
   const open = (how) => {
-    if (!how && !field.value.includes("#")) return location.assign(`/ipfs/?uri=${encodeURIComponent(field.value)}`);
+    if (!how && !/#|%23/.test(field.value)) return location.assign(`/ipfs/?uri=${encodeURIComponent(field.value)}`);
     const link = readLink(field.value);
     location.assign(how === "where" ? `#/content/${link.content}` : readerAddress(link, link.names));
   };
@@ -76,7 +76,8 @@ function contentRow(row, shared) {
     fill(shared, el("div", { class: "card" }, el("b", { class: "n" }, name), shareRow(link))).querySelector("input").focus();
   };
   return [
-    [el("a", { href: `#/content/${row.content}` }, name), el("div", { class: "q" }, bytesText(row.size_bytes), row.private && ", private")],
+    [el("a", { href: `#/content/${row.content}` }, name), el("div", { class: "q" }, bytesText(row.size_bytes), row.private && ", private"),
+      el("div", { class: "q" }, `put ${new Date(row.put_ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" })}`)],
     marked(kind, health + (row.live == null ? "" : ` ${row.live}/${row.fragments}`)),
     termText(row),
     row.rent_month ?? "",
@@ -105,6 +106,7 @@ async function drawMine(place) {
     drawSignIn(place);
     return place.append(problem(error));
   }
+  if (!uploads.firstChild) await Upload.takeUp();
   const signOut = () => (sessionStorage.removeItem("token"), location.reload());
   fill(place, el("h1", null, "My content"), dropZone(), uploads, el("h2", null, "Stored"), shared, list, el("div", { class: "row" }, button("Sign out", signOut)));
 }

@@ -1,6 +1,7 @@
 // Shows what content.js reads: directories, pictures, films, sound, text. Nothing of a content runs: pages are shown as text.
 
 const ENTRIES_AT_ONCE = 200;
+const SORTED_AT_ONCE = 10_000;
 const PICTURE_BYTES_MAX = 64 << 20;
 const TEXT_BYTES_MAX = 1 << 20;
 const SAVED_FROM_MEMORY_BYTES_MAX = 16 << 20; // where it can be streamed
@@ -127,10 +128,29 @@ function entryRow(tree, entry, href) {
   return [name, bytesText(entry.size ?? 0)];
 }
 
+// In the order that people expect, as far as SORTED_AT_ONCE goes.
+async function* sortedEntries(tree, node) {
+  const order = new Intl.Collator(undefined, { numeric: true }), some = [];
+  const sorted = () => some.splice(0).sort((one, other) => order.compare(one.name, other.name));
+  for await (const entry of tree.entries(node)) if (some.push(entry) === SORTED_AT_ONCE) yield* sorted();
+  yield* sorted();
+}
+
+// Links to the pictures before and behind one; the arrow keys follow them.
+async function neighbours(tree, names, addressOf) {
+  const above = names.slice(0, -1), pictures = [];
+  for await (const { name } of sortedEntries(tree, await tree.find(above))) {
+    if (typeOf(name).startsWith("image/")) pictures.push(name);
+    if (pictures.at(-2) === names.at(-1)) break;
+  }
+  const at = pictures.indexOf(names.at(-1));
+  const link = (name, rel, words) => name && el("a", { rel, href: addressOf([...above, name]) }, words);
+  return el("div", { class: "row" }, link(pictures[at - 1], "prev", "Previous picture"), link(pictures[at + 1], "next", "Next picture"));
+}
+
 async function drawDirectory(place, tree, entries, addressOf) {
   const found = [];
   for (let next; found.length < ENTRIES_AT_ONCE && !(next = await entries.next()).done; ) found.push(next.value);
-  found.sort((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
   const pictures = found.filter(({ name }) => typeOf(name).startsWith("image/"));
   const rows = found.filter((entry) => !pictures.includes(entry)).map((entry) => entryRow(tree, entry, addressOf(entry.name)));
   const more = el("div");
@@ -140,17 +160,18 @@ async function drawDirectory(place, tree, entries, addressOf) {
   place.append(
     rows.length ? table(["Name", "Size"], rows) : "",
     pictures.length ? el("ul", { class: "cards" }, pictures.map((entry) => thumbnail(tree, entry, addressOf(entry.name)))) : "",
-    found.length ? more : quiet("No more entries."),
+    more,
   );
 }
 
 function drawQuestion(place) {
   const link = el("input", { "aria-label": "Link", placeholder: "bafy…#key", required: "", autocomplete: "off", spellcheck: "false" });
-  const gateway = el("input", { "aria-label": "Gateway", type: "url", placeholder: "Gateway: that of the link, or http://localhost:8080" });
+  const gateway = el("input", { "aria-label": "Gateway", placeholder: "Gateway: that of the link, or http://localhost:8080" });
   const open = () => {
     const found = readLink(link.value);
     if (!isOnDisk) return location.assign(readerAddress(found, found.names));
-    pasted = { ...found, gateway: new URL(gateway.value || found.gateway || "http://localhost:8080").origin };
+    const named = gateway.value.trim() || found.gateway || "localhost:8080";
+    pasted = { ...found, gateway: new URL(named.includes("://") ? named : `http://${named}`).origin };
     history.pushState(null, "", "#" + (pathText(found.names) || "/"));
     showAgain();
   };
@@ -168,13 +189,18 @@ async function drawReader(place) {
   const addressOf = (path) => (isOnDisk ? "#" + (pathText(path) || "/") : readerAddress(link, path));
   const trail = [tree.name || link.content, ...names];
   const step = (name, at) => (at === names.length ? shown(name) : [el("a", { href: addressOf(names.slice(0, at)) }, shown(name)), " / "]);
-  document.title = shown(trail.at(-1));
   fill(place, el("h1", null, trail.map(step)),
     el("p", { class: "good" }, tree.isPrivate ? "Private: checked and decrypted in this browser." : "Checked in this browser against its ContentID."));
-  if (node.kind === "directory") await drawDirectory(place, tree, tree.entries(node), (name) => addressOf([...names, name]));
+  if (names.length && isPicture(names.at(-1), node)) place.append(await neighbours(tree, names, addressOf));
+  if (node.kind === "directory" && !node.links.length) place.append(quiet("This folder is empty."));
+  else if (node.kind === "directory") await drawDirectory(place, tree, sortedEntries(tree, node), (name) => addressOf([...names, name]));
   else if (node.kind === "file") await drawFile(place, tree, node, trail.at(-1));
   else place.append(quiet("A symbolic link to ", el("code", null, shown(utf8(node.data)))));
 }
 
 for (const each of document.querySelectorAll(".served")) each.hidden = isOnDisk;
+addEventListener("keydown", ({ key, altKey }) => {
+  const rel = { ArrowLeft: "prev", ArrowRight: "next" }[key];
+  if (rel && !altKey) main.querySelector(`a[rel=${rel}]`)?.click();
+});
 showByAddress(drawReader);

@@ -50,26 +50,39 @@ class Upload {
   status = el("p", { role: "status" });
   body = el("div");
   stop = new AbortController();
-  cancel = button("Cancel", () => (this.end(), this.card.remove()));
+  cancel = button("Cancel", () => this.end());
   who = el("select", { onchange: () => this.attempt(this.quote) },
-    el("option", { value: "public" }, "Everybody"), el("option", { value: "private" }, "Only those with the link (encrypted)"));
+    el("option", { value: "public" }, "Everybody"), el("option", { value: "private" }, "Only with the link"));
   term = el("select", { onchange: () => this.attempt(this.quote) }, ["30 days", "1 year", "5 years"].map((each) => el("option", null, each)));
   choices = el("div", { class: "row", hidden: "" }, el("label", null, "Readers ", this.who), el("label", null, "Paid for ", this.term));
   quoting = Promise.resolve();
 
-  constructor(items) {
-    const isOne = items.every(({ names }) => names[0] === items[0].names[0]);
-    this.items = isOne ? items : items.map((item) => ({ ...item, names: ["files", ...item.names] }));
-    this.card = el("div", { class: "card" }, el("b", { class: "n" }, shown(this.items[0].names[0])), this.choices, this.status, this.body);
+  constructor(name) {
+    this.card = el("div", { class: "card" }, el("b", { class: "n" }, shown(name)), this.choices, this.status, this.body);
     uploads.prepend(this.card);
-    this.attempt(this.send);
+  }
+
+  static of(items) {
+    const isOne = items.every(({ names }) => names[0] === items[0].names[0]);
+    const upload = new Upload(isOne ? items[0].names[0] : "files");
+    upload.items = isOne ? items : items.map((item) => ({ ...item, names: ["files", ...item.names] }));
+    upload.attempt(upload.send);
+  }
+
+  // Those that were open when the page was closed or reloaded.
+  static async takeUp() {
+    for (const [id, told] of Object.entries(await askHome("uploads"))) {
+      const upload = Object.assign(new Upload(told.name ?? "files"), { path: `uploads/${id}` });
+      if (told.state === "receiving") upload.show("Not all of it has reached the gateway.", upload.cancel);
+      else upload.attempt(() => upload.follow(told));
+    }
   }
 
   async attempt(step) {
     try {
       await step.call(this);
     } catch (error) {
-      this.show("", problem(error), this.cancel);
+      if (!this.stop.signal.aborted) this.show("", problem(error), this.cancel);
     }
   }
 
@@ -93,45 +106,61 @@ class Upload {
     await Promise.all(Array.from({ length: FILES_AT_ONCE }, async () => {
       for (const item of left) await sendFile(this.path, item, (bytes) => (bar.value += bytes), this.stop.signal);
     }));
-    this.choices.hidden = false;
-    await this.quote();
+    await this.quote("as-before");
   }
 
   // One after the other, and only the last can be accepted: what is stored is what the choices show.
-  async quote() {
+  async quote(who = this.who.value) {
     this.show("Asking for the price…", this.cancel);
-    const ask = () => askHome(`${this.path}/${this.who.value}?term=${encodeURIComponent(this.term.value)}`, "POST");
+    const ask = () => askHome(`${this.path}/${who}?term=${encodeURIComponent(this.term.value)}`, "POST");
     const asked = (this.quoting = this.quoting.then(ask, ask)), told = await asked;
     if (asked === this.quoting) this.offer(told);
   }
 
   offer(told) {
-    const store = button(told.private ? "Store privately" : "Publish", () => this.attempt(() => this.store(told.size)), "main");
+    const store = button(told.private ? "Store privately" : "Publish", () => this.attempt(this.store), "main");
     this.choices.hidden = false;
+    this.who.value = told.private ? "private" : "public";
+    this.term.value = told.asked_term;
     this.show(`${bytesText(told.size)}: ${told.cost ? `at most ${told.cost} for ${told.term}` : "free on this network"}.`,
       told.error && problem(told.error), told.notes.map((note) => quiet(note)), el("div", { class: "row" }, store, this.cancel));
   }
 
-  async store(size) {
-    this.choices.hidden = true;
-    const bar = this.bar("Storing on the network…", size);
-    let told = await askHome(`${this.path}/store`, "POST");
+  async store() {
+    this.choices.hidden = this.wasBegun = true;
+    this.show("Storing on the network…", el("progress", { "aria-label": "Storing", tabindex: -1 }));
+    await this.follow(await askHome(`${this.path}/store`, "POST"));
+  }
+
+  async follow(told) {
+    const bar = this.bar("Storing on the network…", told.size);
     while (told.state === "storing") {
-      bar.value = told.phase === "reading" ? 0 : told.done;
+      this.wasBegun = true;
+      bar.value = told.done;
       await pause(PROGRESS_MS);
+      told = await askHome(this.path).catch((error) => (error.status < 500 ? Promise.reject(error) : told)); // else it is asked again
       if (this.stop.signal.aborted) return;
-      told = await askHome(this.path);
     }
     if (told.state !== "stored") return this.offer(told);
-    this.show(`Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`, shareRow(told.link),
+    this.stored(told);
+    askHome(this.path, "DELETE").catch(() => {}); // else the gateway forgets it later
+  }
+
+  stored(told, words = "") {
+    this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`, shareRow(told.link),
       told.private && quiet("All who get this link can read it, for good."));
-    this.end();
     dispatchEvent(new Event("stored"));
   }
 
-  end() {
+  async end() {
     this.stop.abort();
-    if (this.path) askHome(this.path, "DELETE").catch(() => {}); // else the gateway removes it later
+    this.choices.hidden = true;
+    const told = this.path ? await askHome(this.path, "DELETE").catch(() => ({})) : {};
+    main.focus({ preventScroll: true });
+    if (told.state === "stored") return this.stored(told, "Too late to cancel. ");
+    if (!this.wasBegun) return this.card.remove();
+    this.show("Storing had begun: nodes may have some or all of it. If it shows in the list below, dds rm ends it.");
+    dispatchEvent(new Event("stored"));
   }
 }
 
@@ -139,7 +168,7 @@ function dropZone() {
   const chooser = (words, kind) => {
     const input = el("input", { type: "file", hidden: "", [kind]: "" });
     input.onchange = () => {
-      if (input.files.length) new Upload([...input.files].map((file) => ({ file, names: (file.webkitRelativePath || file.name).split("/") })));
+      if (input.files.length) Upload.of([...input.files].map((file) => ({ file, names: (file.webkitRelativePath || file.name).split("/") })));
       input.value = "";
     };
     return [button(words, () => input.click()), input];
@@ -155,7 +184,7 @@ function dropZone() {
       const entry = item.webkitGetAsEntry(), file = item.getAsFile();
       return entry?.isDirectory ? filesBelow(entry) : [{ file, names: [file.name] }];
     });
-    if (dropped.length) Promise.all(dropped).then((found) => new Upload(found.flat()), (error) => uploads.prepend(problem(error)));
+    if (dropped.length) Promise.all(dropped).then((found) => Upload.of(found.flat()), (error) => uploads.prepend(problem(error)));
   };
   return zone;
 }
