@@ -114,6 +114,7 @@ class _Ahead:
         self._under_way: set[asyncio.Task[None]] = set()
         self._in_hand: list[CID] = []
         self._modest = 0  # so many blocks are fetched one by one
+        self._start = self._at  # the first block has the way to itself
         self._is_needed = False  # not while all that is wanted is at hand
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
@@ -143,7 +144,7 @@ class _Ahead:
 
     def _go_on(self) -> None:
         """Fetch more, where there is too little for what the stream wants next."""
-        if not self._is_needed:
+        if not self._is_needed or self._at == self._start:
             return
         room = min(self._room, self._held.shelf.share_bytes())
         start, stop = max(self._at, self._until), self._stop
