@@ -10,6 +10,7 @@ Source: UnixFS specification; bounds on fanout from CVE-2023-23625.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from dds.content.dagpb import PBLink, PBNode, decode_node
@@ -26,7 +27,7 @@ from dds.content.unixfs import (
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import codec_name
-from dds.primitives.units import BLOCK_BYTES_MAX
+from dds.primitives.units import BLOCK_BYTES_MAX, KIB
 
 _SIZE_MAX = (1 << 63) - 1
 
@@ -77,6 +78,8 @@ class OtherNode:
 
 Node = FileNode | DirectoryNode | ShardNode | SymlinkNode | OtherNode
 NO_LINKS: Final[tuple[PBLink, ...]] = ()
+KEPT_NODES_MAX: Final = 8  # that were parsed last
+KEPT_BYTES: Final = range(KIB, 64 * KIB)  # of such a node's block
 
 
 def parse_node(cid: CID, block: bytes) -> Node:
@@ -92,6 +95,16 @@ def parse_node(cid: CID, block: bytes) -> Node:
         return FileNode(len(block), block, NO_LINKS, ())
     if codec != DAG_PB:
         return OtherNode(f"a {codec_name(cid)} block, not a file or directory")
+    return _parse_kept(bytes(block)) if len(block) in KEPT_BYTES else _parse_pb(block)
+
+
+@lru_cache(KEPT_NODES_MAX)
+def _parse_kept(block: bytes) -> Node:
+    """Each range of a large file begins at the same node, and a thousand links take as long as 10 MiB take to send."""
+    return _parse_pb(block)
+
+
+def _parse_pb(block: bytes) -> Node:
     node = decode_node(block)
     if node.data is None:
         return OtherNode("a dag-pb node without UnixFS data, not a file or directory")

@@ -103,10 +103,10 @@ class RefusedList:
     _known: dict[CID, frozenset[SegmentID]] = field(default_factory=dict)
     _segments: frozenset[SegmentID] = frozenset()
     _lock: threading.Lock = field(default_factory=threading.Lock)
+    path: Path = field(init=False)
 
-    @property
-    def path(self) -> Path:
-        return self.root / LIST_NAME
+    def __post_init__(self) -> None:
+        self.path = self.root / LIST_NAME  # joining takes longer than a look
 
     def look(self) -> Refused:
         """The list as it is now. One that cannot be read leaves the last one in force."""

@@ -62,11 +62,11 @@ async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"") -> AsyncGene
 
 
 async def walk_dag(
-    root: Wanted, fetch: Fetch, below: Below | None = None, *, repeats: bool = False
+    root: Wanted, fetch: Fetch, below: Below | None = None, *, repeats: bool = False, window_bytes: int | None = None
 ) -> AsyncGenerator[tuple[bytes, bytes], None]:
     """The blocks with their CIDs as they are spelled, in the order of `export_dag`: of all that is below `root`, or of what
-    `below` follows. With `repeats` each as often as it is linked to. Raises as `export_dag`."""
-    export = _Export(fetch, below or all_links, repeats=repeats)
+    `below` follows. With `repeats` each as often as it is linked to. `window_bytes`: fetched ahead. Raises as `export_dag`."""
+    export = _Export(fetch, below or all_links, repeats=repeats, window_bytes=window_bytes or WINDOW_BYTES)
     try:
         async for found in export.blocks(root):
             yield found
@@ -75,8 +75,8 @@ async def walk_dag(
 
 
 class _Export:
-    def __init__(self, fetch: Fetch, below: Below, *, repeats: bool) -> None:
-        self._fetch, self._below, self._repeats = fetch, below, repeats
+    def __init__(self, fetch: Fetch, below: Below, *, repeats: bool, window_bytes: int) -> None:
+        self._fetch, self._below, self._repeats, self._window_bytes = fetch, below, repeats, window_bytes
         self._line: deque[Wanted] = deque()
         self._written: set[bytes] = set()
         self._coming: dict[CID, tuple[asyncio.Task[list[bytes]], int, int]] = {}  # with the place in it, and about how long
@@ -101,7 +101,7 @@ class _Export:
         held = _at_hand(wanted)
         if held is not None:
             return held
-        if wanted.ref.cid not in self._coming or self._coming_bytes < WINDOW_BYTES // 2:
+        if wanted.ref.cid not in self._coming or self._coming_bytes < self._window_bytes // 2:
             self._fetch_ahead(wanted)
         task, at, size = self._coming[wanted.ref.cid]
         block = (await task)[at]
@@ -120,7 +120,7 @@ class _Export:
             if _at_hand(wanted) is not None:
                 continue
             size = _size_of(wanted.ref)
-            if wanted is not first and self._coming_bytes + sum(sizes) + size > WINDOW_BYTES:
+            if wanted is not first and self._coming_bytes + sum(sizes) + size > self._window_bytes:
                 break
             batch[cid] = wanted.ref
             sizes.append(size)
