@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from multiprocessing.connection import Connection
+from statistics import median
 from typing import Final, NamedTuple
 
 import psutil
@@ -25,16 +26,19 @@ from benchmarks.rows import Row
 from dds.client.client import open_client
 from dds.client.results import PutOptions
 from dds.primitives.cid import cid_text
-from dds.primitives.units import KIB, MIB
+from dds.primitives.units import GIB, KIB, MIB
+from dds.storage.home import Home, write_client_config
+from dds.transport.open_files import need_open_files
 
 FILE_BYTES: Final = 24 * MIB  # with its blocks all in the client's memory
 PAGE_BYTES: Final = 20 * KIB
-LARGE_BYTES: Final = 256 * MIB
+LARGE_BYTES: Final = GIB
 FILES_EACH: Final = 8
 PAGES_EACH: Final = 1000
 PAIRS: Final = 7
 SETTLED_S: Final = 2.0
-SLOW_READERS: Final = 200
+SLOW_READERS: Final = 1000
+FIRSTS: Final = 5  # gateways that are started for one first byte each
 HOST: Final = "127.0.0.1"
 
 
@@ -48,19 +52,31 @@ def run() -> Iterator[Row]:
     with running_devnet() as bench:
         sizes = {"file.bin": FILE_BYTES, "page.bin": PAGE_BYTES, "large.bin": LARGE_BYTES}
         paths = {name: f"/ipfs/{uvloop.run(_stored(bench, name, size))}?filename=a.bin" for name, size in sizes.items()}
-        with _gateway(bench) as (port, process), _bare_server() as bare:
-            yield Row("first byte of a file of 256 MiB that nobody has read", _first_byte_s(port, paths["large.bin"]), "s")
+        other = Home.open(bench.scratch / "other")
+        write_client_config(other.config_file, bench.home.client_config())
+        for whose, home in (("own", bench.home), ("another's", other)):
+            ms = 1000 * median(_first_byte_s(home, paths["large.bin"]) for _ in range(FIRSTS))
+            yield Row(f"first byte of {whose} file of 1 GiB, new gateway", ms, "ms", target=100)
+        with _gateway(bench.home) as (port, process), _bare_server() as bare:
             for what, name, count in (("file of 24 MiB", "file.bin", FILES_EACH), ("page of 20 KiB", "page.bin", PAGES_EACH)):
                 ours, theirs = Served(port, paths[name], process), bare._replace(path=f"/{sizes[name]}")
                 used, bare_used = _side_by_side(ours, theirs, count)
                 each = 1000 / PAIRS / count
                 yield Row(f"bare aiohttp / cached {what}, CPU", used * each, "ms", bare_used * each, bare_used / used, 0.7)
-            before = process.memory_info().rss
-            with ExitStack() as stack:
-                for number in range(SLOW_READERS):
-                    stack.enter_context(_reader(port, paths["large.bin"], number * LARGE_BYTES // SLOW_READERS))
-                grown = (_settled_rss(process) - before) / MIB
+            grown = _crowd_bytes(Served(port, paths["large.bin"], process)) / MIB
             yield Row(f"memory for {SLOW_READERS} readers that take nothing, each elsewhere", grown, "MiB")
+
+
+def _crowd_bytes(served: Served) -> int:
+    """By how much its memory grows at most. All ask at once."""
+    need_open_files(SLOW_READERS, 2 * SLOW_READERS)
+    most = before = served.process.memory_info().rss
+    with ExitStack() as stack:
+        starts = (number * LARGE_BYTES // SLOW_READERS for number in range(SLOW_READERS))
+        for reader in [stack.enter_context(_reader(served.port, served.path, start)) for start in starts]:
+            _await_answer(reader)
+            most = max(most, served.process.memory_info().rss)
+        return max(most, _settled_rss(served.process)) - before
 
 
 def _settled_rss(process: psutil.Process) -> int:
@@ -79,9 +95,9 @@ async def _stored(bench: Bench, name: str, size: int) -> str:
 
 
 @contextmanager
-def _gateway(bench: Bench) -> Iterator[tuple[int, psutil.Process]]:
+def _gateway(home: Home) -> Iterator[tuple[int, psutil.Process]]:
     command = [sys.executable, "-m", "dds.apps.cli.main", "--json", "gateway", "run", "--port", "0"]
-    environment = {**os.environ, "DDS_HOME": str(bench.home.root)}
+    environment = {**os.environ, "DDS_HOME": str(home.root)}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         try:
@@ -128,22 +144,28 @@ def _asker(served: Served) -> Iterator[Callable[[int], None]]:
         yield ask
 
 
-def _first_byte_s(port: int, path: str) -> float:
-    began = time.perf_counter()
-    with _reader(port, path, 0):
-        return time.perf_counter() - began
+def _first_byte_s(home: Home, path: str) -> float:
+    with _gateway(home) as (port, _):
+        began = time.perf_counter()
+        with _reader(port, path, 0) as reader:
+            _await_answer(reader)
+            return time.perf_counter() - began
+
+
+def _await_answer(reader: socket.socket) -> None:
+    """The gateway says nothing before it has the first block."""
+    assert reader.recv(12) == b"HTTP/1.1 206"
 
 
 @contextmanager
-def _reader(port: int, path: str, start: int) -> Iterator[None]:
+def _reader(port: int, path: str, start: int) -> Iterator[socket.socket]:
     """One that has asked for the rest of a file and takes no more than the first bytes."""
     connection = socket.socket()
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * KIB)
     with connection:
         connection.connect((HOST, port))
         connection.sendall(f"GET {path} HTTP/1.1\r\nHost: {HOST}\r\nRange: bytes={start}-\r\n\r\n".encode())
-        assert connection.recv(12) == b"HTTP/1.1 206"
-        yield
+        yield connection
 
 
 @contextmanager

@@ -378,3 +378,29 @@ async def test_an_address_as_proxies_get_it_is_answered_here(site: tuple[Store, 
         address = f"http://{cid_text(site[1].cid)}.ipfs.localhost/film"
         async with browser.session.get(address, proxy=f"http://127.0.0.1:{browser.port}") as response:
             assert await response.read() == SITE[b"film"]
+
+
+async def test_a_range_is_given_whatever_is_missing_beside_it(site: tuple[Store, Ref]) -> None:
+    store, root = site
+    film, address = SITE[b"film"], f"/ipfs/{cid_text(root.cid)}/film?filename=a.mp4"
+    del store.blocks[cid_of(film[100:200])]
+    async with browsing(ContentsHere(store.blocks)) as browser:
+        for start in (0, 200):
+            part = film[start : start + 100]
+            assert (await browser.get(address, Range=f"bytes={start}-{start + 99}")).body == part
+            car = await browser.get(f"{address}&format=car&entity-bytes={start}:{start + 99}")
+            assert of_car(car.body)[2:] == [cid_of(part)]
+
+
+async def test_nothing_is_read_ahead_before_the_first_block_is_there() -> None:
+    class Slow(ContentsHere):
+        async def take(self, refs: Sequence[Ref]) -> list[bytes]:
+            await asyncio.sleep(0)  # whatever was begun beside it has its turn
+            ahead.append(self.shelf.streams)
+            return await super().take(refs)
+
+    data, ahead = random.Random(4).randbytes(3 * MIB), list[int]()
+    store, root = stored(data, chunk_bytes=MIB)
+    async with browsing(Slow(store.blocks)) as browser:
+        assert (await browser.get(f"/ipfs/{cid_text(root.cid)}?filename=a.mp4")).body == data
+    assert ahead[:2] == [0, 0] and any(ahead)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import random
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from dds.client.read.opened import open_ref
 from dds.client.read.shelf import Shelf
-from dds.gateway import file_streams
+from dds.content.block import Ref
+from dds.gateway import file_streams, server
 from dds.gateway.file_streams import PIECE_BYTES, FileStreams
 from dds.gateway.reply import Span
 from dds.primitives.cid import cid_of, cid_text
@@ -45,6 +47,21 @@ async def test_in_a_crowd_a_file_comes_whole_or_a_failing_disk_is_told(monkeypat
         assert (await browser.get(address, Range=f"bytes={MIB - 1}-{3 * MIB}")).body == data[MIB - 1 : 3 * MIB + 1]
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "none"))
         assert (await browser.get(address)).status == 503
+
+
+@pytest.mark.parametrize("form", ["car", "tar"])
+async def test_in_a_crowd_an_archive_is_the_same_and_fetched_block_by_block(monkeypatch: pytest.MonkeyPatch, form: str) -> None:
+    class Singly(ContentsHere):
+        async def take(self, refs: Sequence[Ref]) -> list[bytes]:
+            assert len(refs) == 1
+            return await super().take(refs)
+
+    store, root = stored(random.Random(3).randbytes(3 * MIB), chunk_bytes=MIB)
+    address = f"/ipfs/{cid_text(root.cid)}?format={form}"
+    async with browsing(ContentsHere(store.blocks)) as alone, browsing(Singly(store.blocks)) as crowded:
+        usual = (await alone.get(address)).body
+        monkeypatch.setattr(server, "CROWD", 0)
+        assert (await crowded.get(address)).body == usual
 
 
 async def test_a_reader_who_is_turned_away_holds_nothing() -> None:

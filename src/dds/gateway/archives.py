@@ -22,6 +22,7 @@ from dds.primitives.units import KIB, MIB
 
 JOINED_BYTES: Final = 64 * KIB
 TAR_WINDOW: Final = Window(bytes_max=8 * MIB, requests_max=64)
+CROWD_WINDOW: Final = Window(bytes_max=MIB, requests_max=64)  # a slow reader holds all that was fetched ahead
 
 
 async def raw_block(asked: Asked, reading: Reading, found: Found) -> Answer:
@@ -45,7 +46,8 @@ def car(asked: Asked, reading: Reading, found: Found) -> Answer:
     async def pieces() -> Pieces:
         if wanted.scope != "all":
             await reading.block(found.end.ref)  # who asks so goes on to what it links to
-        async with contextlib.aclosing(car_blocks(found, wanted, reading.fetch)) as blocks:
+        window_bytes = CROWD_WINDOW.bytes_max if asked.is_in_crowd else None
+        async with contextlib.aclosing(car_blocks(found, wanted, reading.fetch, window_bytes)) as blocks:
             head = car_header([found.steps[0].spelled])  # goes out with the first block: without that there is no answer
             async for cid, block in blocks:
                 yield head + car_section(cid, block)
@@ -66,7 +68,7 @@ def tar(asked: Asked, reading: Reading, found: Found) -> Answer:
     name = names[-1].decode("utf-8", "surrogateescape") if names else found.end.text
 
     async def pieces() -> Pieces:
-        events = drive(read_tree(found.end.ref, TAR_WINDOW), reading.fetch)
+        events = drive(read_tree(found.end.ref, CROWD_WINDOW if asked.is_in_crowd else TAR_WINDOW), reading.fetch)
         async with contextlib.aclosing(events), contextlib.aclosing(tar_pieces(events, name)) as archive:
             async for piece in archive:
                 yield piece

@@ -49,6 +49,7 @@ async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterat
     doors: dict[str, Door] = {"routing": Routing(client, refused, names, _peer(client.network.key))}
     gateway = Gateway(client, domains=domains, refused=refused, doors=doors, names=names)
     async with serving(gateway, settings.host, *settings.ports) as port:
+        await client.network.dht()  # joined before the first reader waits for that
         yield port
 
 

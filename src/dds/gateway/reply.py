@@ -49,6 +49,7 @@ class Asked:
     query: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
     is_head: bool = False
+    is_in_crowd: bool = False  # many others are being answered
     fields: Mapping[str, str] = field(init=False)  # of the query
     wanted: Wanted = field(init=False)
 

@@ -22,7 +22,9 @@ from dds.primitives.foreign_cid import kept_cid
 DISTINCT_MAX: Final = 1_000_000  # blocks of a CAR without repeats: each is remembered
 
 
-async def car_blocks(found: Found, wanted: CarWanted, fetch: Fetch) -> AsyncGenerator[tuple[bytes, bytes], None]:
+async def car_blocks(
+    found: Found, wanted: CarWanted, fetch: Fetch, window_bytes: int | None = None
+) -> AsyncGenerator[tuple[bytes, bytes], None]:
     """The blocks in their order; those that lie in their CIDs are left out.
 
     Raises:
@@ -33,7 +35,8 @@ async def car_blocks(found: Found, wanted: CarWanted, fetch: Fetch) -> AsyncGene
             yield cid, block
     root = Wanted(found.end.spelled, found.end.ref)
     count = 0
-    async with contextlib.aclosing(walk_dag(root, fetch, _below(wanted, root), repeats=wanted.has_repeats)) as blocks:
+    walk = walk_dag(root, fetch, _below(wanted, root), repeats=wanted.has_repeats, window_bytes=window_bytes)
+    async with contextlib.aclosing(walk) as blocks:
         async for cid, block in blocks:
             count += 1
             if count > DISTINCT_MAX and not wanted.has_repeats:

@@ -13,6 +13,7 @@ import socket
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, Self
 
 from aiohttp import web
@@ -47,6 +48,7 @@ from dds.primitives.units import KIB
 REQUESTS_MAX: Final = 3072  # under way at once; more are told to come back
 STREAMS_MAX: Final = 2048  # of them, that are too long to be sent in one piece
 HELD_MAX: Final = 256  # of those, that are no files: blocks and archives stay in memory while their readers are slow
+CROWD: Final = 16  # requests under way; for further ones little of an archive is fetched ahead
 BACKLOG: Final = 1024  # connections that wait to be taken
 UNSENT_BYTES_MAX: Final = 64 * KIB  # in the kernel for one reader among many; by itself it takes some MiB
 ANSWER_S: Final = 120.0  # until the first byte
@@ -54,6 +56,7 @@ STALLED_S: Final = 60.0  # without taking a byte
 IDLE_S: Final = 75.0  # of a connection without a request
 LINE_BYTES_MAX: Final = 8 * KIB
 HEADERS_MAX: Final = 100
+HOSTS_KEPT_MAX: Final = 64
 SPECIAL: Final = ("Range", "If-None-Match", "Cache-Control", "Service-Worker")  # headers that change an answer
 CHECKED: Final = (Form.RAW, Form.CAR, Form.IPNS_RECORD)  # by programs; no browser runs them
 DOMAINS: Final = ("localhost",)  # browsers lead each name below it to this machine
@@ -134,8 +137,8 @@ class Gateway:
 
     async def _site(self, host: str) -> str:
         """The host's name, where that stands for a content by a DNSLink; else nothing."""
-        name = split_host(host)[0]
-        if name in self._domains or not is_dns_name(name) or is_of_content(name, self._domains):
+        name = _foreign_name(host, self._domains)
+        if not name:
             return ""
         async with asyncio.timeout(self._times.answer_s):
             return name if await self._names.link(name) else ""
@@ -175,7 +178,7 @@ class Gateway:
         if known.get("Service-Worker") == "script" and not place.is_isolated:
             raise Refusal(400, "no service worker runs where contents share one origin", "open the content at its own one")
         wanted = {name.lower(): value for name, value in known.items()}
-        asked = Asked(place, query, wanted, is_head=request.method == "HEAD")
+        asked = Asked(place, query, wanted, is_head=request.method == "HEAD", is_in_crowd=self._under_way > CROWD)
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
             if isinstance(found, Answer) and not isinstance(found.body, bytes) and not asked.is_head:
@@ -261,6 +264,13 @@ async def _begun(pieces: Pieces) -> Pieces:
     begun = all_()
     await anext(begun)  # from here on, closing it closes `pieces`
     return begun
+
+
+@lru_cache(HOSTS_KEPT_MAX)
+def _foreign_name(host: str, domains: tuple[str, ...]) -> str:
+    """The host's name in the DNS, unless it is one of the gateway's own."""
+    name = split_host(host)[0]
+    return name if name not in domains and is_dns_name(name) and not is_of_content(name, domains) else ""
 
 
 def _keep_little_unsent(transport: asyncio.Transport | None) -> None:
