@@ -248,7 +248,7 @@ class Resolver:
         if (row.segment_id, found.source) in self._refused_sources:
             return None
         encodings = found.reply.encodings[: MANIFESTS_PER_REPLY_MAX * ENCODINGS_PER_SEGMENT_MAX]
-        encodings = [raw for raw in encodings if row.segment_id in raw]  # those of other segments take long to read
+        encodings = [raw for raw in encodings if bytes(row.segment_id) in raw]  # those of other segments take long to read
         segment = self._best(encodings, row, found.manifest.publisher, found.source)
         if segment is not None:
             _learn_named(segment, row)
