@@ -189,6 +189,11 @@ def test_what_a_car_lacks_is_named(tmp_path: Path) -> None:
         car.dag(root)
     assert caught.value.fields["missing"] == [cid_in_text(gone), cid_in_text(strange)]
     assert cid_in_text(gone) in caught.value.message
+    with CarFile(tmp_path / "x.car", tmp_path) as car:
+        there = car.dag(root, partial=True)
+        assert (there.blocks, there.missing) == (1, 2)
+        with pytest.raises(InputError, match="has not all blocks"):
+            car.dag(gone, partial=True)
 
 
 def test_a_stream_is_read_too_and_a_file_that_changes_is_noticed(tmp_path: Path) -> None:

@@ -171,15 +171,16 @@ class Client:
         progress: Callable[[Progress], None] = _silent,
         *,
         confirm: Confirm = accept,
+        partial: bool = False,
     ) -> AsyncGenerator[ImportedRoot, None]:
         """Store the DAG of each root that a CAR file names, under that root: one content after the other. Nothing is stored
-        before all of them are known to be whole.
+        before all of them are known to be whole, unless `partial` says to store what is there.
 
         Raises:
             InputError: blocks are missing, or nothing in it says where a DAG begins. FormatError: it is no CAR, or damaged.
             As `put` does.
         """
-        return self._storing.import_car(source, options or PutOptions(), progress, confirm)
+        return self._storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
 
     async def get(
         self,

@@ -105,17 +105,24 @@ class Storing:
             return replace(found, no_offer=error.message)
 
     async def import_car(
-        self, source: Path | BinaryIO, options: PutOptions, progress: Callable[[Progress], None], confirm: Confirm
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        confirm: Confirm,
+        *,
+        gaps: bool,
     ) -> AsyncGenerator[ImportedRoot, None]:
         self._catalog.check_writable()
         if options.private or options.key_of is not None:
             raise InputError("a CAR file is stored under its own root, which cannot be private", hint="put the file itself")
-        async with read_car(source, self._home.spool_dir, progress) as dags:
+        async with read_car(source, self._home.spool_dir, progress, partial=gaps) as dags:
             for dag in dags:
                 choice = await self._choose(facts_of_dag(dag), replace(options, ack="all"))
                 kept = kept_source(dag, choice.options, self.network.key.public)
                 result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
-                yield ImportedRoot(dag.root, replace(result, notes=[*choice.notes, *result.notes]))
+                lacks = [f"it is not whole: {dag.missing:,} of its links lead to no block"] if dag.missing else []
+                yield ImportedRoot(dag.root, replace(result, notes=[*lacks, *choice.notes, *result.notes]))
 
     async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions) -> Choice:
         await self.network.keep_current()

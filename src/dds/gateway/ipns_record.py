@@ -76,13 +76,11 @@ def _signed(public: bytes, signature: bytes, message: bytes) -> bool:
 
 
 def _signed_by_rsa(der: bytes, signature: bytes, message: bytes) -> bool:
-    """Only old names have such keys: the library is optional."""
-    try:
-        from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-        from cryptography.hazmat.primitives import hashes, serialization
-        from cryptography.hazmat.primitives.asymmetric import padding, rsa
-    except ImportError:
-        raise FormatError("its key is RSA, which needs the package cryptography") from None
+    """Only old names have such keys: the library is loaded for them alone."""
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import padding, rsa
+
     try:
         key = serialization.load_der_public_key(der)
         if not isinstance(key, rsa.RSAPublicKey) or key.key_size < RSA_BITS_MIN:

@@ -129,8 +129,8 @@ class CarFile:
             raise SourceChangedError(f"{self.name} changed while it was read")
         return block
 
-    def dag(self, root: bytes) -> CarDag:
-        """What lies below a root; all of it must be there.
+    def dag(self, root: bytes, *, partial: bool = False) -> CarDag:
+        """What lies below a root; all of it must be there, with `partial` only the root.
 
         Raises:
             InputError: blocks are missing, or cannot be kept; the first of them are named.
@@ -144,11 +144,10 @@ class CarFile:
             sums = walk.run(root)
         except FormatError as error:
             raise FormatError(f"{self.name}, below {cid_in_text(root)}: {error.message}", hint=error.hint) from None
-        if walk.missing_count:
-            raise self._incomplete(root, walk)
         block = self.read(kept)
-        assert block is not None
-        return CarDag(self, root, kept, kind_of(kept, block), sums, walk.blocks, walk.unique_bytes)
+        if block is None or (walk.missing_count and not partial):
+            raise self._incomplete(root, walk)
+        return CarDag(self, root, kept, kind_of(kept, block), sums, walk.blocks, walk.unique_bytes, walk.missing_count)
 
     def _incomplete(self, root: bytes, walk: ForeignDag) -> InputError:
         names = [cid_in_text(each) for each in walk.missing]
@@ -161,7 +160,7 @@ class CarFile:
             f"{self.name} has not all blocks below {cid_in_text(root)}: {', '.join(shown)}{more}",
             hint="add the content again with --hash sha2-256, and export that"
             if self._strange.keys() & set(walk.missing)
-            else "export it again where all of it is: ipfs dag export",
+            else "export it again where all of it is: ipfs dag export; --partial stores what is there",
             missing=names,
             missing_count=walk.missing_count,
         )
@@ -187,7 +186,7 @@ def _open(path: Path) -> BinaryIO:
 
 @dataclass(frozen=True, slots=True)
 class CarDag:
-    """One root's DAG, whole. `blocks`, `unique_bytes`: of distinct blocks."""
+    """One root's DAG. `blocks`, `unique_bytes`: of distinct blocks. `missing`: links that lead to none."""
 
     car: CarFile
     root: bytes
@@ -196,6 +195,7 @@ class CarDag:
     sums: Sums
     blocks: int
     unique_bytes: int
+    missing: int = 0
 
     @property
     def name(self) -> str:

@@ -59,6 +59,7 @@ def import_(
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without being asked.")] = False,
     quiet: QuietOption = False,
+    partial: Annotated[bool, typer.Option("--partial", help="Store what is there, though blocks are missing.")] = False,
 ) -> None:
     """Store what is in CAR files, as IPFS software made it, and print the ContentID of each root."""
     options = put_options(class_name, k, m, "fixed", "all", hidden=False, dedup=dedup)
@@ -70,7 +71,7 @@ def import_(
     async def work(client: Client) -> None:
         for path in paths:
             source, report = sys.stdin.buffer if path == STDIN else Path(path), Reporter()
-            async with aclosing(client.import_car(source, options, report, confirm=confirm)) as roots:
+            async with aclosing(client.import_car(source, options, report, confirm=confirm, partial=partial)) as roots:
                 while True:
                     with progress_on(session) as report.to:
                         each = await anext(roots, None)

@@ -47,7 +47,7 @@ class ImportedRoot:
 
 @asynccontextmanager
 async def read_car(
-    source: Path | BinaryIO, spool_dir: Path, progress: Callable[[Progress], None]
+    source: Path | BinaryIO, spool_dir: Path, progress: Callable[[Progress], None], *, partial: bool = False
 ) -> AsyncIterator[list[CarDag]]:
     """The DAGs below the roots of a CAR file, in their order.
 
@@ -66,7 +66,7 @@ async def read_car(
         stream = source if isinstance(source, Path) else StoppableInput(source, lambda: stopped)
         car = CarFile(stream, spool_dir, report)
         try:
-            return car, [car.dag(root) for root in {kept_cid(root): root for root in car.roots}.values()]
+            return car, [car.dag(root, partial=partial) for root in {kept_cid(root): root for root in car.roots}.values()]
         except BaseException:
             car.close()
             raise
