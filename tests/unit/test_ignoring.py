@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from dds.apps.cli import exits
+from dds.apps.cli.main import run
 from dds.primitives.errors import InputError
 from dds.storage.ignoring import IGNORE_FILE, Ignoring
 from dds.storage.source import SourceOptions, build_dag
@@ -97,3 +99,29 @@ def test_a_tree_without_what_is_ignored_has_the_same_content_id(tree: Path, tmp_
     (other / "build" / "keep").touch()
     assert built.root.cid == build_dag(other, SourceOptions(), lambda block, position: None).root.cid
     assert built.not_kept.hidden == 0  # the file of patterns is no loss
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_the_same_is_left_out_however_an_editor_saves_the_patterns(tmp_path: Path, encoding: str, end: str) -> None:
+    (tmp_path / "bu\u0308ro").mkdir()
+    public = build_dag(tmp_path, SourceOptions(), lambda block, position: None).root.cid
+    for name in ("private", "caf\u00e9", "bu\u0308ro/lo\u0308hne"):
+        (tmp_path / name).touch()
+    (tmp_path / ".ddsignore").write_bytes(end.join(["private", "cafe\u0301", "b\u00fcro/l\u00f6hne", ""]).encode(encoding))
+    assert build_dag(tmp_path, SourceOptions(), lambda block, position: None).root.cid == public
+
+
+def test_patterns_that_were_added_in_another_encoding_are_not_passed_over(tmp_path: Path) -> None:
+    (tmp_path / ".ddsignore").write_bytes(b"*.tmp\n" + "private\r\n".encode("utf-16-le"))
+    with pytest.raises(InputError, match="UTF-16"):
+        build_dag(tmp_path, SourceOptions(), lambda block, position: None)
+
+
+def test_what_is_left_out_is_told_unless_the_command_is_to_be_quiet(tree: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tree / ".hidden").touch()
+    assert run(["cid", "--verbose", str(tree)]) == exits.OK
+    told = capsys.readouterr()
+    assert "hidden" in told.err
+    assert run(["cid", "--verbose", "--quiet", str(tree)]) == exits.OK
+    assert capsys.readouterr() == (told.out, "")

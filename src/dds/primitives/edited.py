@@ -34,7 +34,7 @@ def decode_text(raw: bytes, where: str) -> str:
     Raises:
         ConfigError: naming the first line that cannot be read.
     """
-    mark, encoding = next(((mark, name) for mark, name in _MARKS if raw.startswith(mark)), (b"", "utf-8"))
+    mark, encoding = _mark_of(raw)
     if not mark and b"\0" in raw[:4]:
         raise ConfigError(f"{where}: not UTF-8 but UTF-16 without a byte-order mark", hint="save it as UTF-8")
     try:
@@ -46,6 +46,17 @@ def decode_text(raw: bytes, where: str) -> str:
             f"{where}: line {line}: {found} is not {encoding.upper()}", hint="save the file as UTF-8 in your editor", line=line
         ) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def unmarked(raw: bytes) -> bytes:
+    """For files that may hold any bytes: those, or UTF-8 where a byte-order mark says that they are a text."""
+    mark, encoding = _mark_of(raw)
+    rest = raw[len(mark) :]
+    return rest if encoding == "utf-8" else rest.decode(encoding, "replace").encode()
+
+
+def _mark_of(raw: bytes) -> tuple[bytes, str]:
+    return next(((mark, name) for mark, name in _MARKS if raw.startswith(mark)), (b"", "utf-8"))
 
 
 def plain_spaces(text: str) -> str:

@@ -2,7 +2,7 @@
 
 The patterns are those of .gitignore, and so is what wins: the command line over the files, a file over those above it, a later
 pattern over an earlier one. What is below a directory that is left out is never looked at. `*` and `?` stand for characters,
-where Git counts bytes.
+where Git counts bytes, and a letter with an accent is the same in both of Unicode's forms: what a pattern misses is published.
 
 Each entry is judged by itself, from the top down, as Git does it. The library pathspec judges whole paths without their way,
 and leaves out every directory of the usual "*", "!*/", "!*.txt".
@@ -12,10 +12,13 @@ Source: gitignore(5); Git's wildmatch.c.
 
 from __future__ import annotations
 
+import os
 import re
+import unicodedata
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from dds.primitives.edited import unmarked
 from dds.primitives.errors import InputError
 from dds.primitives.units import MIB
 
@@ -60,12 +63,12 @@ class Ignoring:
 
     def enter(self, name: str, ignore_file: str) -> Judge | None:
         """Go into a directory. None: all of its entries are taken."""
-        self._way.append((name, parse_rules(ignore_file.split("\n")) if ignore_file else ()))
+        self._way.append((_composed(name), parse_rules(ignore_file.split("\n")) if ignore_file else ()))
         sets = [(self._from(at), rules) for at, (_, rules) in enumerate(self._way) if rules]
         sets.reverse()
         if self._first:
             sets.insert(0, (self._from(0), self._first))
-        return (lambda name, is_directory: _is_left_out(sets, name, is_directory)) if sets else None
+        return (lambda name, is_directory: _is_left_out(sets, _composed(name), is_directory)) if sets else None
 
     def _from(self, level: int) -> str:
         """The way from a directory to the innermost one."""
@@ -88,6 +91,24 @@ def _is_left_out(sets: Sequence[tuple[str, tuple[Rule, ...]]], name: str, is_dir
     return False
 
 
+def _composed(text: str) -> str:
+    return unicodedata.normalize("NFC", text)
+
+
+def patterns_text(raw: bytes, where: str) -> str:
+    """What a .ddsignore says, however an editor has saved it.
+
+    Raises:
+        InputError: too large, or in an encoding that it does not name.
+    """
+    if len(raw) > IGNORE_FILE_BYTES_MAX:
+        raise InputError(f"{where} has more than {IGNORE_FILE_BYTES_MAX} bytes")
+    text = os.fsdecode(unmarked(raw))
+    if "\0" in text:
+        raise InputError(f"{where} has zero bytes in it, as UTF-16 has", hint="save all of it as UTF-8")
+    return text if "\n" in text else text.replace("\r", "\n")  # else it may be part of a name: a Mac's "Icon\r"
+
+
 def parse_rules(lines: Iterable[str]) -> tuple[Rule, ...]:
     """Those of a file's lines that say something; what nothing can match is passed over, as Git does it."""
     kept = [line.removesuffix("\r") for line in lines]
@@ -105,7 +126,7 @@ def _wanted_rule(pattern: str) -> Rule:
 
 
 def _rule(line: str) -> Rule | None:
-    text = re.sub(r"(?<!\\) +$", "", line)
+    text = re.sub(r"(?<!\\) +$", "", _composed(line))
     leaves_out = not text.startswith("!")
     text = text if leaves_out else text[1:]
     is_for_directories = text.endswith("/")

@@ -38,7 +38,7 @@ from dds.content.expand import DIRECTORY_DEPTH_MAX
 from dds.primitives.cid import CID, RAW
 from dds.primitives.errors import DDSError, InputError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
-from dds.storage.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge
+from dds.storage.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text
 from dds.storage.keyfile import is_key
 from dds.storage.named_path import kind_text, status_of
 
@@ -358,9 +358,8 @@ class _Walk:
                     raw = os.read(fd, IGNORE_FILE_BYTES_MAX + 1)
             finally:
                 os.close(fd)
-        if len(raw) > IGNORE_FILE_BYTES_MAX:
-            raise InputError(f"{self._where(os.path.join(name, IGNORE_FILE))} has more than {IGNORE_FILE_BYTES_MAX} bytes")
-        return self._ignoring.enter(os.fsdecode(name), os.fsdecode(raw))
+        text = patterns_text(raw, self._where(os.path.join(name, IGNORE_FILE))) if raw else ""
+        return self._ignoring.enter(os.fsdecode(name), text)
 
     def _way_back(self, directory_fd: int | None, name: bytes, entered: os.stat_result) -> int | None:
         """The parent's descriptor when the entry is a symbolic link that is being followed, None when ".." will do."""
