@@ -12,8 +12,9 @@ from typing import TypeVar
 
 import pytest
 
+from dds.client.find.announcing import ORIGIN_LIFETIME_MS, put_origin_record
 from dds.client.find.hooks import Hooks
-from dds.client.find.network import ORIGIN_LIFETIME_MS, Network, put_origin_record
+from dds.client.find.network import Network
 from dds.client.write.put_origin import RENEW_S, PutOrigin
 from dds.primitives.ids import SegmentID
 from dds.protocol.discovery import Sieve

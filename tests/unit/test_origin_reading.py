@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from dds.client.find.network import Network, put_origin_record
+from dds.client.find.announcing import put_origin_record
+from dds.client.find.network import Network
 from dds.client.read.get import Reading
 from dds.client.read.held import HeldContents
 from dds.client.read.opened import open_content

@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
+from dds.client.find.announcing import put_holders_record, put_origin_record
 from dds.client.find.lan import LanPeers
 from dds.client.find.locate import Locator
 from dds.client.find.patience import may_pass
 from dds.client.find.questions import peers_of
-from dds.client.find.saying import say
 from dds.placement.draw import WEIGHT_MAX, Candidate
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
@@ -35,20 +35,13 @@ from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig, parse_host_port, parse_node_address
 from dds.transport.client import Payer, PeerClient
-from dds.transport.dht import DHTNode, ValueType
+from dds.transport.dht import DHTNode
 from dds.wire.codec import Message, decode
 from dds.wire.discovery import (
-    CONTENT_ANNOUNCE,
-    CONTENT_PROVIDER,
-    HOLDERS_MAX,
     NODE,
-    PROVIDER_LIFETIME_MS,
-    RECORD_VERSION,
-    ContentAnnounce,
     ContentProvider,
     NodeRecord,
     SegmentProvider,
-    content_place,
     is_current,
     open_record,
     parse_address,
@@ -70,10 +63,7 @@ PEX_LATE_ROUNDS: Final = 2
 LAN_WAIT_S: Final = 5.0  # for a first node of the LAN, where no bootstrap node is named
 NODES_MAX: Final = 4096
 DHT_WAYS_IN_MAX: Final = 8
-ANNOUNCE_TIMEOUT_S: Final = 5.0
 ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for announcements under way
-WITHDRAW_TIMEOUT_S: Final = 2.0  # somebody waits for the process to end; live nodes have the word long before
-ORIGIN_LIFETIME_MS: Final = 15 * 60_000  # for one that was killed: it cannot withdraw its word
 EDGE_ROLE: Final = "ecn"
 
 
@@ -450,18 +440,9 @@ class Network:
 
     async def _announce(self, content: CID, holders: Sequence[NodeID]) -> None:
         now = self.now_ms()
-        record = ContentAnnounce(
-            version=RECORD_VERSION,
-            network=self.name,
-            content=content,
-            publisher=self.key.public,
-            holders=list(holders[:HOLDERS_MAX]),
-            seq=now,
-            expires_ms=now + PROVIDER_LIFETIME_MS,
-        )
-        dht, place = await self.dht(), content_place(self.name, content)
+        dht = await self.dht()
         if dht is not None:
-            await say(dht, self.key, place, CONTENT_ANNOUNCE, record, ValueType.PROVIDER, timeout_s=ANNOUNCE_TIMEOUT_S)
+            await put_holders_record(dht, self.key, self.name, content, holders, now)
 
     @property
     def origin_host(self) -> str | None:
@@ -481,19 +462,6 @@ class Network:
         dht = await self.dht()
         if dht is not None:
             await put_origin_record(dht, self.key, self.name, content, [address], is_over=True)
-
-
-async def put_origin_record(
-    dht: DHTNode, key: SigningKey, network: str, content: CID, addresses: list[str], *, is_over: bool = False
-) -> None:
-    """Announce the owner of `key` as an origin of `content`, or that he `is_over` with it. What does not get through is
-    logged: it is renewed soon, or expires soon."""
-    now = wall_clock_ms()
-    until = now if is_over else now + ORIGIN_LIFETIME_MS
-    record = ContentProvider(RECORD_VERSION, network, content, key.public, "origin", addresses, now, until)
-    timeout_s = WITHDRAW_TIMEOUT_S if is_over else ANNOUNCE_TIMEOUT_S
-    place = content_place(network, content)
-    await say(dht, key, place, CONTENT_PROVIDER, record, ValueType.ORIGIN, timeout_s=timeout_s)
 
 
 def all_loopback(addresses: Sequence[tuple[str, int]]) -> bool:

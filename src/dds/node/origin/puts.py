@@ -20,7 +20,8 @@ from typing import Any, Final
 
 import msgspec
 
-from dds.client.find.network import Network, put_origin_record
+from dds.client.find.announcing import put_origin_record
+from dds.client.find.network import Network
 from dds.client.write.put_origin import RENEW_S
 from dds.content.block import Block
 from dds.erasure.geometry import class_geometry
