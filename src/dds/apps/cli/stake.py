@@ -14,7 +14,7 @@ import typer
 from dds.apps.cli.ledger_session import Desk, WalletOption, YesOption, confirm, credited, told, with_ledger
 from dds.apps.cli.ledger_text import facts, parse_price, parse_span, price_text, span_text, table
 from dds.apps.cli.session import Session, command, fields, group
-from dds.apps.cli.standing_text import vetting_text
+from dds.apps.cli.standing_text import HAND_OVER, vetting_text
 from dds.apps.cli.wallet import positive_tokens
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
@@ -257,14 +257,16 @@ def drain(session: Session, node: NodeArgument, amount: AmountArgument, wallet: 
 
 
 def retire(session: Session, node: NodeArgument, wallet: WalletOption = None, yes: YesOption = False) -> None:
-    """Let a node take nothing new; when its last assignment has ended, its pool can be drained."""
+    """Let a node take nothing new, for good. What it holds stays until it ends, or 'dds node leave' hands it over."""
     from dds.wire.ledger import RetireNode
 
     async def work(desk: Desk) -> None:
         found = await desk.node(node)
-        confirm(session, f"retire node {found.number}? It has {found.assignments:,} assignments to serve to their end", yes=yes)
+        confirm(session, f"retire node {found.number} for good? It keeps its {found.assignments:,} assignments", yes=yes)
         done = await desk.send(RetireNode(found.number))
         told(session, done, f"node {found.number} takes nothing new", node=found.number)
+        if found.assignments:
+            session.say(f"hint: {HAND_OVER}")
 
     with_ledger(session, work, wallet=wallet)
 

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from dds.ledger.records import Node, Operator, Standing
 
 TIB = GIB << 10
+HAND_OVER = "what it holds may be renewed for ever; to hand that over, in the node's home: dds node leave"
 
 
 def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: int) -> str:
@@ -78,7 +79,7 @@ def _status(node: Node) -> Check:
         case NodeStatus.RETIRING:
             todo = "take its collateral out: dds stake drain NODE all" if node.pool_free else ""
             if node.assignments:
-                todo = "keep it running until it holds nothing"
+                todo = f"keep it running: {HAND_OVER}"
             return Check("ledger", "warn", f"{text}; it is leaving and takes nothing new", todo)
         case NodeStatus.FAULTED:
             todo = "when it holds nothing any more: dds stake ask NODE --capacity SIZE brings it back"
