@@ -72,6 +72,8 @@ def test_verify_begins_with_a_checkpoint_or_as_far_back_as_there_are_blocks(
     assert f"from the checkpoint of block {height} on" in capsys.readouterr().out
     file = str(tmp_path / "state")
     assert desk.run("ledger", "checkpoint", file) == exits.OK
+    assert f"up to block {desk.replica.height}, are not in it" in capsys.readouterr().err
+    assert told(desk, capsys, "ledger", "checkpoint", file, "--force")["blocks_behind"] == desk.replica.height - height > 0
     pass_day(desk)
     found = told(desk, capsys, "ledger", "verify", "--from", file)
     assert (found["from_height"], found["height"], found["transactions"]) == (height, desk.replica.height, 2)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.ledger_session import Desk, with_ledger
+from dds.apps.cli.ledger_text import duration_text
 from dds.apps.cli.session import Session, command_hint, run_async
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import parse_id
@@ -39,18 +40,30 @@ def checkpoint(
     if file.exists() and not force:
         raise InputError(f"{file} exists already", hint="choose another place, or replace it with --force")
 
-    async def work(desk: Desk) -> Head:
+    async def work(desk: Desk) -> tuple[Head, Head]:
         from dds.runtime.ledger_checkpoints import fetch
 
+        newest = await desk.client.head()
         with part_progress(session) as report:
-            return await fetch(desk.client, file, report)
+            return await fetch(desk.client, file, report), newest
 
-    head = with_ledger(session, work)
+    head, newest = with_ledger(session, work)
+    behind = max(0, newest.height - head.height)
     session.result(
-        {"file": str(file), "height": head.height, "epoch": head.epoch, "root": head.root.hex(), "size": file.stat().st_size},
+        {
+            "file": str(file),
+            "height": head.height,
+            "epoch": head.epoch,
+            "root": head.root.hex(),
+            "size": file.stat().st_size,
+            "blocks_behind": behind,
+        },
         str(file),
     )
     session.say(f"the ledger at block {head.height:,}; a host begins with it: {command_hint('ledger restore FILE', session)}")
+    if behind:
+        age = duration_text(newest.time_ms - head.time_ms)
+        session.say(f"the last {age}, up to block {newest.height:,}, are not in it: the host has no newer checkpoint yet")
 
 
 def restore(
