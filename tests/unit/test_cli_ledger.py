@@ -630,7 +630,7 @@ def test_the_wallets_contracts_are_listed_and_shown(desk: LedgerDesk, capsys: Ca
     listed = json_of(capsys)["contracts"]
     assert [(each["class_name"], each["escrow"], each["price_max"]) for each in listed] == [
         ("standard", 3 * TOKEN, 2650),
-        ("custom", 0, 999),
+        ("custom-4-2", 0, 999),
     ]
     assert desk.run("contract", "show", "standard") == exits.OK
     shown = capsys.readouterr().out
@@ -660,7 +660,7 @@ def test_an_endowment_is_given_shown_and_spent(desk: LedgerDesk, capsys: Capture
 
 def test_what_is_stored_is_paid_for_shown_and_explained_to_the_last_unit(desk: LedgerDesk, capsys: Capture) -> None:
     desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "1", "--term", "10", "-y")
-    desk.store("custom", b"one")
+    desk.store("custom-2-1", b"one")
     desk.pass_epochs(1)  # about the first epoch nobody reports: no committee was drawn for it
     for _ in range(3):
         desk.report(0, 1, 2)
@@ -831,7 +831,7 @@ def test_earnings_name_what_was_slashed(desk: LedgerDesk, capsys: Capture) -> No
     desk.home.node.key_file.unlink()
     create_key(desk.home.node.key_file, NODES[1].seed)
     desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "1", "--term", "10", "-y")
-    desk.store("custom", b"one")
+    desk.store("custom-2-1", b"one")
     desk.pass_epochs(1)
     for _ in range(6):
         desk.report(0, 2)  # node 1 misses one after the other

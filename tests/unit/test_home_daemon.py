@@ -119,7 +119,7 @@ def test_a_payment_that_a_kill_cut_off_is_not_made_again_before_the_ledger_has_s
         catalog.care.note_paying([cid], desk.now_ms[0] + 3 * EPOCH_MS)
     hours(desk, 3)
     assert sponsor(desk, "a").end_epoch == 1 + TERM
-    desk.send(CREATOR, ExtendSegments(contract_id(CREATOR.public, "custom"), [segment("a")], 50))
+    desk.send(CREATOR, ExtendSegments(contract_id(CREATOR.public, "custom-2-1"), [segment("a")], 50))
     hours(desk, 3)
     assert sponsor(desk, "a").end_epoch == 1 + TERM + 50
 

@@ -31,7 +31,7 @@ from dds.protocol.terms import Books, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.ports import free_ports
-from dds.storage.catalog import Catalog, ContentNote
+from dds.storage.catalog import Catalog, ContentNote, TierNote
 from dds.storage.home import write_client_config
 from dds.storage.term_notes import DAY_MS, End, Need, ends_soon
 from dds.wire.ledger import ExtendSegments, Settle, Sponsor
@@ -57,14 +57,14 @@ def segment(name: str) -> SegmentID:
 def store(desk: LedgerDesk, *names: str) -> None:
     """Segments of two stripes each, paid for TERM epochs from the next one on."""
     for name in names:
-        desk.store("custom", name.encode())
+        desk.store("custom-2-1", name.encode())
 
 
 def content(desk: LedgerDesk, name: str, **stripes: int) -> CID:
     """A content of this home that needs these stripes of these segments."""
     note = ContentNote(cid_of(name.encode()), name, 1 << 20, "custom", "file", BEGAN_MS)
     with Catalog(desk.home.catalog_file) as catalog:
-        catalog.add_content(note)
+        catalog.add_content(note, TierNote(2, 1))
         catalog.terms.set_needs(note.cid, {segment(each): Need(bits, 2, 3) for each, bits in stripes.items()})
     return note.cid
 
@@ -72,7 +72,7 @@ def content(desk: LedgerDesk, name: str, **stripes: int) -> CID:
 def sponsor(desk: LedgerDesk, name: str) -> SponsorEntry:
     found = desk.replica.find(SEGMENTS, segment(name))
     assert found is not None
-    return next(entry for entry in found.sponsors if entry.contract == contract_id(CREATOR.public, "custom"))
+    return next(entry for entry in found.sponsors if entry.contract == contract_id(CREATOR.public, "custom-2-1"))
 
 
 def answer(desk: LedgerDesk, capsys: Capture, *argv: str, code: int = exits.OK) -> Any:
@@ -184,7 +184,7 @@ def test_renewing_pays_longer_and_twice_is_twice_as_long(desk: LedgerDesk, capsy
 def test_a_renewal_that_broke_half_way_pays_only_for_the_rest_when_it_is_run_again(desk: LedgerDesk, capsys: Capture) -> None:
     store(desk, "a", "b")
     content(desk, "one", a=3, b=3)
-    desk.send(CREATOR, ExtendSegments(contract_id(CREATOR.public, "custom"), [segment("a")], 50))  # as far as it came
+    desk.send(CREATOR, ExtendSegments(contract_id(CREATOR.public, "custom-2-1"), [segment("a")], 50))  # as far as it came
     answer(desk, capsys, "renew", "one", "--term", "50", "--yes")
     assert [sponsor(desk, name).end_epoch for name in ("a", "b")] == [1 + TERM + 50] * 2
 
@@ -220,7 +220,7 @@ def test_a_renewal_costs_no_more_than_its_quote_and_takes_what_the_escrow_lacks(
     said = capsys.readouterr()
     after, contract = (
         desk.replica.find(ACCOUNTS, CREATOR.public),
-        desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom")),
+        desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1")),
     )
     assert before is not None and after is not None and contract is not None
     moved = before.balance - after.balance
@@ -261,7 +261,7 @@ def test_stripes_that_only_others_pay_for_are_joined_for_as_long_as_was_asked(de
     )
     store(desk, "a")
     content(desk, "one", a=1)
-    desk.send(OPERATOR, Sponsor(contract_id(OPERATOR.public, "custom"), segment("a"), (3).to_bytes(8, "little")))
+    desk.send(OPERATOR, Sponsor(contract_id(OPERATOR.public, "custom-2-1"), segment("a"), (3).to_bytes(8, "little")))
     pass_epochs(desk, TERM + 5)
     for term, asked in ((3, TERM + 8), (300, TERM + 308)):  # shorter than the contract's, and longer
         found = answer(desk, capsys, "renew", "one", "--term", str(term), "--yes")
@@ -270,7 +270,7 @@ def test_stripes_that_only_others_pay_for_are_joined_for_as_long_as_was_asked(de
         assert entry.stripes & 1 and BEGAN_MS + entry.end_epoch * EPOCH_MS >= row["after_ms"]
         assert asked <= entry.end_epoch <= asked + 1  # who joins does so from the next epoch on
         assert found["rent"] <= rent(SLOT_BYTES * 3, 1325 * 2, term + 2)
-    contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom"))
+    contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
     assert contract is not None and contract.term_epochs == TERM
 
 
@@ -292,10 +292,10 @@ def test_what_comes_back_is_about_what_was_said(desk: LedgerDesk, capsys: Captur
     store(desk, "a")
     content(desk, "one", a=3)
     said = answer(desk, capsys, "rm", "one", "--yes")["refund"]
-    before = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom"))
+    before = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
     desk.pass_epochs(4)
     desk.send(CREATOR, Settle([segment("a")]))
-    after = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom"))
+    after = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
     assert before is not None and after is not None
     assert said <= after.escrow - before.escrow <= said * 1.02  # nobody was judged, so nobody earned the one epoch
 

@@ -281,4 +281,4 @@ def test_the_ledgers_host_is_asked_for_blocks_and_nothing_else(tmp_path: Path, c
 
 def store(desk: LedgerDesk) -> None:
     assert desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "1", "--term", "10", "-y") == exits.OK
-    desk.store("custom", b"one")
+    desk.store("custom-2-1", b"one")

@@ -10,11 +10,16 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli import exits
+from dds.client.pay.contract_desk import open_desk
+from dds.client.pay.escrow_claims import EscrowClaims
+from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
 from dds.primitives.cid import CID
+from dds.primitives.ids import id_text
 from dds.storage.care_notes import Look
 from dds.storage.catalog import Catalog
 from dds.storage.term_notes import ends_soon
+from dds.wire.ledger import OpenContract
 from tests.ledger_desk import CREATOR, EPOCH_MS, LedgerDesk, ledger_desk
 from tests.unit.test_home_daemon import started
 from tests.unit.test_home_terms import TERM, Capture, answer, content, pass_epochs, sponsor, store, when
@@ -45,7 +50,7 @@ def balance(desk: LedgerDesk) -> int:
 
 
 def escrow(desk: LedgerDesk) -> int:
-    contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom"))
+    contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
     assert contract is not None
     return contract.escrow
 
@@ -174,3 +179,25 @@ def test_the_daemon_tells_what_renews_itself(desk: LedgerDesk, capsys: Capture) 
     answer(desk, capsys, "list", "--no-health")
     desk.run("daemon", "status")
     assert "1 content renews itself out of what its contract has, to beyond 2200 at today's price" in capsys.readouterr().out
+
+
+def test_a_custom_contract_that_is_opened_by_hand_is_the_one_that_puts_pay_from(desk: LedgerDesk, capsys: Capture) -> None:
+    opened = answer(desk, capsys, "contract", "open", "custom", "-k", "4", "-m", "2")["contract"]
+    put = open_desk(None, CREATOR, PutOptions(class_name="custom", k=4, m=2), lambda offer: True, EscrowClaims())
+    assert opened == id_text(contract_id(CREATOR.public, put.class_name))
+    assert desk.run("endow", "custom", "1", "-y") == exits.BAD_INPUT
+    assert "custom-2-1, custom-4-2" in capsys.readouterr().err
+
+
+def test_a_contract_that_an_earlier_release_called_custom_gives_its_money_back(desk: LedgerDesk, capsys: Capture) -> None:
+    before = balance(desk)
+    desk.send(CREATOR, OpenContract("custom", 2, 1, TERM, 2_000, 500))
+    assert desk.run("contract", "cancel", "custom", "-y") == exits.OK
+    assert balance(desk) == before
+    assert desk.run("contract", "cancel", "custom", "-y") != exits.OK, "said twice, it ends no other"
+    assert answer(desk, capsys, "list", "--no-health")["contents"][0]["renews"]
+
+
+def test_a_node_that_retires_is_told_how_to_be_rid_of_what_renews_itself(desk: LedgerDesk, capsys: Capture) -> None:
+    assert desk.run("stake", "retire", "1", "-y", "--wallet", "operator") == exits.OK
+    assert "dds node leave" in capsys.readouterr().err

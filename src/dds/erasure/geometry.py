@@ -71,6 +71,11 @@ def custom_geometry(k: int, m: int) -> Geometry:
     return Geometry(k, m)
 
 
+def contract_class(name: str, k: int, m: int) -> str:
+    """What the contract is called that pays for this class: each custom geometry has its own."""
+    return f"{CUSTOM_CLASS}-{k}-{m}" if name == CUSTOM_CLASS else name
+
+
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:
     """The geometry of a storage class; `k` and `m` belong to "custom", and to "archive", which has one of two.
 

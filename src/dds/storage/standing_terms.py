@@ -6,10 +6,12 @@ next put does not inherit it. Source: docs/spec/ledger.md, "Contracts".
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from dds.primitives.ids import id_text
+from dds.primitives.errors import InputError
+from dds.primitives.ids import id_text, parse_id
 from dds.storage.home import private_directory, write_atomic
 
 
@@ -26,6 +28,14 @@ class StandingTerms:
             return int(text) if int(text) > 0 else None
         except (OSError, ValueError):
             return None
+
+    def contracts(self) -> list[bytes]:
+        """Those that have one, of any wallet."""
+        found = []
+        for path in sorted(self.directory.glob("*")):
+            with suppress(InputError):  # a file that is being written
+                found.append(parse_id(path.name, "contract"))
+        return found
 
     def note(self, contract: bytes, epochs: int) -> None:
         """

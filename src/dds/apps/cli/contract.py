@@ -54,7 +54,7 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
     """Show the wallet's contracts."""
 
     async def work(desk: Desk) -> tuple[list[ContractStanding], Params]:
-        return await standings_of(desk, await own_contracts(desk, desk.key.public)), await desk.params()
+        return await standings_of(desk, await desk.contracts(desk.key.public)), await desk.params()
 
     found, params = with_ledger(session, work, wallet=wallet)
     head = ("class", "k+m", "escrow", "segments", "rent an epoch", "paid until", "escrow lasts", "price limit", "contract")
@@ -106,7 +106,7 @@ def open_contract(
     yes: YesOption = False,
 ) -> None:
     """Open the wallet's contract of a class. Without --term 30 days, without --price-max twice the price now."""
-    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry
+    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry, contract_class
     from dds.ledger.records import contract_id
     from dds.placement.roles import storage_role
     from dds.storage.standing_terms import StandingTerms
@@ -122,8 +122,9 @@ def open_contract(
         price = parse_price(price_max, params) if price_max is not None else 2 * chain.lane(storage_role(class_name)).price
         terms = f"{class_name} {geometry}, term {span_text(epochs, params)}, at most {price_text(price, params)}"
         confirm(session, f"open {terms}, with {format_tokens(units)} in escrow?", yes=yes or units == 0)
-        done = await desk.send(OpenContract(class_name, geometry.k, geometry.m, epochs, price, units))
-        identifier = contract_id(desk.key.public, class_name)
+        name = contract_class(class_name, *geometry)
+        done = await desk.send(OpenContract(name, geometry.k, geometry.m, epochs, price, units))
+        identifier = contract_id(desk.key.public, name)
         StandingTerms(session.open_home().terms_dir).note(identifier, epochs)
         told(
             session, done, f"{id_text(identifier)}\n{terms}", contract=id_text(identifier), price_max=price, term_epochs=epochs
@@ -252,15 +253,6 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
         told(session, done, text, contract=id_text(identifier), segments=record.segments)
 
     with_ledger(session, work, wallet=wallet)
-
-
-async def own_contracts(desk: Desk, publisher: bytes) -> list[tuple[bytes, Contract]]:
-    """The publisher's contracts, one a class."""
-    from dds.ledger.records import CONTRACTS
-
-    identifiers = await desk.contract_ids(publisher)
-    found = zip(identifiers, await desk.find_many(CONTRACTS, identifiers), strict=True)
-    return [(identifier, record) for identifier, record in found if record is not None and record.publisher == publisher]
 
 
 def document(found: ContractStanding, params: Params) -> dict[str, object]:

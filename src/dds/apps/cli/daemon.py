@@ -98,7 +98,8 @@ def status(session: Session) -> None:
     if renewing:
         verb, until = "renews itself" if len(renewing) == 1 else "renew themselves", about_date(min(renewing), wall_clock_ms())
         first = "" if len(renewing) == 1 else "the first of them "
-        lines.append(f"{contents_text(len(renewing))} {verb} out of what its contract has, {first}to {until} at today's price")
+        purse = "its contract has" if len(renewing) == 1 else "their contracts have"
+        lines.append(f"{contents_text(len(renewing))} {verb} out of what {purse}, {first}to {until} at today's price")
     for each in found:
         lines.append(f"{printable(each.name)}: {each.says}" + (f": {each.todo}" if each.todo else ""))
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))

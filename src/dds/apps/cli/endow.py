@@ -110,9 +110,7 @@ def _spend(session: Session, contract: str, wallet: str | None) -> None:
 
 def _show(session: Session, contract: str | None, wallet: str | None) -> None:
     async def work(desk: Desk) -> tuple[list[Coverage], Params]:
-        from dds.apps.cli.contract import own_contracts
-
-        chosen = [await desk.contract(contract)] if contract is not None else await own_contracts(desk, desk.key.public)
+        chosen = [await desk.contract(contract)] if contract is not None else await desk.contracts(desk.key.public)
         found = [await coverage_of(desk, *entry) for entry in chosen]
         return [item for item in found if item.given or contract is not None], await desk.params()
 

@@ -169,16 +169,19 @@ class Desk:
         return found
 
     async def contract(self, text: str) -> tuple[bytes, Contract]:
-        """A contract: its id, or the class of one of the wallet's own.
+        """A contract: its id, or the class of one of the wallet's own; "custom" will do for its only "custom-K-M".
 
         Raises:
-            InputError: neither.
+            InputError: neither, or the class of several.
             NotFoundError: there is none.
         """
+        from dds.erasure.geometry import CUSTOM_CLASS
         from dds.ledger.records import CONTRACTS, contract_id
 
         identifier = parse_id(text, "contract") if len(text) == ID_TEXT_CHARS else contract_id(self.key.public, text)
         found = await self.client.find(CONTRACTS, identifier)
+        if found is None and text == CUSTOM_CLASS and (only := await self._custom_contract()) is not None:
+            return only
         if found is None:
             raise NotFoundError(
                 f"there is no contract {text}",
@@ -186,20 +189,38 @@ class Desk:
             )
         return identifier, found
 
+    async def _custom_contract(self) -> tuple[bytes, Contract] | None:
+        from dds.erasure.geometry import CUSTOM_CLASS
+
+        found = [each for each in await self.contracts(self.key.public) if each[1].class_name.startswith(f"{CUSTOM_CLASS}-")]
+        if len(found) > 1:
+            names = ", ".join(sorted(record.class_name for _, record in found))
+            raise InputError(f"{len(found)} contracts are of class {CUSTOM_CLASS}", hint=f"name one: {names}")
+        return found[0] if found else None
+
+    async def contracts(self, publisher: bytes) -> list[tuple[bytes, Contract]]:
+        """The publisher's contracts, one a class."""
+        from dds.ledger.records import CONTRACTS
+
+        identifiers = await self.contract_ids(publisher)
+        found = zip(identifiers, await self.find_many(CONTRACTS, identifiers), strict=True)
+        return [(identifier, record) for identifier, record in found if record is not None and record.publisher == publisher]
+
     async def contract_ids(self, publisher: bytes) -> list[bytes]:
-        """The contracts that this account may have: of each class, of the geometries that this home has stored in, and what the
-        ledger's host still tells that it paid into."""
-        from dds.erasure.geometry import CLASSES, CUSTOM_CLASS
+        """The contracts that this account may have: of each class, of the geometries that this home has stored in, those that
+        it has opened, and what the ledger's host still tells that it paid into."""
+        from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, contract_class
         from dds.ledger.records import contract_id
         from dds.storage.catalog import Catalog
+        from dds.storage.standing_terms import StandingTerms
 
         names = [*CLASSES, CUSTOM_CLASS]
         if self.home.catalog_file.exists():
             with Catalog(self.home.catalog_file) as catalog:
-                names += [f"{CUSTOM_CLASS}-{k}-{m}" for k, m in sorted(catalog.geometries())]
+                names += [contract_class(CUSTOM_CLASS, k, m) for k, m in sorted(catalog.geometries())]
         own = [contract_id(publisher, name) for name in names]
         paid = [row.event.contract async for row in self.client.all_events(account=publisher) if row.event.contract]
-        return list(dict.fromkeys([*own, *paid]))
+        return list(dict.fromkeys([*own, *paid, *StandingTerms(self.home.terms_dir).contracts()]))
 
     async def send(self, body: AnyBody, key: SigningKey | None = None) -> TxDone:
         """Sign, send, wait until it is final. What an equal command sent that was cut off in this is not sent a second time.

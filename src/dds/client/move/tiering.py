@@ -32,7 +32,7 @@ from dds.client.results import Payment, Progress
 from dds.client.write.placing import Placing, Wanted
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.compression import StoredBlock
-from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, stored_bytes, stripe_shapes
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, contract_class, stored_bytes, stripe_shapes
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, CONTRACTS, NODES, SEGMENTS, Holding, contract_id, number_key
@@ -70,7 +70,7 @@ class Target:
     @property
     def contract_name(self) -> str:
         """What the contract that pays is called."""
-        return self.class_name if self.class_name != CUSTOM_CLASS else f"{CUSTOM_CLASS}-{self.geometry.k}-{self.geometry.m}"
+        return contract_class(self.class_name, *self.geometry)
 
 
 @dataclass(frozen=True, slots=True)

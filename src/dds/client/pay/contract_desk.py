@@ -30,7 +30,7 @@ from dds.client.pay.offers import Confirm, Offer, Reserved, Spent
 from dds.client.pay.put_terms import NO_TERMS, PutTerms, settle_terms
 from dds.client.pay.stored_share import Share, share_owed, sizes_of, unpaid
 from dds.client.results import Payment, PutOptions
-from dds.erasure.geometry import CUSTOM_CLASS, Geometry, class_geometry
+from dds.erasure.geometry import Geometry, class_geometry, contract_class
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -499,7 +499,7 @@ def open_desk(
 ) -> ContractDesk:
     """The desk of one put. `ledger` and `claims` are those of all puts of the session."""
     geometry = class_geometry(options.class_name, options.k, options.m)
-    name = options.class_name if options.class_name != CUSTOM_CLASS else f"{CUSTOM_CLASS}-{geometry.k}-{geometry.m}"
+    name = contract_class(options.class_name, *geometry)
     return ContractDesk(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
 
 

@@ -17,7 +17,7 @@ from dds.client.find.segments import Segment, open_segment, stripes_of
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
-from dds.erasure.geometry import CUSTOM_CLASS
+from dds.erasure.geometry import contract_class
 from dds.erasure.savings import rows_of
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, PARAMS, SEGMENTS, Table, contract_id
 from dds.ledger.rules.rates import is_rated, told_in_epochs
@@ -212,8 +212,8 @@ async def read_books(
 def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
     """The contract that a put of this content is paid from."""
     tier = catalog.tier(note.cid)
-    is_custom = note.class_name == CUSTOM_CLASS and tier.k is not None
-    return contract_id(publisher, f"{CUSTOM_CLASS}-{tier.k}-{tier.m}" if is_custom else note.class_name)
+    name = note.class_name if tier.k is None or tier.m is None else contract_class(note.class_name, tier.k, tier.m)
+    return contract_id(publisher, name)
 
 
 # -- both together ----------------------------------------------------------------------------------------------------------
