@@ -125,3 +125,9 @@ def test_what_is_left_out_is_told_unless_the_command_is_to_be_quiet(tree: Path, 
     assert "hidden" in told.err
     assert run(["cid", "--verbose", "--quiet", str(tree)]) == exits.OK
     assert capsys.readouterr() == (told.out, "")
+
+
+def test_patterns_in_the_code_page_of_windows_leave_out_what_they_name(tmp_path: Path) -> None:
+    (tmp_path / "löhne").touch()
+    (tmp_path / ".ddsignore").write_bytes("löhne\r\n".encode("cp1252"))
+    assert build_dag(tmp_path, SourceOptions(), lambda block, position: None).files == 0

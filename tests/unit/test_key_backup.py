@@ -89,3 +89,11 @@ def test_a_backup_with_anything_else_than_keys_is_refused_whole(name: str) -> No
             archive.addfile(entry, io.BytesIO(b"a" * 64 + b"\n"))
     with pytest.raises(FormatError):
         key_backup.unpack(packed.getvalue())
+
+
+@pytest.mark.parametrize(("made_with", "encoding"), [(PASSPHRASE, "utf-16"), ("\ufeff" + PASSPHRASE, "utf-8-sig")])
+def test_a_byte_order_mark_is_no_part_of_a_passphrase_unless_it_once_was(tmp_path: Path, made_with: str, encoding: str) -> None:
+    backup, words = tmp_path / "keys.age", tmp_path / "words"
+    key_backup.back_up_keys(made_home(tmp_path / "a").root, backup, made_with)
+    words.write_text(PASSPHRASE + "\r\n", encoding)
+    assert run(["--home", str(tmp_path / "b"), "key", "restore", str(backup), "--passphrase-file", str(words)]) == exits.OK

@@ -28,7 +28,7 @@ from dds.storage.leaving_notes import LeavingFiles
 from dds.storage.lost_word import LostWord, read_lost_word, say_lost
 from dds.storage.refused import RefusedList
 from dds.transport.bandwidth import Bandwidth
-from dds.wire.ledger import Settle
+from dds.wire.ledger import RetireNode, Settle
 from tests.ledger_desk import NETWORK
 from tests.node_sites import Site, reader, sites
 from tests.paid_network import PaidNetwork, paid_network
@@ -116,6 +116,19 @@ async def test_a_node_hands_all_over_and_may_stay_after_all(tmp_path: Path) -> N
         await site.stop()
         async with reader([node for node in paid.nodes if node is not site]) as other:
             assert await read(other, content, tmp_path / "out") == (tmp_path / "file").read_bytes()
+
+
+async def test_a_retired_node_hands_over_by_itself(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 8) as paid:
+        site = first_holder(paid, (await stored(paid))[1])
+        async with paid_parts(paid, site) as (parts, ledger):
+            leaving = LeavingLedger(parts.files, parts.heal, parts.client, ledger)
+            await leaving.wish_if_retired()
+            assert not parts.files.is_wished()
+            await ledger.submit(site.key, RetireNode(site.number))
+            await leaving.wish_if_retired()
+            await leaving.go_on()
+        assert (on_ledger(paid, site).assignments, on_ledger(paid, site).pool_locked) == (0, 0)
 
 
 async def test_an_operator_leaves_in_the_middle_of_an_outage(tmp_path: Path) -> None:

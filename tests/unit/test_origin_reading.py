@@ -262,6 +262,7 @@ async def test_a_read_waits_for_nodes_that_are_all_silent_and_says_so(
         def report(progress: Progress) -> None:
             if progress.phase == "waiting":
                 told.append(progress.detail)
+                monkeypatch.undo()  # who answers now has the usual time for it
                 for node in nodes:
                     node.lies.clear()
 

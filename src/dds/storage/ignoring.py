@@ -106,7 +106,13 @@ def patterns_text(raw: bytes, where: str) -> str:
     text = os.fsdecode(unmarked(raw))
     if "\0" in text:
         raise InputError(f"{where} has zero bytes in it, as UTF-16 has", hint="save all of it as UTF-8")
-    return text if "\n" in text else text.replace("\r", "\n")  # else it may be part of a name: a Mac's "Icon\r"
+    lines = text.split("\n" if "\n" in text else "\r")  # else it may be part of a name: a Mac's "Icon\r"
+    return "\n".join(reading for line in lines for reading in _readings(line))
+
+
+def _readings(line: str) -> list[str]:
+    """Bytes that are no UTF-8 mean a name of just these bytes, or letters of Windows' western code page."""
+    return [line, os.fsencode(line).decode("cp1252", "replace")] if re.search("[\udc80-\udcff]", line) else [line]
 
 
 def parse_rules(lines: Iterable[str]) -> tuple[Rule, ...]:

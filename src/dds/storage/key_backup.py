@@ -10,6 +10,8 @@ import io
 import os
 import re
 import tarfile
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -63,8 +65,11 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
     return [KeyOf(name, key.public) for name, key in keys]
 
 
-def restore_keys(home: Path, source: Path, passphrase: str, *, replace: bool = False) -> list[KeyOf]:
+def restore_keys(
+    home: Path, source: Path, passphrase: str, *, replace: bool = False, former: Sequence[str] = ()
+) -> list[KeyOf]:
     """Put the keys of a backup into `home`; either all or, where one would replace another and `replace` is not said, none.
+    `former`: other spellings of the passphrase.
 
     Raises:
         InputError: another passphrase; keys that are there and differ.
@@ -73,7 +78,7 @@ def restore_keys(home: Path, source: Path, passphrase: str, *, replace: bool = F
     """
     with disk_errors(f"reading {source}"), source.open("rb") as file:
         raw = file.read(2 * FILE_BYTES_MAX)
-    seeds = unpack(decrypt(raw, passphrase))
+    seeds = unpack(_opened(raw, [passphrase, *former]))
     present = {name: load_key(home / name).seed for name in seeds if os.path.lexists(home / name)}
     others = [name for name, seed in present.items() if seed != seeds[name]]
     if others and not replace:
@@ -93,6 +98,13 @@ def restore_keys(home: Path, source: Path, passphrase: str, *, replace: bool = F
             create_key(path, seed)
         restored.append(KeyOf(name, SigningKey(seed).public, state))
     return restored
+
+
+def _opened(raw: bytes, passphrases: Sequence[str]) -> bytes:
+    for each in passphrases[:-1]:
+        with suppress(InputError):
+            return decrypt(raw, each)
+    return decrypt(raw, passphrases[-1])
 
 
 def unpack(packed: bytes) -> dict[str, bytes]:

@@ -12,6 +12,7 @@ import typer
 from dds.apps.cli.ledger_text import table
 from dds.apps.cli.own_contents import newest_private, private_contents
 from dds.apps.cli.session import Session, command, fields, group, with_client
+from dds.primitives.edited import unmarked
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 
@@ -65,7 +66,7 @@ def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOpti
     from dds.storage.key_backup import back_up_keys
 
     home = session.open_home()
-    passphrase = _passphrase(session, passphrase_file, is_new=True)
+    passphrase = _passphrases(session, passphrase_file, is_new=True)[0]
     keys = back_up_keys(home.root, file, passphrase)
     rows = [(key.name, id_text(key.public)) for key in keys]
     session.result({"file": str(file), "keys": [fields(key) for key in keys]}, table(("key", "whose"), rows))
@@ -88,29 +89,31 @@ def restore(
     if not file.is_file():
         raise InputError(f"there is no file {file}")
     home = session.open_home(create=True)
-    keys = restore_keys(home.root, file, _passphrase(session, passphrase_file, is_new=False), replace=replace)
+    passphrase, *former = _passphrases(session, passphrase_file, is_new=False)
+    keys = restore_keys(home.root, file, passphrase, replace=replace, former=former)
     rows = [(key.name, key.state, id_text(key.public)) for key in keys]
     session.result({"home": str(home.root), "keys": [fields(key) for key in keys]}, table(("key", "is", "whose"), rows))
     if any(key.state == "replaced" for key in keys):
         session.say("a daemon that runs in this home uses its former key until it is started again")
 
 
-def _passphrase(session: Session, file: Path | None, *, is_new: bool) -> str:
-    """
+def _passphrases(session: Session, file: Path | None, *, is_new: bool) -> list[str]:
+    """The passphrase; of a file with a byte-order mark also what earlier releases took it for.
+
     Raises:
         InputError: nobody is there to ask, or one that is soon guessed.
     """
     if file is not None:
         with file.open("rb") as source:
-            lines = source.read(PASSPHRASE_BYTES_MAX).decode(errors="replace").splitlines()
-        found = lines[0] if lines else ""
+            raw = source.read(PASSPHRASE_BYTES_MAX)
+        found = ["".join(each.decode(errors="replace").splitlines()[:1]) for each in dict.fromkeys((unmarked(raw), raw))]
     elif session.json or not sys.stdin.isatty():
         raise InputError("nobody is there to ask for the passphrase", hint="give it in a file: --passphrase-file FILE")
     else:
-        found = typer.prompt("passphrase", hide_input=True, confirmation_prompt=is_new, err=True)
-    if is_new and len(found) < PASSPHRASE_CHARS_MIN:
+        found = [typer.prompt("passphrase", hide_input=True, confirmation_prompt=is_new, err=True)]
+    if is_new and len(found[0]) < PASSPHRASE_CHARS_MIN:
         raise InputError(
-            f"a passphrase of {len(found)} characters is soon guessed",
+            f"a passphrase of {len(found[0])} characters is soon guessed",
             hint=f"at least {PASSPHRASE_CHARS_MIN}; some words that do not belong together are good",
         )
     return found

@@ -257,12 +257,12 @@ def drain(session: Session, node: NodeArgument, amount: AmountArgument, wallet: 
 
 
 def retire(session: Session, node: NodeArgument, wallet: WalletOption = None, yes: YesOption = False) -> None:
-    """Let a node take nothing new, for good. What it holds stays until it ends, or 'dds node leave' hands it over."""
+    """Let a node take nothing new, for good. While it runs it hands what it holds over to other nodes."""
     from dds.wire.ledger import RetireNode
 
     async def work(desk: Desk) -> None:
         found = await desk.node(node)
-        confirm(session, f"retire node {found.number} for good? It keeps its {found.assignments:,} assignments", yes=yes)
+        confirm(session, f"retire node {found.number} for good? It hands over its {found.assignments:,} assignments", yes=yes)
         done = await desk.send(RetireNode(found.number))
         told(session, done, f"node {found.number} takes nothing new", node=found.number)
         if found.assignments:

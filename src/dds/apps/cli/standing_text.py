@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from dds.ledger.records import Node, Operator, Standing
 
 TIB = GIB << 10
-HAND_OVER = "what it holds may be renewed for ever; to hand that over, in the node's home: dds node leave"
+HAND_OVER = "it hands over what it holds while it runs; to begin at once, in the node's home: dds node leave"
 
 
 def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: int) -> str:

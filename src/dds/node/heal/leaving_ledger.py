@@ -3,13 +3,16 @@
     the offer is closed -> the shares go to successors (handing_over.py) -> nothing is left: it is no witness any more either
 
 The offer is closed by a longest term of 0 epochs, for which nobody stores, and not by retiring: from that there is no way back.
+A node that its operator has retired leaves by itself: others could renew what it holds, and so keep its bond, for ever.
 Source: docs/spec/healing.md, "Leaving".
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import Counter
+from collections.abc import Mapping
 from typing import Final
 
 from dds.ledger.params import Params
@@ -21,7 +24,8 @@ from dds.node.heal.handing_over import HandingOver
 from dds.node.heal.leaving import SEGMENTS_AT_ONCE, Leaving
 from dds.node.heal.manifests import hand_on
 from dds.node.heal.own_client import HealParts, OwnClient
-from dds.primitives.errors import UnavailableError
+from dds.node.part import Job
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
@@ -29,6 +33,7 @@ from dds.storage.leaving_notes import LeavingFiles
 from dds.wire.ledger import SetAsk, SetRoles
 
 AGAIN_S_MAX: Final = 600.0  # until what nobody takes now is tried again; an epoch, where that is shorter
+RETIRED_LOOK_S: Final = 300.0  # between looks whether the node has been retired
 TERM_DEFAULT_MS: Final = 365 * 24 * 3_600_000
 NEWCOMERS_MAX: Final = 1 << 16  # then they are given the manifests: each time all that are here are gone through
 NOT_BROUGHT: Final = "they have just come, or are still to come: it looks again in the next epoch"
@@ -44,6 +49,24 @@ class LeavingLedger(Leaving):
         super().__init__(files)
         self._node, self._client, self._ledger = node, client, ledger
         self._idle_epoch = -1  # since when nothing was left that others could take
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {**super().jobs(), "retire": self._watch_retirement}
+
+    async def _watch_retirement(self) -> None:
+        while True:
+            await asyncio.sleep(RETIRED_LOOK_S)
+            try:
+                await self.wish_if_retired()
+            except DDSError as error:
+                event(_log, logging.DEBUG, "no leaving for retirement now", error=error)
+
+    async def wish_if_retired(self) -> None:
+        """Raises as `go_on` does."""
+        node = await own_entry(self._ledger, self._node.key.public)
+        if node.status == NodeStatus.RETIRING and node.assignments and not self.files.is_wished():
+            await self._check_rules()
+            self.files.wish()
 
     async def go_on(self) -> float:
         node, params, epoch = await self._look()
