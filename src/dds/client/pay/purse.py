@@ -44,6 +44,8 @@ READING_PREFIX: Final = "/v1/reading/"  # paying is no reading
 TERMS_BYTES_MAX: Final = KIB
 ASK_TIMEOUT_S: Final = 5.0
 SETTLE_TIMEOUT_S: Final = 5.0  # all nodes together, at the end
+HUNG_TIMEOUT_S: Final = 1.0  # after the others, for nodes that left a read unanswered
+UNSETTLED_S: Final = 10.0  # who was waited for in vain is not asked again for so long: a read settles, and then its session
 NOTED_BYTES: Final = 8 * MIB  # read from a node, and it is written down: what a crash may forget
 POOR_S: Final = 10.0  # the ledger refused a deposit: it is not tried again for so long
 ROUNDS_MAX: Final = 3  # of asking and promising: a promise short of money is made again once there is some
@@ -94,6 +96,8 @@ class Purse:
         self._topping_up = asyncio.Lock()
         self._poor_until = 0.0  # in the loop's time
         self._liars: set[NodeID] = set()
+        self._hung: set[NodeID] = set()  # a read was given up there, and nothing has come since
+        self._unsettled_until: dict[NodeID, float] = {}  # in the loop's time
         self.paid = 0  # promised in this session
         self.unpaid: dict[NodeID, str] = {}  # who stopped serving, and why it was not paid
 
@@ -110,6 +114,8 @@ class Purse:
 
     def took(self, node: NodeID, path: str, byte_count: int) -> None:
         if self._is_counted(path):
+            self._hung.discard(node)
+            self._unsettled_until.pop(node, None)
             self._came[node] = self._came.get(node, 0) + byte_count
             self._count(node, byte_count)
             self._count_given_up(node)
@@ -118,6 +124,7 @@ class Purse:
         """An honest node has read and sent it, and is not to lose by it; one that sends nothing must not earn by hanging. So it
         counts as far as as much has come from that node in this session."""
         if self._is_counted(path):
+            self._hung.add(node)
             self._given_up[node] = self._given_up.get(node, 0) + byte_count
             self._count_given_up(node)
 
@@ -160,11 +167,8 @@ class Purse:
             self._note()
             tabs = await asyncio.to_thread(self._book.tabs)
             asked = [node for node, count in self._to_settle.items() if count and _is_due(tabs.get(node, Tab()), count)]
-            try:
-                async with asyncio.timeout(SETTLE_TIMEOUT_S):
-                    await gather_all([self._settle(node) for node in asked])
-            except TimeoutError:
-                log.info("some nodes could not be settled with in time: it is done in the next session")
+            now = asyncio.get_running_loop().time()
+            await self._settle_all([node for node in asked if self._unsettled_until.get(node, now) <= now])
         return self.paid
 
     async def close(self) -> None:
@@ -180,12 +184,37 @@ class Purse:
         reason = next(iter(self.unpaid.values()))
         return f"{len(self.unpaid)} nodes serve no more without being paid: {reason}"
 
-    async def _settle(self, node: NodeID) -> None:
+    async def _settle_all(self, nodes: list[NodeID]) -> None:
+        """Who may hang is asked like the others, but hardly waited for unless it answers."""
+        now, left = asyncio.get_running_loop().time, set(nodes)
+        end = now() + SETTLE_TIMEOUT_S
+        limit = asyncio.timeout_at(end)
+
+        def set_limit() -> None:
+            if not limit.expired():
+                limit.reschedule(min(end, now() + HUNG_TIMEOUT_S) if left <= self._hung else end)
+
+        async def settle(node: NodeID) -> None:
+            await self._settle(node, set_limit)
+            left.remove(node)
+            set_limit()
+
+        try:
+            async with limit:
+                set_limit()
+                await gather_all([settle(node) for node in nodes])
+        except TimeoutError:
+            self._unsettled_until |= dict.fromkeys(left & self._hung, now() + UNSETTLED_S)
+            log.info("some nodes could not be settled with in time: it is done in the next session")
+
+    async def _settle(self, node: NodeID, answered: Callable[[], None]) -> None:
         if node in self._liars:
             return
         try:
             terms = await self._ask_terms(node)
             self._to_settle[node] = 0
+            self._hung.discard(node)
+            answered()
             if is_worth_settling(terms):
                 await self._pay(node, terms)
         except DDSError as error:
