@@ -75,12 +75,16 @@ def test_any_six_may_be_killed_the_moment_put_returns(dds: Program, stored: str,
 def test_six_paused_in_mid_get_do_not_stop_it(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
     """How little time they cost is tested on a clock of its own: tests/sim/test_download_faults.py."""
     out = tmp_path / "out"
-    victims = random.SystemRandom().sample(dds.nodes(), SIX)
-    with dds.start("get", "--verbose", stored, "-o", out, "--force") as process:
-        wait_until(lambda: is_writing(tmp_path))
+    (segment,) = dds.json("stat", stored)["segments"]
+    first = next(holder["node"] for holder in segment["holders"] if holder["index"] == 0)  # every stripe has data there
+    rows = {row["id"]: row for row in dds.nodes()}
+    victims = [rows.pop(first), *random.SystemRandom().sample(list(rows.values()), SIX - 1)]
+    with dds.start("get", "--verbose", stored, "-o", "-") as process:
+        begun = os.read(process.stdout.fileno(), 1)  # the full pipe holds it back: most stripes are not asked for yet
         for row in victims:
             os.kill(row["pid"], signal.SIGSTOP)
-        _, err = process.communicate(timeout=HANG_S)
+        rest, err = process.communicate(timeout=HANG_S)
+    out.write_bytes(begun + rest)
     for row in victims:
         os.kill(row["pid"], signal.SIGCONT)
     assert process.returncode == 0, err
