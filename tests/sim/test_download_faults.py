@@ -115,6 +115,18 @@ def test_a_reader_waits_for_paused_nodes_in_one_stripe_and_reads_around_them_in_
     assert max(seconds[-10:]) < 2 * TRANSFER_S
 
 
+@pytest.mark.parametrize("hedge_s", [3.0, 4.0, 8.0])
+@pytest.mark.seeds(3)
+def test_paused_nodes_do_not_take_turns_at_holding_up_a_reader_whose_hedge_is_long(seed: int, hedge_s: float) -> None:
+    """As on a busy machine or a slow link: the data holders must not be trusted again while a parity holder is waited for."""
+    nodes = network(Random(seed), 16, Latency(usual_s=0.3, spread=0.1))
+    reader = Reader({n.node_id: n for n in nodes}, {i: [n.node_id] for i, n in enumerate(nodes)}, ReadPlan(hedge_s=hedge_s))
+    for index in (1, 2, 7, 8, 9, 13):
+        nodes[index].fault = Fault.HANGS
+    waited = [number for number in range(26) if reader.read(reader.whole()).seconds > hedge_s]
+    assert waited == [0, 1], "once for the data holders, once for the parity holder"
+
+
 @pytest.mark.seeds(20)
 def test_holders_that_resume_serve_again(seed: int) -> None:
     rng = Random(seed)

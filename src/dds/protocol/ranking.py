@@ -21,6 +21,7 @@ HEDGE_FACTOR_MIN: Final = 3.0  # times the recent median holds beyond HEDGE_S_MA
 RECENT_MAX: Final = 128
 COOL_DOWN_S_MIN: Final = 5.0
 COOL_DOWN_S_MAX: Final = 120.0
+COOL_DOWN_WAITS: Final = 10  # times what was waited for a node in vain: trying it again costs a tenth of the time at most
 NODES_MAX: Final = 4096
 FAR_S: Final = 0.05  # what a request to a node of another region is taken to cost until one was made
 SUCCESS_MIN: Final = 0.05  # a node that never answers counts as one that answers one request in twenty
@@ -59,15 +60,17 @@ class NodeRanking:
             median, p95 = in_order[len(in_order) // 2], in_order[len(in_order) * 95 // 100]
             self._hedge_s = min(max(HEDGE_FACTOR * p95, HEDGE_S_MIN), max(HEDGE_FACTOR_MIN * median, HEDGE_S_MAX))
 
-    def struck(self, node: NodeID, now: float) -> None:
+    def struck(self, node: NodeID, now: float, waited_s: float = 0.0) -> None:
         """A failure or a hedged request: left alone for a while, twice as long each time in a row.
 
-        What was in flight when the cool-down began belongs to the same fault, so it does not double it again.
+        What was in flight when the cool-down began belongs to the same fault, so it does not double it again. It outlasts
+        `waited_s` by far: else hung nodes take turns, each trusted again while the reader waits for the next.
         """
         memory = self._memory(node)
         memory.success -= _SMOOTHING * memory.success
         if memory.avoid_until <= now:
             memory.pause_s = min(max(2 * memory.pause_s, COOL_DOWN_S_MIN), COOL_DOWN_S_MAX)
+        memory.pause_s = max(memory.pause_s, min(COOL_DOWN_WAITS * waited_s, COOL_DOWN_S_MAX))
         memory.avoid_until = now + memory.pause_s
 
     def lied(self, node: NodeID) -> None:

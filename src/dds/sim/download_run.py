@@ -90,8 +90,6 @@ class StripeRun:
         ended = clock.run(lambda: self._outcome is not None, clock.now + READ_S_MAX)
         require(ended and self._outcome is not None, "every read ends")
         assert self._outcome is not None
-        for node in self._machine.slow_nodes():
-            self._reader.ranking.struck(node, clock.now)
         return ReadReport(self._outcome, clock.now - self._began, len(self._fetches) - self._offered, self._sources())
 
     def _sources(self) -> dict[int, NodeID]:
@@ -104,7 +102,11 @@ class StripeRun:
     def _tick(self) -> None:
         hedge_s = self._plan.hedge_s if self._plan.hedge_s is not None else self._reader.ranking.hedge_s()
         if self._outcome is None:
-            self._perform(self._machine.tick(self._reader.clock.now, hedge_s))
+            now, before = self._reader.clock.now, self._machine.slow_nodes()
+            effects = self._machine.tick(now, hedge_s)
+            for node in self._machine.slow_nodes() - before:
+                self._reader.ranking.struck(node, now, hedge_s)
+            self._perform(effects)
             self._reader.clock.after(TICK_S, self._tick)
 
     def _perform(self, effects: Sequence[Effect]) -> None:

@@ -186,6 +186,16 @@ class Fetcher:
         return await asyncio.shield(segment.search)
 
     async def _known_stripe(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeBytes:
+        machine = self._plan(segment, number, wanted)
+        if machine.doubtful.isdisjoint(want.slot for want in wanted):
+            return await self._read(segment, number, machine)
+        turn = self.pieces.turn(segment.encoding, number)
+        waits = turn.locked()
+        async with turn:  # the one before may have fetched what this one needs, and found out who hangs
+            return await self._read(segment, number, self._plan(segment, number, wanted) if waits else machine)
+
+    def _plan(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeRead:
+        """By what is known of the holders now."""
         shape = segment.record.stripes[number]
         ranking, now = self.network.ranking, asyncio.get_running_loop().time()
         width = shape.k + shape.m
@@ -193,11 +203,7 @@ class Fetcher:
         doubtful = frozenset(i for i, nodes in holders.items() if not nodes or ranking.avoided(nodes[0], now))
         speed = {i: ranking.expected_s(nodes[0]) if nodes else 0.0 for i, nodes in holders.items()}
         preference = sorted(range(shape.k, width), key=speed.__getitem__) if shape.k > 1 else self._copies(width, speed)
-        machine = StripeRead(shape.k, shape.m, wanted, holders, doubtful, preference)
-        if doubtful.isdisjoint(want.slot for want in wanted):
-            return await self._read(segment, number, machine)
-        async with self.pieces.turn(segment.encoding, number):  # the one before may have fetched what this one needs
-            return await self._read(segment, number, machine)
+        return StripeRead(shape.k, shape.m, wanted, holders, doubtful, preference)
 
     async def _read(self, segment: Segment, number: int, machine: StripeRead) -> StripeBytes:
         at_hand = {machine.offer(p.index, p.node, p.lo, p.lo + len(p.data)): p for p in self._at_hand(segment, number)}
@@ -315,10 +321,10 @@ class _StripeHost:
     async def _tick(self) -> None:
         while not self._machine.over:
             await asyncio.sleep(TICK_S)
-            before = self._machine.slow_nodes()
-            effects = self._machine.tick(self._now(), self._network.ranking.hedge_s())
+            before, hedge_s = self._machine.slow_nodes(), self._network.ranking.hedge_s()
+            effects = self._machine.tick(self._now(), hedge_s)
             for node in self._machine.slow_nodes() - before:
-                self._network.ranking.struck(node, self._now())
+                self._network.ranking.struck(node, self._now(), hedge_s)
             self._perform(effects)
 
     async def _fetch(self, fetch: Fetch) -> None:
@@ -333,7 +339,8 @@ class _StripeHost:
                 timeout_s=FETCH_TIMEOUT_S,
             )
         except DDSError as error:
-            self._network.ranking.struck(fetch.node, self._now())
+            ranking = self._network.ranking
+            ranking.struck(fetch.node, self._now(), min(self._now() - started, ranking.hedge_s()))
             if may_pass(error):
                 self._silent.add(fetch.index)
             self._perform(self._machine.failed(fetch.ticket, f"{error.code}: {error.message}", self._now()))
