@@ -59,6 +59,14 @@ def test_a_segment_may_lose_six_holders_and_no_seventh() -> None:
     assert not health.may_lose("node-06", HOLDERS[:6])
 
 
+def test_a_node_that_leaves_has_to_hand_everything_over() -> None:
+    health = Health(Record(1, leaving={"node-00": 2}))
+    health.see({b"s": Held(10, HOLDERS), b"t": Held(10, HOLDERS)}, {}, 0)
+    assert health.not_handed_over() == ["node-00 leaves and holds 2 shares"]
+    health.see({b"s": Held(10, ("node-20", *HOLDERS[1:]))}, {}, 0)
+    assert not health.not_handed_over()
+
+
 def test_a_repair_is_timed_from_the_loss() -> None:
     record = Record(1)
     health = Health(record)

@@ -76,6 +76,13 @@ class Health:
         counts = {segment: (held.left(()), len(held.holders)) for segment, held in self.segments.items()}
         return {segment: f"{there} of {width} holders" for segment, (there, width) in counts.items() if there < width}
 
+    def shares_of(self, node: str) -> int:
+        return sum(node in held.holders for held in self.segments.values())
+
+    def not_handed_over(self) -> list[str]:
+        """What nodes that leave hold still, in words."""
+        return [f"{node} leaves and holds {count} shares" for node in self.record.leaving if (count := self.shares_of(node))]
+
     def may_lose(self, node: str, at_fault: Collection[str]) -> bool:
         """Whether every segment can be read when this node is at fault, too."""
         gone = {*at_fault, node}

@@ -30,6 +30,7 @@ class Record:
     read_bytes: int = 0
     renewed: int = 0
     removed: int = 0
+    leaving: dict[str, int] = field(default_factory=dict)  # by node, its shares when it was told to leave
     repairs: int = 0  # of segments
     made: int = 0  # fragments
     repair_read_bytes: int = 0
@@ -49,6 +50,7 @@ class Record:
             "reads": {"count": len(self.reads), "bytes": self.read_bytes, **_times(self.reads)},
             "renewals": self.renewed,
             "removals": self.removed,
+            "leaving": self.leaving,
             "refused": dict(self.refused),
             "repairs": {
                 "count": self.repairs,
@@ -75,6 +77,7 @@ class Record:
             f"faults (seed {self.seed}): {faults}; {self.left_out} left out, where a segment had lost enough",
             table(("", "count", "bytes", "p50 s", "p99 s"), rows, right=(1, 2, 3, 4)),
             f"{self.repairs} repairs made {self.made} fragments; {self.renewed} renewals, {self.removed} removals",
+            *(f"{node} was told to leave, with {count} shares" for node, count in self.leaving.items()),
             *([f"all whole {self.healthy_after:.0f} s after the last fault"] if self.healthy_after is not None else []),
             *(f"refused {count} times: {why}" for why, count in self.refused.most_common()),
             *(f"PROBLEM: {problem}" for problem in self.problems[:PROBLEMS_SHOWN_MAX]),

@@ -1,6 +1,7 @@
 """Runs a soak on a devnet: faults as planned, work beside them, a look at everything every few seconds, and the reckoning.
 
     while it lasts   faults begin and end at their times; one that would cost a segment more than it may lose is left out
+    half-way         one node is told to leave
     then             every fault is undone, and the network has HEALTHY_WITHIN_S to make everything whole by itself
     at the end       every holder is asked, and every content is read by somebody new
 
@@ -18,7 +19,7 @@ from random import Random
 from typing import Final
 
 from dds.apps.soak.health import Health, Held
-from dds.apps.soak.plan import Fault
+from dds.apps.soak.plan import Fault, leaver
 from dds.apps.soak.record import Record
 from dds.apps.soak.work import Work
 from dds.client.client import Client, open_client
@@ -30,6 +31,7 @@ from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.processes import last_line
 from dds.runtime.tasks import finished, gather_all
+from dds.storage.leaving_notes import LeavingFiles
 from dds.storage.repair_notes import load_repair_notes
 
 LOOK_EVERY_S: Final = 2.0
@@ -77,11 +79,17 @@ class Soak:
     async def _live(self, faults: Sequence[Fault], seconds: float) -> None:
         began = time.monotonic()
         happening = [self._happen(fault, began, number) for number, fault in enumerate(faults)]
-        await gather_all([self.work.run(), self._end_work(seconds), *happening])
+        await gather_all([self.work.run(), self._end_work(seconds), self._leave(seconds / 2), *happening])
 
     async def _end_work(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
         self.work.over.set()
+
+    async def _leave(self, after_s: float) -> None:
+        await asyncio.sleep(after_s)
+        name = leaver(self.record.seed, self.devnet.members())
+        self.record.leaving[name] = self._health.shares_of(name)
+        await asyncio.to_thread(LeavingFiles(self.devnet.node_home(name).root).wish)
 
     # -- faults -----------------------------------------------------------------------------------------------------------
 
@@ -186,6 +194,7 @@ class Soak:
         asking all of them again and again would keep a small machine from repairing."""
         found = [f"a flipped bit on {flip.node} that was not put right" for flip in self._flips if flip.is_open]
         found += [f"segment {id_text(SegmentID(each))} has {why}" for each, why in self._health.lacking().items()]
+        found += self._health.not_handed_over()
         if found:
             return found
         try:
