@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Sequence
 from pathlib import Path
@@ -64,6 +65,21 @@ async def test_a_home_repairs_its_contents_and_knows_the_new_holders(tmp_path: P
                 assert catalog.care.looks()[large].live == 6
             again = await repair(other, tmp_path / "home", large, small)
             assert [row.state for row in again.contents] == ["whole", "whole"] and not again.read_bytes
+
+
+async def test_every_holder_is_replaced_one_after_the_other_while_readers_read(tmp_path: Path) -> None:
+    async with sites(tmp_path, 2 * (K + M)) as nodes, reader(nodes) as network, reader(nodes, STRANGER) as stranger:
+        (content,) = await stored(network, tmp_path, 300_000)
+        segment, data = segment_of(tmp_path / "home", content), (tmp_path / "file-300000").read_bytes()
+        first, left = holders(nodes, segment), nodes
+        for index in range(K + M):
+            left = await lose(left, segment, index)
+            repairing = repair(network, tmp_path / "home", content)
+            result, got = await asyncio.gather(repairing, read(stranger, content, tmp_path / "out"))
+            assert (result.contents[0].state, result.contents[0].made) == ("repaired", 1) and got == data
+        assert not any(node in left for (node,) in first.values())
+        async with reader(left, STRANGER) as newcomer:
+            assert await read(newcomer, content, tmp_path / "out") == data
 
 
 async def test_a_manifest_that_no_node_has_any_more_is_given_to_them_again(tmp_path: Path) -> None:
