@@ -91,6 +91,16 @@ def test_what_fails_waits_longer_each_time_and_never_longer_than_the_most():
     assert queue.take(-10 * RETRY_MS_MAX) is not None, "a clock that was ahead must not put it off for ever"
 
 
+def test_a_segment_that_has_become_more_urgent_does_not_wait_out_an_earlier_failure():
+    queue = RepairQueue()
+    seen(queue, b"a", Urgency.DUE)
+    queue.failed(queue.take(0).segment_id, "who was drawn does not answer", 0)
+    seen(queue, b"a", Urgency.DUE)
+    assert queue.take(0) is None
+    seen(queue, b"a", Urgency.AT_ONCE)
+    assert queue.take(0) is not None
+
+
 def test_a_hopeless_segment_takes_nobodys_time_and_returns_with_its_holders():
     queue = RepairQueue()
     seen(queue, b"a", Urgency.AT_ONCE)

@@ -54,6 +54,8 @@ class RepairQueue:
         else:
             if found.urgency == Urgency.HOPELESS != urgency:
                 found.failures = found.not_before_ms = 0
+            elif urgency > found.urgency:
+                found.not_before_ms = 0  # what failed was another repair, and this one may not have hours
             found.urgency, found.risk = urgency, risk
 
     def take(self, now_ms: int) -> Entry | None:
