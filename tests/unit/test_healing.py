@@ -2,6 +2,8 @@
 
 import pytest
 
+from dds.client.mend.explaining import _why
+from dds.client.mend.segment_mend import Mended
 from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.healing import Levels, Urgency, is_worth_it, levels, risk, urgency
@@ -132,6 +134,13 @@ def members_of(*labels: tuple[str, bool]) -> dict[int, Member]:
         number: Member(NodeID(bytes([number]) * 32), label.encode(), label, label, is_gone)
         for number, (label, is_gone) in enumerate(labels)
     }
+
+
+def test_holders_that_answer_and_miss_their_audits_are_named_as_the_reason_for_waiting():
+    row = Row(SegmentID(b"s" * 32), 2, (0, 1, 2, 3))
+    lack = judge(row, members_of(("anna", True), ("bert", True), ("carl", True), ("dora", False)), 0, TURN)
+    found = Mended(row.segment_id, Urgency.AT_ONCE, k=2, width=4, loss_tolerance=2, share_bytes=1, before=3, there=3)
+    assert _why(found, lack, eager=True).startswith("only 1 of its holders pass their audits")
 
 
 def test_nobody_whose_operator_lost_a_fragment_has_a_turn():

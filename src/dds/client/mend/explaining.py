@@ -79,6 +79,8 @@ def _why(found: Mended, lack: Lack, *, eager: bool) -> str:
         return f"{found.k} fragments are needed and {found.there} answer: it is repaired when holders return"
     if lack.there == lack.width:
         return "the ledger still counts on all its holders: others may take the place of one that stays away"
+    if lack.urgency == Urgency.HOPELESS:
+        return f"only {lack.there} of its holders pass their audits, so nodes leave it alone: dds repair does it"
     if not is_worth_it(lack.urgency, 0, eager=eager):
         due = levels(lack.k, lack.width - lack.k).due
         return f"moving data costs more than waiting: nodes repair it when {due} are left"
