@@ -299,8 +299,7 @@ async def test_a_damaged_share_stays_as_long_as_it_cannot_be_rebuilt(tmp_path: P
             losses = OwnLosses(parts.heal, parts.client, ledger, parts.root, lambda segment: False)
             for each in others:
                 await each.stop()
-            say_lost(parts.root, LostWord.REBUILD)
-            losses.damaged([(segment, 0)])
+            losses.damaged([(segment, 0)])  # its only share: that takes no word of the operator
             for _ in range(2):
                 await losses.look()
                 assert losses.health()["missing"] and [hold.place for hold in site.store.shares_after(b"", 9)[0]] == [0]

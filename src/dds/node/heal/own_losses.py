@@ -182,7 +182,7 @@ class OwnLosses(Part):
 
     async def _see_to_losses(self, node: Node, epoch: int) -> None:
         word = read_lost_word(self._root)
-        self.is_sure = is_sure(len(self.missing), node.assignments) or word is not None
+        self.is_sure = is_sure(len(self.missing), node.assignments) or word is not None or await self._are_few_and_here()
         if not self.is_sure:
             said = "much of what the ledger pays for is not here; dds node lost says how to go on"
             event(_log, logging.ERROR, said, missing=len(self.missing), of=node.assignments)
@@ -196,6 +196,10 @@ class OwnLosses(Part):
             await self._report([share for share, since in self._failed.items() if epoch >= since + REPORTED_AFTER])
         if word is not None and not self.missing:
             forget_lost_word(self._root)
+
+    async def _are_few_and_here(self) -> bool:
+        """A disk that has the shares, damaged, is the right one: also where they are all that a small node holds."""
+        return len(self.missing) <= FEW and not await self._not_here(sorted(self.missing))
 
     async def _all_missing(self, node: Node) -> set[Share]:
         """What the ledger counts on and is not on this disk."""
