@@ -32,7 +32,7 @@ from dds.wire.ledger import Settle
 from tests.ledger_desk import NETWORK
 from tests.node_sites import Site, reader, sites
 from tests.paid_network import PaidNetwork, paid_network
-from tests.unit.test_mend import holders, read
+from tests.unit.test_mend import holders, read, record_of
 from tests.unit.test_mend import stored as stored_free
 from tests.unit.test_node_healing import OPTIONS, Killed, stored
 
@@ -307,6 +307,26 @@ async def test_a_damaged_share_stays_as_long_as_it_cannot_be_rebuilt(tmp_path: P
                 await each.start(paid.nodes)
             await losses.look()
             assert not losses.health() and len(site.store.shares_after(b"", 9)[0]) == 1
+
+
+async def test_a_damaged_share_that_comes_back_from_the_trash_is_not_taken_for_rebuilt(tmp_path: Path, monkeypatch) -> None:
+    async with paid_network(tmp_path, 5) as paid:
+        _, segment = await stored(paid, 1_000_000)
+        site = first_holder(paid, segment)
+        _, fragment = record_of(paid.nodes, segment).fragments_of(0)[0]
+        begins = (tmp_path / "file").read_bytes()[1000:1032]  # in fragment 0 alone
+        (file,) = (each for each in tmp_path.rglob("*.frag") if begins in each.read_bytes())
+        file.write_bytes(file.read_bytes().replace(begins, bytes(32)))
+        async with paid_parts(paid, site) as (parts, ledger):
+            losses = OwnLosses(parts.heal, parts.client, ledger, parts.root, lambda segment: False)
+            losses.damaged([(segment, 0)])
+            with monkeypatch.context() as patch:
+                patch.setattr(site.store, "release", lambda *share: None)  # as if it were restored at once
+                await losses.look()
+            assert losses.health()["missing"]
+            await losses.look()
+            assert not losses.health()
+            site.store.check(fragment.root)
 
 
 async def test_a_node_that_was_taken_for_gone_has_its_place_again(tmp_path: Path) -> None:

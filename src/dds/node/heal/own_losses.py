@@ -236,6 +236,10 @@ class OwnLosses(Part):
             event(_log, logging.WARNING, "a lost share could not be rebuilt", segment=id_text(segment_id), why=why)
             await self._keep_the_rest(share)
             return False
+        if not await asyncio.to_thread(self._is_whole, *share):  # keep/let_go.py fetches from the trash what is counted on
+            event(_log, logging.WARNING, "a damaged share is damaged still", segment=id_text(segment_id))
+            self._damaged.add(share)
+            return False
         self.missing.discard(share)
         event(_log, logging.INFO, "a lost share is here again", segment=id_text(segment_id))
         return True
