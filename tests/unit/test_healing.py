@@ -2,6 +2,8 @@
 
 import pytest
 
+from dds.client.mend.explaining import _why
+from dds.client.mend.segment_mend import Mended
 from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.healing import Levels, Urgency, is_worth_it, levels, risk, urgency
@@ -91,6 +93,16 @@ def test_what_fails_waits_longer_each_time_and_never_longer_than_the_most():
     assert queue.take(-10 * RETRY_MS_MAX) is not None, "a clock that was ahead must not put it off for ever"
 
 
+def test_a_segment_that_has_become_more_urgent_does_not_wait_out_an_earlier_failure():
+    queue = RepairQueue()
+    seen(queue, b"a", Urgency.DUE)
+    queue.failed(queue.take(0).segment_id, "who was drawn does not answer", 0)
+    seen(queue, b"a", Urgency.DUE)
+    assert queue.take(0) is None
+    seen(queue, b"a", Urgency.AT_ONCE)
+    assert queue.take(0) is not None
+
+
 def test_a_hopeless_segment_takes_nobodys_time_and_returns_with_its_holders():
     queue = RepairQueue()
     seen(queue, b"a", Urgency.AT_ONCE)
@@ -122,6 +134,13 @@ def members_of(*labels: tuple[str, bool]) -> dict[int, Member]:
         number: Member(NodeID(bytes([number]) * 32), label.encode(), label, label, is_gone)
         for number, (label, is_gone) in enumerate(labels)
     }
+
+
+def test_holders_that_answer_and_miss_their_audits_are_named_as_the_reason_for_waiting():
+    row = Row(SegmentID(b"s" * 32), 2, (0, 1, 2, 3))
+    lack = judge(row, members_of(("anna", True), ("bert", True), ("carl", True), ("dora", False)), 0, TURN)
+    found = Mended(row.segment_id, Urgency.AT_ONCE, k=2, width=4, loss_tolerance=2, share_bytes=1, before=3, there=3)
+    assert _why(found, lack, eager=True).startswith("only 1 of its holders pass their audits")
 
 
 def test_nobody_whose_operator_lost_a_fragment_has_a_turn():
