@@ -229,6 +229,7 @@ class Segment(Message, frozen=True):
     charged: int = -1  # rules 2: the rent's clock when its sponsors were charged last; -1: as rules 1 keep it
     successors: tuple[Successor, ...] = ()  # rules 3, by index
     lost: tuple[Lost, ...] = ()  # rules 3, by index
+    drawn: tuple[int, ...] = ()  # rules 4: nodes of its redraws that have not come, the latest last
 
 
 class Endowment(Message, frozen=True):

@@ -158,7 +158,8 @@ def hold(state: State, segment_id: bytes, segment: Segment, index: int, assignme
     active = replace(
         assignment, state=Holding.ACTIVE, first_epoch=begins, settled_epoch=begins, collateral=need, expires_epoch=0
     )
-    return replace(segment, assignments=put_at(segment.assignments, index, active))
+    drawn = tuple(number for number in segment.drawn if number != node.number)
+    return replace(segment, assignments=put_at(segment.assignments, index, active), drawn=drawn)
 
 
 def take_over(state: State, segment_id: bytes, segment: Segment, index: int) -> Segment:

@@ -28,6 +28,7 @@ from dds.ledger.records import (
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
+from dds.ledger.rules.passing_over import SINCE_RULES, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.standing import is_vetted, standing_of
@@ -212,9 +213,12 @@ def draw_anew(
     number, losers = segment.redraws + 1, {lost.node for lost in segment.lost}
     seed_of = tagged_hash(b"dds/redraw/v1", segment.reservation, number.to_bytes(8, "big"))
 
-    def draw_without(out: Collection[int]) -> Drawing:
+    def draw_once(out: Collection[int]) -> Drawing:
         draws = _newcomers(state, segment, indices, leaving, out, explained=explained)
         return draws.draw(len(indices), segment.loss_tolerance, seed_of)
+
+    def draw_without(out: Collection[int]) -> Drawing:
+        return without_the_absent(state, segment, draw_once(out), lambda absent: draw_once({*out, *absent}))
 
     try:
         drawing = draw_without({*barred, *losers})
@@ -224,9 +228,10 @@ def draw_anew(
             raise
         drawing = draw_without({*barred, *silent})
     bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
-    segment = replace(segment, redraws=number)
+    chosen = _numbers(state, drawing.found.chosen)
+    segment = with_drawn(state, replace(segment, redraws=number), chosen)
     pending = {}
-    for index, drawn in zip(indices, _numbers(state, drawing.found.chosen), strict=True):
+    for index, drawn in zip(indices, chosen, strict=True):
         pending[index] = _pending(state, segment, index, drawn)
         detail = "; ".join((f"draw {number}", *bends, *_unvetted(state, [drawn])))
         state.emit("redrawn", node=drawn, segment=segment_id, index=index, detail=detail)
@@ -255,11 +260,12 @@ def _newcomers(
     """Beside the present holders and those awaited, who count in every limit."""
     staying = [each.node for at, each in enumerate(segment.assignments) if each.state != Holding.FREED and at not in leaving]
     holders = [*staying, *(each.taker.node for each in segment.successors)]
+    term_min = 1 if state.rules >= SINCE_RULES else 0  # a node that leaves offers 0 epochs
     wanted = Wanted(
         role=segment.role,
         fragment_bytes=max(rent.stripes_bytes(segment.stripes, index, segment.released) for index in indices),
         price=segment.price,
-        term_epochs=max(0, max(entry.end_epoch for entry in segment.sponsors) - state.epoch),
+        term_epochs=max(term_min, max(entry.end_epoch for entry in segment.sponsors) - state.epoch),
     )
     return Draws(state, wanted, holders, barred, explained=explained)
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params, devnet_params
-from dds.ledger.records import Assignment, Holding
+from dds.ledger.records import Holding
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
@@ -158,9 +158,7 @@ class Life:
         segment = self.world.segment(content)
         if segment is None or not segment.sponsors:
             return False
-        stuck = {each.index for each in segment.successors if self._never_comes(each.taker)}
-        held = (each for index, each in enumerate(segment.assignments) if index not in stuck)
-        return any(each.state == Holding.ACTIVE and each.node in numbers for each in held)
+        return any(each.state == Holding.ACTIVE and each.node in numbers for each in segment.assignments)
 
     def _until(self, lacking_max: Callable[[int], int], epochs: int, *, asked: bool) -> Steps:
         """`lacking_max`: of a segment that stands m losses, how many fragments may be missing."""
@@ -179,16 +177,7 @@ class Life:
             return False
         held = ((i, world.sites[each.node]) for i, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE)
         good = sum(site.is_reached() and site.is_good(encoding.share(index), encoding) for index, site in held)
-        stuck = sum(each.state == Holding.PENDING and self._never_comes(each) for each in segment.assignments)
-        return len(encoding.fragments) - good - stuck > lacking_max(encoding.shape.m)
-
-    def _never_comes(self, taker: Assignment) -> bool:
-        """Whether the ledger awaits a node that is gone for good: until its time is over nobody can do anything about it.
-
-        No audit misses who holds nothing, so where regions have few nodes a draw may come to it again and again
-        (docs/spec/healing.md, "Mending").
-        """
-        return taker.expires_epoch > self.world.books.epoch and self.world.sites[taker.node].is_gone
+        return len(encoding.fragments) - good > lacking_max(encoding.shape.m)
 
 
 # -- who there is -----------------------------------------------------------------------------------------------------------

@@ -1,0 +1,53 @@
+"""Whom a segment's later draws pass over (rules 4): nodes that are likely to be off.
+
+A draw fills the regions that have the least of a segment, and those are where nodes have just died. No audit misses a node that
+holds nothing, so the segment itself remembers whom it drew in vain. Nobody pays for being passed over, for the repairer may
+have been at fault; and no draw fails by it. Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.ledger.records import Segment
+from dds.ledger.rules.standing import standing_of
+from dds.ledger.state import State
+from dds.placement.explain import Drawing
+
+SINCE_RULES: Final = 4
+REMEMBERED_MAX: Final = 32  # nodes a segment
+
+
+def without_the_absent(
+    state: State, segment: Segment, first: Drawing, draw_without: Callable[[Collection[int]], Drawing]
+) -> Drawing:
+    """`first`, or another draw where it came to somebody who was drawn in vain or missed its last audit.
+
+    Who only missed an audit may be back, so no spread rule bends to avoid it. For who did not come one does: a fragment in a
+    crowded region is better than none.
+    """
+    if state.rules < SINCE_RULES:
+        return first
+    numbers = {each.node_id: number for each in first.pool if (number := state.node_number(each.node_id)) is not None}
+    pool, chosen = set(numbers.values()), {numbers[each] for each in first.found.chosen}
+    spare = len(pool) - len(chosen)
+    late = [number for number in reversed(segment.drawn) if number in pool][:spare]
+    silent = [number for number in sorted(pool.difference(late)) if standing_of(state, number).missed_in_row]
+    silent = silent[: spare - len(late)]
+    drawing = first if chosen.isdisjoint(late) else draw_without(late)
+    if not any(numbers.get(each) in silent for each in drawing.found.chosen):
+        return drawing
+    other = draw_without([*late, *silent])
+    bent = {bend.rule: bend.worst for bend in drawing.found.bends}
+    return other if all(bend.worst <= bent.get(bend.rule, 0) for bend in other.found.bends) else drawing
+
+
+def with_drawn(state: State, segment: Segment, numbers: Sequence[int]) -> Segment:
+    """These were drawn now; who comes is forgotten then (holding.py)."""
+    if state.rules < SINCE_RULES:
+        return segment
+    earlier = (number for number in segment.drawn if number not in numbers)
+    return replace(segment, drawn=(*earlier, *numbers)[-REMEMBERED_MAX:])
