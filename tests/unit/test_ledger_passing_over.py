@@ -114,3 +114,14 @@ def test_a_node_that_leaves_is_not_drawn_when_the_paid_time_is_about_to_end(rule
     ledger.commit()
     ledger.pass_until(ledger.segment().sponsors[0].end_epoch)
     assert ledger.send(ledger.nodes[holders(ledger)[0]], HandOver(ONE, [0])).code == code
+
+
+@pytest.mark.parametrize(("rules", "code"), [(3, "not-enough-nodes"), (4, "")])
+def test_what_is_paid_for_longer_than_any_node_offers_is_repaired(rules, code):
+    ledger, _ = stored(rules)
+    for number in ledger.storing:
+        ledger.state.put_node(replace(ledger.node(number), term_epochs_max=5))
+    ledger.state.keep()
+    ledger.commit()
+    lose(ledger, 0)
+    assert ledger.send(ledger.bert, Redraw(ONE, [0])).code == code

@@ -260,12 +260,13 @@ def _newcomers(
     """Beside the present holders and those awaited, who count in every limit."""
     staying = [each.node for at, each in enumerate(segment.assignments) if each.state != Holding.FREED and at not in leaving]
     holders = [*staying, *(each.taker.node for each in segment.successors)]
-    term_min = 1 if state.rules >= SINCE_RULES else 0  # a node that leaves offers 0 epochs
+    # Rules 4: any node will do but one that leaves, which offers 0: a segment may be paid for longer than any node offers.
+    paid_epochs = max(0, max(entry.end_epoch for entry in segment.sponsors) - state.epoch)
     wanted = Wanted(
         role=segment.role,
         fragment_bytes=max(rent.stripes_bytes(segment.stripes, index, segment.released) for index in indices),
         price=segment.price,
-        term_epochs=max(term_min, max(entry.end_epoch for entry in segment.sponsors) - state.epoch),
+        term_epochs=1 if state.rules >= SINCE_RULES else paid_epochs,
     )
     return Draws(state, wanted, holders, barred, explained=explained)
 
