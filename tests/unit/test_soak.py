@@ -96,7 +96,7 @@ def test_a_flipped_bit_is_open_until_it_is_put_right_or_let_go(tmp_path) -> None
         (file,) = (node.store_dir / "frags").glob("*/*.frag")
         before = file.read_bytes()
         flip = flip_bit(devnet, "node-00", Random(1))
-        assert flip is not None and flip.is_open
+        assert flip is not None and flip.is_open and flip.segments() == {what.segment_id}
         assert sum((a ^ b).bit_count() for a, b in zip(before, file.read_bytes(), strict=True)) == 1
         file.write_bytes(before)
         assert not flip.is_open

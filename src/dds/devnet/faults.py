@@ -61,13 +61,24 @@ class Flip:
     def _is_held(self) -> bool:
         """The node's index says so; it may be read while the node runs."""
         query = "SELECT 1 FROM fragments WHERE home = ? AND place = ? AND state = ?"
-        file = self.file.parents[2] / INDEX_NAME
         try:
-            with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as index:
+            with closing(self._index()) as index:
                 row = index.execute(query, (OWN_FILE, int(self.file.stem), State.COMMITTED)).fetchone()
         except sqlite3.Error:  # it is being made anew: look again later
             return True
         return row is not None
+
+    def segments(self) -> set[bytes]:
+        """That the fragment belongs to; none where the node's index cannot say so now."""
+        query = "SELECT segment FROM fragments JOIN refs USING(root) JOIN holds USING(hid) WHERE home = ? AND place = ?"
+        try:
+            with closing(self._index()) as index:
+                return {segment for (segment,) in index.execute(query, (OWN_FILE, int(self.file.stem)))}
+        except sqlite3.Error:
+            return set()
+
+    def _index(self) -> sqlite3.Connection:
+        return sqlite3.connect(f"{(self.file.parents[2] / INDEX_NAME).as_uri()}?mode=ro", uri=True)
 
 
 def flip_bit(devnet: Devnet, name: str, chance: Random) -> Flip | None:

@@ -137,12 +137,16 @@ class Soak:
     async def _look(self, ledger: LedgerClient) -> None:
         for name, problem in (await asyncio.to_thread(self._read_nodes)).items():
             self.record.problems.append(f"{name} ended by itself: {problem}")
-        open_flips = [flip for flip in self._flips if flip.is_open]
+        open_flips = [flip for flip in self._flips if self._is_to_mend(flip)]
         for flip in self._flips:
             if flip not in open_flips and flip.node not in self._doing:
                 self._at_fault.pop(flip.node, None)
         self._flips = open_flips
         self._health.see(await self._holders(ledger), self._at_fault, time.time())
+
+    def _is_to_mend(self, flip: Flip) -> bool:
+        """Nodes keep what was removed for an hour more, and repair none of it."""
+        return flip.is_open and self.work.removed.isdisjoint(flip.segments())
 
     def _read_nodes(self) -> Mapping[str, str]:
         """Hear what nodes noted of their repairs; by name, what those said last that ended though nobody stopped them."""
@@ -192,7 +196,7 @@ class Soak:
     async def _unhealthy(self, client: Client) -> list[str]:
         """In words, what is not as it should be. Holders are asked when the ledger has one for every fragment, and not before:
         asking all of them again and again would keep a small machine from repairing."""
-        found = [f"a flipped bit on {flip.node} that was not put right" for flip in self._flips if flip.is_open]
+        found = [f"a flipped bit on {flip.node} that was not put right" for flip in self._flips if self._is_to_mend(flip)]
         found += [f"segment {id_text(SegmentID(each))} has {why}" for each, why in self._health.lacking().items()]
         found += self._health.not_handed_over()
         if found:

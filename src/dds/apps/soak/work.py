@@ -51,6 +51,7 @@ class Work:
     reader: Home
     record: Record
     stored: dict[CID, Stored] = field(default_factory=dict)
+    removed: set[bytes] = field(default_factory=set)  # segments
     over: asyncio.Event = field(default_factory=asyncio.Event)  # everybody ends what he is at
 
     def bytes_of(self, number: int) -> bytes:
@@ -111,6 +112,7 @@ class Work:
             self._refused("removal", error)
         else:
             self.record.removed += 1
+            self.removed.update(oldest.segments)
 
     async def _renew(self, client: Client) -> None:
         if not self.stored:
