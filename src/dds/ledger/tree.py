@@ -174,12 +174,19 @@ class BucketTree:
         number = bucket_of(key)
         at = BUCKET_COUNT + number
         siblings = [self._nodes[at >> level ^ 1] for level in range(PROOF_DEPTH)]
-        listing, depth = [(listed, entry[:HASH_BYTES]) for listed, entry in self._bucket(number).items()], 0
+        listing, depth = self.listing(number), 0
         while len(listing) > SPLIT_MAX and depth < DEEPER_MAX:
             way, children = _turn(key, depth), _children(listing, depth)
             siblings += [*children[:way], *children[way + 1 :]]
             listing, depth = [entry for entry in listing if _turn(entry[0], depth) == way], depth + 1
         return Proof(tuple(Listed(*entry) for entry in listing), tuple(siblings))
+
+    def listing(self, number: int) -> list[tuple[bytes, bytes]]:
+        """(key, SHA-256 of its value) of all that a bucket has, ascending."""
+        return [(key, entry[:HASH_BYTES]) for key, entry in self._bucket(number).items()]
+
+    def node(self, at: int) -> bytes:
+        return self._nodes[at]
 
     def _bucket(self, number: int) -> Bucket:
         bucket = self._buckets.get(number)

@@ -33,7 +33,7 @@ from dds.runtime.daemon_metrics import add_process_metrics, add_request_metrics
 from dds.runtime.metrics import CONTENT_TYPE as METRICS_TYPE
 from dds.runtime.metrics import Registry
 from dds.storage.clock import wall_clock_ms
-from dds.storage.ledger_store import StoredEvent
+from dds.storage.ledger_store import BlockRecord, StoredEvent, StoredHead
 from dds.transport.limits import ServerLimits
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.transport.server import PeerServer
@@ -128,6 +128,7 @@ class LedgerHost:
             Route("GET", "/healthz", self._get_health),
             Route("GET", "/metrics", self._get_metrics, max_reply_bytes=METRICS_REPLY_BYTES_MAX),
             Route("GET", "/v1/ledger/head", self._get_head),
+            Route("GET", "/v1/ledger/heads/{height}", self._get_past_head),
             Route("GET", "/v1/ledger/genesis", self._get_genesis, max_reply_bytes=len(self._genesis)),
             Route("GET", "/v1/ledger/blocks/{height}", self._get_block, max_reply_bytes=BLOCK_REPLY_BYTES_MAX),
             Route("GET", "/v1/ledger/kept", self._get_kept, max_reply_bytes=KEPT_BYTES_MAX),
@@ -206,12 +207,22 @@ class LedgerHost:
 
     async def _get_block(self, request: Request) -> Response:
         height = _height(request.params["height"])
+        record = await self._kept_block(height)
+        return message_response(BlockReply(height, record.time_ms, record.root, record.txs, record.codes))
+
+    async def _get_past_head(self, request: Request) -> Response:
+        height = _height(request.params["height"])
+        record = await self._kept_block(height)
+        head = self.replica.head_of(StoredHead(height, record.time_ms, record.root, self.replica.genesis_hash))
+        return Response(200, sign_head(self._key, head))
+
+    async def _kept_block(self, height: int) -> BlockRecord:
         record = await self._run(self.replica.block, height)
         if record is None:
             first = self.replica.store.kept().first_height
             why = f"; blocks are kept from {first} on, an archive has more" if 0 < height < first else ""
             raise NotFoundError(f"there is no block {height}{why}")
-        return message_response(BlockReply(height, record.time_ms, record.root, record.txs, record.codes))
+        return record
 
     async def _get_kept(self, _request: Request) -> Response:
         kept = self.replica.store.kept()

@@ -33,6 +33,7 @@ from dds.ledger.tree import verify_proof
 from dds.primitives.errors import (
     FormatError,
     LedgerRefused,
+    NotFoundError,
     PeerProtocolError,
     PeerRefused,
     PeerTimeout,
@@ -414,6 +415,23 @@ class LedgerClient:
         """
         path = f"/v1/ledger/checkpoints/{height}/{number}"
         return await _patiently(lambda: self._get(path, PART_BYTES_MAX, BULK_TIMEOUT_S))
+
+    async def head_at(self, height: int) -> bytes:
+        """The signed head of a block that the host keeps.
+
+        Raises:
+            NotFoundError: it has none.
+        """
+        try:
+            raw = await _patiently(lambda: self._get(f"/v1/ledger/heads/{height}", HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S))
+        except PeerRefused as error:
+            if error.status != NOT_FOUND:
+                raise
+            hint = "it has let the block go, or runs an earlier release"
+            raise NotFoundError(f"the ledger's host has no head of block {height:,}", hint=hint) from None
+        if self.past_head(raw).height != height:
+            raise self._broken(f"another head than that of block {height}")
+        return raw
 
     def past_head(self, raw: bytes) -> Head:
         """A head of this ledger that the pinned host has signed, of whatever height."""

@@ -2,6 +2,7 @@
 
     POST /v1/ledger/txs               SubmitRequest -> SubmitReply, when every transaction in it is final and durable
     GET  /v1/ledger/head              a signed Head
+    GET  /v1/ledger/heads/{height}    the same of a block that is kept
     POST /v1/ledger/entries           EntriesRequest -> EntriesReply: values, proofs, the signed head that they belong to
     POST /v1/ledger/events            EventsRequest -> EventsReply
     GET  /v1/ledger/blocks/{height}   BlockReply

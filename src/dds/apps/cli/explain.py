@@ -84,8 +84,16 @@ def explain(
     source: Annotated[
         Path | None, typer.Option("--from", metavar="FILE", help="What 'dds ledger archive' wrote, for what is older.")
     ] = None,
+    slash: Annotated[bool, typer.Option("--slash", help="Check its last slash, and show it down to the leaf.")] = False,
+    epoch: Annotated[int | None, typer.Option("--epoch", min=0, help="The same for its last slash in this epoch.")] = None,
+    evidence: Annotated[
+        Path | None, typer.Option("--evidence", metavar="FILE", help="The same, and write what 'dds verify-evidence' checks.")
+    ] = None,
 ) -> None:
     """Show what was paid, withheld or slashed, when, why, and on what evidence. Ends with 5 where a balance does not add up."""
+    if slash or epoch is not None or evidence is not None:
+        with_ledger(session, lambda desk: _explain_slash(desk, what, source, epoch, evidence))
+        return
 
     async def work(desk: Desk) -> Story:
         return await tell(desk, await resolve(desk, what), source)
@@ -97,6 +105,34 @@ def explain(
             f"the events of {id_text(story.check.account)} do not add up to its balance",
             hint="do not trust this ledger's host; check all of it: dds ledger verify",
         )
+
+
+async def _explain_slash(desk: Desk, what: str, archive: Path | None, epoch: int | None, file: Path | None) -> None:
+    from dds.apps.cli.evidence import show_verdict
+    from dds.apps.cli.ledger_case import case_of
+    from dds.ledger.case import verify_case
+    from dds.storage.fileops import write_atomic
+
+    if file is not None and file.exists():
+        raise InputError(f"{file} exists already", hint="choose another place")
+    slashes = _slashes(await tell(desk, await resolve(desk, what), archive))
+    heights = [line.height for line in slashes if epoch in (None, line.event.epoch)]
+    if not heights:
+        when = "" if epoch is None else f" in epoch {epoch:,}"
+        raise NotFoundError(f"the ledger tells of no slash of {what}{when}", hint="name a node, a segment or a transaction")
+    raw = await case_of(desk, heights[-1])
+    verdict = verify_case(raw, {desk.client.host})
+    if file is not None:
+        write_atomic(file, raw)
+    show_verdict(desk.session, verdict)
+    if file is not None:
+        desk.session.say(f"anybody can check it: dds verify-evidence {file} --host {id_text(verdict.host)}")
+
+
+def _slashes(story: Story) -> list[LedgerEvent]:
+    from dds.ledger.case import PURSES
+
+    return [line for line in story.lines if line.event.name in PURSES]
 
 
 async def resolve(desk: Desk, text: str) -> Subject:
@@ -258,6 +294,8 @@ def describe(story: Story, limit: int, *, verbose: bool = False) -> str:
         parts += [_total_table(story.explanation), _event_table(shown, verbose=verbose)]
     if more := count - len(shown):
         parts.append(f"{more:,} more, earlier: --limit {count}; the totals are of all {count:,}")
+    if _slashes(story):
+        parts.append("a slash, down to the leaf: --slash; as a file that anybody can check: --evidence FILE")
     if story.since is not None:
         parts.append(_since_text(story.since))
     if story.check is not None:

@@ -45,6 +45,7 @@ COMMANDS: Final = {
     "doctor": "doctor",
     "endow": "endow",
     "explain": "explain",
+    "verify-evidence": "evidence",
 }
 GROUPS: Final = (  # each has a module of its name
     "devnet",

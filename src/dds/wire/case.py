@@ -1,0 +1,61 @@
+"""An evidence file: one block of a ledger, with as much of the state as it takes to apply it anywhere.
+
+What it must satisfy is in ledger/case.py; here is only what it looks like. Source: docs/spec/proofs.md, "Evidence files".
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from dds.primitives.errors import FormatError
+from dds.primitives.units import MIB
+from dds.wire.codec import Message, decode_versioned, encode
+from dds.wire.ledger import ID
+from dds.wire.ledger_api import BUCKET_COUNT, Listed
+
+CASE_MAGIC: Final = b"dds evidence\n"
+CASE_VERSION: Final = 1
+CASE_BYTES_MAX: Final = 256 * MIB  # an epoch's end reads every node's entries
+EPOCHS_MAX: Final = 2  # that the reports of one block can be about
+VOTES_MAX: Final = EPOCHS_MAX * 64  # a committee's of each
+
+
+class Bucket(Message, frozen=True):
+    number: Annotated[int, Meta(ge=0, lt=BUCKET_COUNT)]
+    entries: tuple[Listed, ...]  # all, ascending by key
+
+
+class Excerpt(Message, frozen=True):
+    """Some entries of the state that a head speaks of."""
+
+    head: bytes  # signed
+    buckets: Annotated[tuple[Bucket, ...], Meta(min_length=1, max_length=BUCKET_COUNT)]  # ascending
+    siblings: Annotated[tuple[ID, ...], Meta(max_length=BUCKET_COUNT)]  # level by level from the leaves up, left to right
+    values: tuple[bytes, ...]  # found by their hashes
+
+
+class Case(Message, frozen=True):
+    version: int
+    network: Annotated[str, Meta(min_length=1, max_length=64)]
+    before: Excerpt  # whatever the block reads and writes
+    txs: tuple[bytes, ...]
+    after: bytes  # the block's own head, signed
+    votes: Annotated[tuple[bytes, ...], Meta(max_length=VOTES_MAX)]  # earlier reports on the losses that it decides
+    challenges: Annotated[tuple[Excerpt, ...], Meta(max_length=EPOCHS_MAX)]  # of the epochs in which these were found
+
+
+def encode_case(case: Case) -> bytes:
+    return CASE_MAGIC + encode(case)
+
+
+def decode_case(raw: bytes) -> Case:
+    """
+    Raises:
+        FormatError, UnsupportedVersion
+    """
+    if not raw.startswith(CASE_MAGIC):
+        raise FormatError("this is no evidence file", hint="one is written by: dds explain NODE --evidence FILE")
+    body = memoryview(raw)[len(CASE_MAGIC) :]
+    return decode_versioned(body, Case, CASE_VERSION, "this evidence file", max_bytes=CASE_BYTES_MAX)
