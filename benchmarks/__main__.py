@@ -98,6 +98,12 @@ def _durability() -> Iterable[Row]:
     return durability.run()
 
 
+def _proofs() -> Iterable[Row]:
+    from benchmarks import proofs
+
+    return proofs.run()
+
+
 SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "codec": _codec,
     "transport": _transport,
@@ -114,6 +120,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "stored": _stored,
     "ledger-bytes": _ledger_bytes,
     "durability": _durability,
+    "proofs": _proofs,
 }
 
 

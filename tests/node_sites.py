@@ -21,6 +21,7 @@ from dds.client.pay.contract_desk import ContractDesk
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Put, Source
 from dds.node.keep.admission import Admission
+from dds.node.keep.folds import Folds
 from dds.node.keep.routes import NodeFaces, NodeRoutes
 from dds.node.keep.service import NodeService
 from dds.node.keep.staging import StagingQuota
@@ -88,7 +89,7 @@ class Site:
             admission=self.admission,
         )
         quota = StagingQuota(total_bytes_max=self.staging_bytes_max, ttl_s=3600)
-        routes = NodeRoutes(self.service, self._pool, quota, faces).routes()
+        routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes()]
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
         self.address = format_address("127.0.0.1", await self._server.start())
 

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds import __version__
 from dds.node.context import NodeContext
+from dds.node.keep.folds import Folds
 from dds.node.keep.let_go import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.routes import NodeFaces, NodeRoutes
@@ -271,6 +272,7 @@ class Node:
             healing,
             *make_leaving(context, healing, self.refused),
             losses,
+            Folds(self.store, None if losses is None else losses.damaged) if self._stores else None,
             StoreKeeper(
                 self.store,
                 pace,

@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "list": "listing",
     "renew": "renew",
     "repair": "repair",
+    "audit": "audit",
     "rm": "rm",
     "ls": "ls",
     "stat": "stat",

@@ -1,0 +1,1 @@
+"""Having holders prove that they have every byte of a content."""

@@ -1,0 +1,90 @@
+"""A node proves to whoever asks that it has every byte of a share: it reads all of it from the disk, and sends the fold.
+
+Decides how much of the node that may take: the question is small and free, and the answer is work. One fold is made at a time,
+in a thread of its own, so reads and audits never wait for one. Source: docs/spec/proofs.md, "Possession".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from dds.node.keep.service import own_encoding
+from dds.node.keep.upkeep import Damaged
+from dds.node.part import Part
+from dds.primitives.errors import CorruptError, InputError, LimitError, NotFoundError
+from dds.primitives.ids import SegmentID, id_text
+from dds.runtime.tasks import cancel_all
+from dds.storage.fragment_store import FragmentStore
+from dds.transport.routes import Request, Route, rpc_route
+from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest, fold_seed
+
+WAITING_FOLDS_MAX: Final = 4
+TIME_PART: Final = 4  # folds get one second in so many
+SAVED_S_MAX: Final = 60.0  # of a quiet time, whose part may be used at once
+
+
+class Folds(Part):
+    """`damaged` is told of a share that the disk does not give back."""
+
+    serves_requests = True
+
+    def __init__(self, store: FragmentStore, damaged: Damaged | None = None) -> None:
+        self._store, self._damaged = store, damaged
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="fold")
+        self._turn = asyncio.Lock()
+        self._waiting: set[asyncio.Task[bytes]] = set()
+        self._free_at_s = float("-inf")
+
+    def routes(self) -> Sequence[Route]:
+        return [rpc_route("/v1/folds", FoldRequest, self._answer, max_body_bytes=FOLD_MESSAGE_BYTES_MAX, peer_required=True)]
+
+    async def stop(self) -> None:
+        await cancel_all(list(self._waiting))
+        await asyncio.to_thread(self._thread.shutdown)
+
+    async def _answer(self, request: Request, asked: FoldRequest) -> FoldReply:
+        assert request.peer is not None  # the route requires it
+        if len(self._waiting) >= WAITING_FOLDS_MAX:
+            raise LimitError(f"{WAITING_FOLDS_MAX} folds are waiting here", hint="try again in a moment")
+        task = asyncio.create_task(self._fold(asked, fold_seed(request.peer, asked.nonce)))
+        self._waiting.add(task)
+        task.add_done_callback(self._waiting.discard)
+        return FoldReply(await asyncio.shield(task))  # who hangs up has used its time all the same
+
+    async def _fold(self, asked: FoldRequest, seed: bytes) -> bytes:
+        loop = asyncio.get_running_loop()
+        async with self._turn:
+            await asyncio.sleep(max(0.0, self._free_at_s - loop.time()))
+            began_s = loop.time()
+            try:
+                return await loop.run_in_executor(self._thread, fold_share, self._store, asked, seed)
+            except CorruptError:
+                if self._damaged is not None:
+                    self._damaged([(SegmentID(asked.segment_id), asked.index)])
+                raise
+            finally:
+                self._free_at_s = max(self._free_at_s, began_s - SAVED_S_MAX) + TIME_PART * (loop.time() - began_s)
+
+
+def fold_share(store: FragmentStore, asked: FoldRequest, seed: bytes) -> bytes:
+    """Blocks on the disk.
+
+    Raises:
+        NotFoundError, CorruptError: the share is not here, or not whole. InputError: it has no such stripes.
+    """
+    held = (own_encoding(raw) for raw, indices in store.segment(SegmentID(asked.segment_id)) if asked.index in indices)
+    encoding = next((each for each in held if each.root() == asked.segment_root), None)
+    if encoding is None:
+        raise NotFoundError(f"index {asked.index} of segment {id_text(asked.segment_id)} is not held here")
+    records = dict(encoding.fragments_of(asked.index))
+    if list(asked.stripes) != sorted(records.keys() & asked.stripes):
+        raise InputError("stripes are to be strictly ascending, and each is to have this index")
+    from dds.proofs.fold import Fold
+
+    fold = Fold(seed)
+    for stripe in asked.stripes:
+        fold.add(stripe, store.read(records[stripe].root, 0, records[stripe].size, fresh=True))
+    return fold.digest()
