@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger import inventory
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOperator
+from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import devnet_params
 from dds.ledger.records import EPOCHS, SEGMENTS, STANDINGS, Assignment, EpochRecord, Holding, Segment, Standing, number_key
 from dds.ledger_host.host import LedgerHost
@@ -72,7 +72,7 @@ def genesis(storers: list[Site]) -> Genesis:
     )
 
 
-def assign(replica: Replica, what: Sample, holders: int) -> None:
+def assign(replica: Replica, what: Sample, holders: int, role: str = "ssn") -> None:
     """Index i to node i, active from the first epoch: what reserving, storing and registering come to."""
     state, runs = replica._state, runs_of(what.encoding)
     assignments = []
@@ -86,7 +86,7 @@ def assign(replica: Replica, what: Sample, holders: int) -> None:
         node = state.node(index)
         state.put_node(replace(node, assignments=1, promised_bytes=size))
         inventory.set_leaves(state, index, what.segment_id, index, leaves)
-    segment = Segment(what.encoding.root(), bytes(32), bytes(32), 1000, 2, runs, 0, tuple(assignments), (), 0)
+    segment = Segment(what.encoding.root(), bytes(32), bytes(32), 1000, 2, runs, 0, tuple(assignments), (), 0, role=role)
     state.put(SEGMENTS, what.segment_id, segment)
     state.keep()
 
@@ -154,13 +154,17 @@ class Net:
 
 
 @asynccontextmanager
-async def network(directory: Path, storers: int) -> AsyncIterator[Net]:
+async def network(directory: Path, storers: int, role: str = "ssn") -> AsyncIterator[Net]:
     async with AsyncExitStack() as stack:
         nodes = await stack.enter_async_context(sites(directory, storers))
         began = genesis(nodes)
+        if role == "asn":  # scanned from the first epoch on
+            began = new_genesis(
+                NETWORK, replace(began.params, seal_epochs=0, epoch_ms=2 * EPOCH_MS), (), began.operators, began.nodes
+            )
         replica = Replica.open(directory / "ledger", began)
         stack.callback(replica.close)
-        assign(replica, ONE, storers)
+        assign(replica, ONE, storers, role)
         host = LedgerHost(HOST_KEY, EmbeddedEngine(replica), began)
         port = await host.start(stack)
         net = Net(host, nodes, f"{id_text(HOST_KEY.public)}@127.0.0.1:{port}", directory)
@@ -235,3 +239,20 @@ async def test_a_witness_started_anew_reveals_what_it_committed_to_and_reports_o
                 await until(lambda at=epoch: has_all(at, "revealed") or net.host.replica.epoch > at + 3)
                 told = has_all(epoch, "revealed")
         await until(lambda: any(has_all(later, "reported") for later in range(epoch + 3, net.host.replica.epoch + 1)))
+
+
+@pytest.mark.e2e
+async def test_an_archive_node_passes_by_its_own_seals_kept_or_made_and_not_by_another_nodes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_sealed = FragmentStore.read_sealed
+
+    def shared(store: FragmentStore, root: bytes, holder: bytes, first: int, count: int) -> bytes:
+        return read_sealed(store, root, b"twin" * 8 if store.home.path.name == "node-2" else holder, first, count)
+
+    monkeypatch.setattr(FragmentStore, "read_sealed", shared)
+    async with network(tmp_path, 3, "asn") as net:
+        for site, holder in ((net.storers[0], net.storers[0].node_id), (net.storers[2], b"twin" * 8)):
+            assert all(site.store.seal(record.root, holder) for _, record in ONE.encoding.fragments_of(site.number))
+        await until(lambda: all(net.standing(number).passed for number in (0, 1)))
+        assert net.standing(2).passed == 0 and net.standing(2).judged > 0 and not net.left_out

@@ -51,6 +51,7 @@ def test_whatever_an_earlier_release_stored_opens_whole(archive: Path, tmp_path:
         for name, files in contents().items():
             dds.run("get", put[name], "-o", tmp_path / name)
             assert files_of(tmp_path / name) == files
+        assert dds.json("audit", put["large"])["proven"] == 3
         (contract,) = dds.json("contract", "list")["contracts"]
         assert contract["segments"] == len(put) and dds.json("wallet", "show")["total"] > 0
         assert dds.json("ledger", "verify")["holds"]

@@ -174,6 +174,7 @@ async def test_a_cold_object_moves_to_the_archive_and_back_and_nobody_notices(dd
             assert there.payment is not None
             assert there.after.rent_month == rent.rent(archive_bytes, there.payment.price, MONTH_EPOCHS)
             await look.until_empty("ssn")
+            await until(lambda: asyncio.to_thread(has_sealed, dds))
             assert await look.stored("asn") == archive_bytes
             await reader.another()
             async with open_client(other) as newcomer:
@@ -193,6 +194,12 @@ async def test_a_cold_object_moves_to_the_archive_and_back_and_nobody_notices(dd
     (row,) = [each for each in dds.json("tier", "status")["contents"] if each["content"] == cid_text(put.content)]
     assert row["class_name"] == "custom" and row["reads"] is not None
     assert dds.json("ledger", "verify")["problems"] == []
+
+
+def has_sealed(dds: Program) -> bool:
+    """Every archive node, and no other."""
+    formats = dds.home.glob("devnet/nodes/*/store/FORMAT")
+    return all(("format 2" in file.read_text()) == file.parts[-3].startswith("asn") for file in formats)
 
 
 def data_bytes(dds: Program) -> int:

@@ -56,6 +56,8 @@ def steps(store: FragmentStore, clock: Clock) -> Iterator[Callable[[], object]]:
     yield lambda: store.stage_many(second, OWNER, [*MANY, LARGE])
     yield lambda: store.commit(first, OWNER, PAIR, raw_of(PAIR), 0, (), manifest_of(0))
     yield lambda: store.commit(third, OWNER, ALONE, raw_of(ALONE), 1, [INLINE], manifest_of(1, 1, 10))
+    yield lambda: store.seal(build_image(LARGE).root, b"n" * 32)
+    yield lambda: store.seal(build_image(SMALL).root, b"n" * 32)
     yield lambda: store.put_manifest(manifest_of(1, 1, 11))
     yield lambda: store.put_manifest(manifest_of(1, 2, 12))
     yield lambda: store.abort(second, OWNER)

@@ -23,6 +23,8 @@ ONE = sha256(b"one")
 ROOT_UNDER = {  # by rules: of `history_under`, as releases that know no later ones make it
     1: "aee8a86e3cca4ed66365c8a8ffb0e50b50bad1103f553fc6c9723ec0c7bb6f54",
     2: "f20aebb6f242e31cdf7bb6d187ec8e578efc97c57ba051d51deb2bedadf87156",
+    3: "e5f712328458f99d22d97560eedf083f6287a6e28a519f88a7a9db6d51898cb1",
+    4: "372241661af9c31e6c0809d5d3178b87f5ac05f77acf6ff86380003497c8e615",
 }
 HEAD_SHA256 = "2dcca9a532a4f2fb867363544c0f2c28b93b8812740faab8503fcebe50464cbe"
 

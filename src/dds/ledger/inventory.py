@@ -90,6 +90,10 @@ def total_leaves(reader: Reader, number: int) -> int:
     return _head(reader, number).leaves
 
 
+def total_assignments(reader: Reader, number: int) -> int:
+    return _head(reader, number).assignments
+
+
 def all_leaves(state: State) -> list[int]:
     """The same of every node, by number."""
     heads = state.find_all(HEADS, map(number_key, range(state.chain.nodes)))

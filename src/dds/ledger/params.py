@@ -14,6 +14,7 @@ from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.wire.codec import Message
 from dds.wire.ledger import Amount
+from dds.wire.scan import SCAN_SHARES_MAX
 
 HOUR_MS: Final = 3_600_000
 EPOCHS_PER_YEAR: Final = 8766  # of one hour each
@@ -112,6 +113,11 @@ class Params(Message, frozen=True):
 
     # since rules 3
     repair_turn_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 4  # that a holder has for a repair before it is the next one's
+
+    # since rules 4
+    seal_epochs: Number = 24 * 14  # from a segment's registration until its shares in the archive lane are scanned
+    scan_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 24 * 14  # one of so many assignments is drawn for a scan, an epoch
+    scan_shares_max: Annotated[int, Meta(ge=0, le=SCAN_SHARES_MAX)] = 32  # 2 GiB: who is behind can seal so much in time
 
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms

@@ -210,6 +210,7 @@ class Former(Message, frozen=True):
     segment_root: bytes
     stripes: tuple[StripeRun, ...]
     registered_epoch: int
+    role: str = ""  # rules 4
 
 
 class Segment(Message, frozen=True):
@@ -452,6 +453,8 @@ def encoded(record: Message) -> bytes:
 
 def _segment_fields(segment: Segment) -> list[Any]:
     fields = list(astuple(segment))
+    if segment.former is not None and not segment.former.role:
+        fields[_FORMER] = astuple(segment.former)[:-1]
     if segment.charged < 0:
         fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
         return fields[: _FIRST_FIELDS[Segment]]
@@ -462,8 +465,9 @@ def _segment_fields(segment: Segment) -> list[Any]:
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10, Contract: 15}  # that rules 1 know
-_PARAMS_SINCE: Final = {1: 52, 2: 56}  # by rules, how many there were; the present ones know all
+_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57}  # by rules, how many there were; the present ones know all
 _RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
+_FORMER: Final = Segment.__struct_fields__.index("former")
 _SPONSORS: Final = Segment.__struct_fields__.index("sponsors")
 
 

@@ -272,6 +272,7 @@ class Node:
             healing,
             *make_leaving(context, healing, self.refused),
             losses,
+            None if audits is None or let_go is None else audits.sealing(self.store, let_go, context.repairs.others_wait),
             Folds(self.store, None if losses is None else losses.damaged) if self._stores else None,
             StoreKeeper(
                 self.store,

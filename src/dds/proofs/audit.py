@@ -46,7 +46,13 @@ class Asked:
     number: int
     node_id: bytes
     targets: tuple[Target, ...]  # distinct, ascending
-    segments: Mapping[bytes, SegmentFacts]  # of every target
+    segments: Mapping[bytes, SegmentFacts]  # of every target, and of what is scanned
+    scan: tuple[tuple[bytes, int, int], ...] = ()  # segment id, index and released stripes of each share; ascending
+
+    @property
+    def proofs(self) -> int:
+        """That it takes to pass: one for each target, and behind them the scan."""
+        return len(self.targets) + bool(self.scan)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,9 @@
 """One epoch's audits as one witness sees them, sans I/O: who has proven what, whom to look at again, what to vote.
 
-Decides when a node has passed (every leaf that it was asked for, proven by its own signed words), which losses are voted for
-(what the node still lacks when the witness asks for it itself, once, late in the epoch), and what is said to the ledger. Does
-not decide what was asked (ledger/facts.py), what a message proves (proofs/audit.py), nor when it is late: the host says so.
+Decides when a node has passed (every leaf that it was asked for, proven by its own signed words, and its scan where one
+is due), which losses are voted for (what the node still lacks when the witness asks for it itself, once, late in the epoch),
+and what is said to the ledger. Does not decide what was asked (ledger/facts.py), what a message proves (proofs/audit.py,
+proofs/scan.py), nor when it is late: the host says so.
 
     pass      proven in full
     fail      it was there, and a leaf was wrong, or was not there when it was asked for again
@@ -22,13 +23,16 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, assert_never
 
+from dds.primitives.errors import FormatError
 from dds.primitives.hashing import tagged_hash
 from dds.proofs.audit import Asked, Judged, Outcome, verify
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.proofs.evidence import verify_evidence
+from dds.proofs.scan import is_opened
 from dds.wire.audit import AuditReply
 from dds.wire.evidence import InvalidAnswer, encode_evidence
 from dds.wire.ledger import BATCH_MAX, LossFound
+from dds.wire.scan import ScanReply, open_scan
 
 MESSAGES_PER_NODE_MAX: Final = 24  # an answer in four parts, sent six times
 WAITING_MAX: Final = 64  # messages whose challenge is being looked up, together
@@ -56,6 +60,7 @@ class MessageCame:
     request: int
     node_id: bytes
     raw: bytes
+    scan_secret: bytes = b""  # of a ScanMessage: what only this witness knows, the same throughout the epoch
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +103,7 @@ class Derive:
 @dataclass(frozen=True, slots=True)
 class Reply:
     request: int
-    reply: AuditReply
+    reply: AuditReply | ScanReply
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +114,7 @@ class Refuse:
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """Bit i: the i-th of the node's `asked` targets is proven."""
+    """Bit i: the i-th of the node's `asked` targets is proven; a scan counts as the last."""
 
     number: int
     asked: int
@@ -153,11 +158,12 @@ class _Node:
     heard: bool = False
     messages: int = 0
     deriving: bool = False
+    scan_root: bytes = b""
     looked: dict[Target, Held] = field(default_factory=dict)
 
     @property
     def has_passed(self) -> bool:
-        count = len(self.asked.targets) if self.asked else self.known_count
+        count = self.asked.proofs if self.asked else self.known_count
         return count > 0 and self.proven == (1 << count) - 1
 
     def missing(self) -> tuple[Target, ...]:
@@ -239,7 +245,9 @@ class AuditRound:
         elif node.messages >= MESSAGES_PER_NODE_MAX:
             yield Refuse(came.request, f"at most {MESSAGES_PER_NODE_MAX} messages of one node in an epoch")
         elif node.has_passed:
-            yield Reply(came.request, AuditReply(node.known_count, node.known_count, 0))
+            yield Reply(
+                came.request, ScanReply(None) if came.scan_secret else AuditReply(node.known_count, node.known_count, 0)
+            )
         elif node.asked is not None:
             node.messages += 1
             yield from self._judge(node, node.asked, came)
@@ -260,7 +268,7 @@ class AuditRound:
         node.deriving = False
         if node.asked is None and event.asked is not None:
             node.asked = event.asked
-            if node.known_count != len(event.asked.targets):
+            if node.known_count != event.asked.proofs:
                 node.proven = 0  # what was noted belongs to no challenge that we know
         mine = [came for came in self._waiting if came.node_id == event.node_id]
         self._waiting = [came for came in self._waiting if came.node_id != event.node_id]
@@ -277,6 +285,34 @@ class AuditRound:
         if self._closed:
             yield Refuse(came.request, f"epoch {self.epoch} is over")
             return
+        yield from self._scan(node, asked, came) if came.scan_secret else self._answer(node, asked, came)
+        if node.has_passed:  # nothing is to be judged of it any more: its challenge need not stay in memory
+            node.known_count, node.asked = asked.proofs, None
+
+    def _scan(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
+        """One root an epoch: with many a node could try until only what it has is drawn."""
+        try:
+            message = open_scan(came.raw)
+        except FormatError as error:
+            yield Refuse(came.request, error.message)
+            return
+        bit, draw = 1 << len(asked.targets), tagged_hash(b"dds/scan-draw/v1", came.scan_secret, came.node_id, message.root)
+        node.scan_root = node.scan_root or message.root
+        if not asked.scan or node.proven & bit:
+            yield Reply(came.request, ScanReply(None))
+        elif message.root != node.scan_root:
+            yield Refuse(came.request, f"this node has sent another root of its scan in epoch {self.epoch}")
+        elif not message.openings:
+            yield Reply(came.request, ScanReply(draw))
+        elif is_opened(asked, message.root, draw, message.openings):
+            node.proven |= bit
+            yield Keep(node.number, asked.proofs, node.proven)
+            yield Reply(came.request, ScanReply(None))
+        else:
+            node.wrong = True
+            yield Refuse(came.request, "these are not this node's sealed leaves under the root of its scan")
+
+    def _answer(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
         judged = verify(came.raw, asked)
         if judged.problem:
             yield Refuse(came.request, judged.problem)
@@ -287,12 +323,10 @@ class AuditRound:
         for at, target in enumerate(asked.targets):
             node.proven |= (target in judged.passed) << at
         if node.proven != before:
-            yield Keep(node.number, len(asked.targets), node.proven)
+            yield Keep(node.number, asked.proofs, node.proven)
         yield from self._accusations(asked, judged)
         wrong = len(judged.wrong) + judged.unasked
-        yield Reply(came.request, AuditReply(len(asked.targets), node.proven.bit_count(), wrong))
-        if node.has_passed:  # nothing is to be judged of it any more: its challenge need not stay in memory
-            node.known_count, node.asked = len(asked.targets), None
+        yield Reply(came.request, AuditReply(asked.proofs, node.proven.bit_count(), wrong))
 
     def _accusations(self, asked: Asked, judged: Judged) -> Iterator[Effect]:
         public = _Public(asked.network, (asked.epoch, asked.epoch), asked.segments)

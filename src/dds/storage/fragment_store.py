@@ -26,9 +26,9 @@ from dds.storage.clock import wall_clock_ms
 from dds.storage.commit import CommitPlan, Committed, ManifestNote, Wanted, check_inline, draft_manifest
 from dds.storage.fileops import FileOps, disk_errors
 from dds.storage.fragment_files import FragmentFiles
-from dds.storage.image import Image, build_image
+from dds.storage.image import Image, build_image, build_sealed, layout_of
 from dds.storage.index import FragmentPlace, Index
-from dds.storage.journal import Close, DropManifest, Hold, Op, PutFile, Release, Stage, Unstage
+from dds.storage.journal import Close, DropManifest, Hold, Op, Put, PutFile, Release, Stage, Unstage
 from dds.storage.manifest_index import Rank
 from dds.storage.packs import PACK_BYTES, PackLog
 from dds.storage.reader import FragmentReader, HoldKey
@@ -358,6 +358,33 @@ class FragmentStore(FragmentReader):
 
         with disk_errors("restoring a segment"):
             return self.writer.submit(prepare)
+
+    # Sealing
+
+    def seal(self, root: FragmentRoot, holder: bytes) -> bool:
+        """Replace a fragment's image by one that is sealed for `holder`; it reads as before. The old one goes when the new one
+        is durable. False: it is not here, is sealed already, or was moved or replaced meanwhile.
+
+        Raises:
+            NotFoundError, CorruptError, DiskFullError, StorageError: it stays as it was.
+        """
+        with disk_errors("sealing a fragment"), self._read_lock:
+            old = self._reader.place_of(root)
+        if old is None or old.length != layout_of(old.size).length:
+            return False
+        image = build_sealed(root, self.read(root, 0, old.size), holder)
+
+        def prepare(index: Index) -> Draft[bool]:
+            if index.place_of(root) != old:
+                return Draft(False)
+            self.home.allow_sealed()
+            if files:
+                return Draft(True, [PutFile(root, old.size, files[root], image.length)], [], self._directories(files))
+            return Draft(True, [Put(root, old.size, 0, image.length)], [image.tables, image.data])
+
+        with disk_errors("sealing a fragment"), self._reserving([image]):
+            files = self._write_files([image])
+            return self._submit_with_files(prepare, files)
 
     # Manifests
 

@@ -350,7 +350,7 @@ def _walk(path: Path) -> Iterator[Path]:
 def _is_ours(relative: Path) -> bool:
     top = relative.parts[0]
     if len(relative.parts) == 1:
-        return top in ("FORMAT", "LOCK", *INDEX_FILES)
+        return top in ("FORMAT", "FORMAT.new", "LOCK", *INDEX_FILES)
     patterns = {"packs": "packs/*.pack", "frags": "frags/*/*.frag", "quarantine": "quarantine/*"}
     return top in patterns and relative.match(patterns[top])
 

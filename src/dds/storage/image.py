@@ -5,6 +5,9 @@
     leaf hashes 32 bytes for each leaf of 3,968 bytes
     data        the fragment itself
 
+A sealed image begins with b"DDSSEAL1", has its holder's NodeID behind the head, and whole sealed leaves for data: the block
+table is of those, the leaf hashes are the fragment's own. It reads like any other.
+
 All numbers are big endian. The same image is a file of its own or lies inside a pack. A range read checks the head and the
 blocks that it touches, nothing else; a proof reads the leaf hashes and the leaves asked for, so an audit never reads a whole
 fragment. A CRC finds what a disk did by accident; against an adversary stands the Merkle root, which `verify_deep` recomputes.
@@ -19,12 +22,14 @@ from typing import NamedTuple
 
 from dds.primitives.errors import CorruptError
 from dds.primitives.hashing import Buffer
-from dds.primitives.ids import FragmentRoot
+from dds.primitives.ids import ID_BYTES, FragmentRoot
 from dds.primitives.merkle import leaf_hashes, node_hash, root_of
 from dds.primitives.units import KIB, LEAF_BYTES
+from dds.proofs.sealing import seal_key, seal_leaves, unseal_leaves
 from dds.storage.checksum import crc32
 
 MAGIC = b"DDSFRAG1"
+SEALED_MAGIC = b"DDSSEAL1"
 BLOCK_BYTES = 64 * KIB
 HASH_BYTES = 32
 _HEAD = struct.Struct(">8s32sIII")
@@ -42,10 +47,12 @@ class Layout(NamedTuple):
     length: int
 
 
-def layout_of(size: int) -> Layout:
-    leaves_at = HEAD_BYTES + 4 * -(-size // BLOCK_BYTES)
-    data_at = leaves_at + HASH_BYTES * -(-size // LEAF_BYTES)
-    return Layout(leaves_at, data_at, data_at + size)
+def layout_of(size: int, *, sealed: bool = False) -> Layout:
+    leaves = -(-size // LEAF_BYTES)
+    holder, stored = (ID_BYTES, leaves * LEAF_BYTES) if sealed else (0, size)
+    leaves_at = HEAD_BYTES + holder + 4 * -(-stored // BLOCK_BYTES)
+    data_at = leaves_at + HASH_BYTES * leaves
+    return Layout(leaves_at, data_at, data_at + stored)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,9 +73,26 @@ def build_image(data: Buffer) -> Image:
     raw = data if isinstance(data, bytes) else bytes(data)
     hashes = leaf_hashes(raw, LEAF_BYTES)
     root = FragmentRoot(root_of(hashes))
-    leaves = b"".join(hashes)
-    blocks = b"".join(crc.to_bytes(4, "big") for crc in _block_crcs(raw))
-    head = _HEAD.pack(MAGIC, root, len(raw), crc32(leaves), 0)[:_HEAD_UNSUMMED]
+    return _laid_out(root, len(raw), b"".join(hashes), raw, b"")
+
+
+def build_sealed(root: FragmentRoot, data: bytes, holder: bytes) -> Image:
+    """The image that is to replace a fragment's, proven to give it back. Costs about half a second for 1 MiB.
+
+    Raises:
+        CorruptError: it would not.
+    """
+    assert len(holder) == ID_BYTES
+    sealed = seal_leaves(seal_key(holder, root), data)
+    image = _laid_out(root, len(data), b"".join(leaf_hashes(data, LEAF_BYTES)), sealed, holder)
+    whole = image.tables + image.data
+    verify(lambda length, at: whole[at : at + length], root, len(data), deep=True)
+    return image
+
+
+def _laid_out(root: FragmentRoot, size: int, leaves: bytes, raw: bytes, holder: bytes) -> Image:
+    blocks = holder + b"".join(crc.to_bytes(4, "big") for crc in _block_crcs(raw))
+    head = _HEAD.pack(SEALED_MAGIC if holder else MAGIC, root, size, crc32(leaves), 0)[:_HEAD_UNSUMMED]
     summed = crc32(blocks, crc32(head)).to_bytes(4, "big")
     return Image(root, b"".join((head, summed, blocks, leaves)), raw)
 
@@ -81,20 +105,27 @@ def _block_crcs(raw: Buffer) -> list[int]:
 class _Head(NamedTuple):
     leaves_crc: int
     block_crcs: list[int]
+    where: Layout
+    holder: bytes  # empty: not sealed
 
 
 def _read_head(read: ReadAt, root: FragmentRoot, size: int) -> _Head:
     """The checked head and block table of the fragment that should be there."""
-    raw = read(layout_of(size).leaves_at, 0)
-    if len(raw) != layout_of(size).leaves_at:
+    where, table_at = layout_of(size), HEAD_BYTES
+    raw = read(where.leaves_at, 0)
+    if raw.startswith(SEALED_MAGIC):
+        where, table_at = layout_of(size, sealed=True), HEAD_BYTES + ID_BYTES
+        raw = read(where.leaves_at, 0)
+    if len(raw) != where.leaves_at:
         raise corrupt(root, "its image is cut short")
     magic, found, found_size, leaves_crc, summed = _HEAD.unpack_from(raw)
     body = memoryview(raw)
-    if magic != MAGIC or crc32(body[HEAD_BYTES:], crc32(body[:_HEAD_UNSUMMED])) != summed:
+    if magic not in (MAGIC, SEALED_MAGIC) or crc32(body[HEAD_BYTES:], crc32(body[:_HEAD_UNSUMMED])) != summed:
         raise corrupt(root, "its head fails its checksum")
     if found != root or found_size != size:
         raise corrupt(root, "another fragment lies in its place")
-    return _Head(leaves_crc, list(struct.unpack(f">{len(raw[HEAD_BYTES:]) // 4}I", raw[HEAD_BYTES:])))
+    block_crcs = list(struct.unpack(f">{len(raw[table_at:]) // 4}I", raw[table_at:]))
+    return _Head(leaves_crc, block_crcs, where, raw[HEAD_BYTES:table_at])
 
 
 def corrupt(root: bytes, why: str) -> CorruptError:
@@ -108,9 +139,31 @@ def read_range(read: ReadAt, root: FragmentRoot, size: int, offset: int, length:
         CorruptError: a checksum fails, or the image is not this fragment's.
     """
     head = _read_head(read, root, size)
+    if not head.holder:
+        return _read_stored(read, root, head, offset, length)
+    first, last = offset // LEAF_BYTES, -(-(offset + length) // LEAF_BYTES)
+    sealed = _read_stored(read, root, head, first * LEAF_BYTES, (last - first) * LEAF_BYTES)
+    return unseal_leaves(seal_key(head.holder, root), sealed, first)[offset % LEAF_BYTES :][:length]
+
+
+def read_sealed(read: ReadAt, root: FragmentRoot, size: int, holder: bytes, first: int, count: int) -> bytes:
+    """Leaves [first, first + count) as `holder` seals them: read where they lie so, and else made, which is slow.
+
+    Raises:
+        CorruptError
+    """
+    head, start = _read_head(read, root, size), first * LEAF_BYTES
+    if head.holder == holder:
+        return _read_stored(read, root, head, start, count * LEAF_BYTES)
+    return seal_leaves(
+        seal_key(holder, root), read_range(read, root, size, start, min(size - start, count * LEAF_BYTES)), first
+    )
+
+
+def _read_stored(read: ReadAt, root: FragmentRoot, head: _Head, offset: int, length: int) -> bytes:
     first, last = offset // BLOCK_BYTES, -(-(offset + length) // BLOCK_BYTES)
-    start, stop = first * BLOCK_BYTES, min(size, last * BLOCK_BYTES)
-    raw = read(stop - start, layout_of(size).data_at + start)
+    start, stop = first * BLOCK_BYTES, min(head.where.length - head.where.data_at, last * BLOCK_BYTES)
+    raw = read(stop - start, head.where.data_at + start)
     if len(raw) != stop - start:
         raise corrupt(root, "its data is cut short")
     if _block_crcs(raw) != head.block_crcs[first:last]:
@@ -125,7 +178,7 @@ def read_leaf_hashes(read: ReadAt, root: FragmentRoot, size: int) -> list[bytes]
         CorruptError
     """
     head = _read_head(read, root, size)
-    where = layout_of(size)
+    where = head.where
     raw = read(where.data_at - where.leaves_at, where.leaves_at)
     if len(raw) != where.data_at - where.leaves_at or crc32(raw) != head.leaves_crc:
         raise corrupt(root, "its leaf hashes fail their checksum")
@@ -173,6 +226,8 @@ def verify(read: ReadAt, root: FragmentRoot, size: int, *, deep: bool) -> None:
         CorruptError
     """
     stored = read_leaf_hashes(read, root, size)
-    data = read_range(read, root, size, 0, size)
-    if deep and (leaf_hashes(data, LEAF_BYTES) != stored or root_of(stored) != root):
+    if not deep:
+        head = _read_head(read, root, size)
+        _read_stored(read, root, head, 0, head.where.length - head.where.data_at)
+    elif leaf_hashes(read_range(read, root, size, 0, size), LEAF_BYTES) != stored or root_of(stored) != root:
         raise corrupt(root, "its data does not give its root")

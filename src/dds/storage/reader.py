@@ -75,12 +75,31 @@ class FragmentReader:
         """
 
         def take(place: FragmentPlace) -> tuple[int, list[bytes], list[list[bytes]]]:
-            if first < 0 or count < 1 or first + count > -(-place.size // LEAF_BYTES):
-                raise InputError(f"leaves {first}+{count} are not within a fragment of {place.size} bytes")
+            _check_leaves(place, first, count)
             with self._reading(place, fresh=fresh) as read:
                 return place.size, *images.read_leaves(read, root, place.size, first, count)
 
         return self._at_its_place(root, take)
+
+    def read_sealed(self, root: FragmentRoot, holder: bytes, first: int, count: int) -> bytes:
+        """Leaves as `holder` seals them, from the disk itself; slow where they do not lie so. Raises as `read_leaves` does."""
+
+        def take(place: FragmentPlace) -> bytes:
+            _check_leaves(place, first, count)
+            with self._reading(place, fresh=True) as read:
+                return images.read_sealed(read, root, place.size, holder, first, count)
+
+        return self._at_its_place(root, take)
+
+    def unsealed(self, segment_id: bytes, segment_root: bytes) -> list[FragmentRoot]:
+        """The fragments held of an encoding that are not sealed: a sealed image is longer."""
+        query = (
+            "SELECT DISTINCT f.root, size, length FROM holds JOIN refs USING(hid) JOIN fragments f ON f.root = refs.root "
+            "WHERE segment = ? AND segment_root = ? AND released_ms IS NULL"
+        )
+        with disk_errors("looking up segments"), self._read_lock:
+            rows = self._reader.db.execute(query, (segment_id, segment_root)).fetchall()
+        return [FragmentRoot(root) for root, size, length in rows if length == images.layout_of(size).length]
 
     def check(self, root: FragmentRoot, *, deep: bool = False) -> None:
         """Read a whole fragment from the disk and check it; `deep` also recomputes its root. One that is not held is no error.
@@ -305,6 +324,11 @@ class FragmentReader:
 
         with disk_errors("reading manifests"):
             return self._read_blobs(look, f"manifests of {cid.hex()}")
+
+
+def _check_leaves(place: FragmentPlace, first: int, count: int) -> None:
+    if first < 0 or count < 1 or first + count > -(-place.size // LEAF_BYTES):
+        raise InputError(f"leaves {first}+{count} are not within a fragment of {place.size} bytes")
 
 
 def _again_when_moved(attempt: Callable[[], T]) -> T:

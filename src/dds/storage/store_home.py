@@ -1,6 +1,6 @@
 """The directory of a store: whose it is, which format it has, and that one process at a time uses it.
 
-    FORMAT      two lines: "dds fragment store, format 1", then the salt of its records in hex
+    FORMAT      two lines: "dds fragment store, format 1" (2 once anything is sealed), then the salt of its records in hex
     LOCK        held by flock(2) while a process uses the store; names that process
     packs/      the journal and small fragments    (packs)
     frags/      large fragments, one file each     (fragment_files)
@@ -24,6 +24,7 @@ from dds.storage.packs import SALT_BYTES
 from dds.wire.codec import UPGRADE_HINT, newer
 
 FORMAT_VERSION = 1
+SEALED_FORMAT_VERSION = 2
 _FORMAT_LINE = "dds fragment store, format "
 _DIRECTORIES = ("packs", "frags", "quarantine")
 INDEX_FILES = ("index.db", "index.db-wal", "index.db-shm")
@@ -46,7 +47,7 @@ class StoreHome:
         _check_owner(path)
         self._lock = _lock(path)
         try:
-            self.salt = self._read_format(create)
+            self.version, self.salt = self._read_format(create)
         except BaseException:
             self.close()
             raise
@@ -74,6 +75,13 @@ class StoreHome:
         """FORMAT, LOCK and the quarantine."""
         return _size(self.path / "FORMAT") + _size(self.path / "LOCK") + quarantine_bytes(self.quarantine)
 
+    def allow_sealed(self) -> None:
+        """Before the journal first names a sealed image: an earlier release would take that for damage."""
+        if self.version < SEALED_FORMAT_VERSION:
+            text = f"{_FORMAT_LINE}{SEALED_FORMAT_VERSION}\n{self.salt.hex()}\n"
+            write_file_durably(self._ops, self.path / "FORMAT", text.encode())
+            self.version = SEALED_FORMAT_VERSION
+
     def remove_index(self) -> None:
         for name in INDEX_FILES:
             (self.path / name).unlink(missing_ok=True)
@@ -81,7 +89,7 @@ class StoreHome:
     def close(self) -> None:
         os.close(self._lock)
 
-    def _read_format(self, create: bool) -> bytes:
+    def _read_format(self, create: bool) -> tuple[int, bytes]:
         file = self.path / "FORMAT"
         if not file.exists():
             if not create or any((self.path / "packs").iterdir()):
@@ -91,14 +99,14 @@ class StoreHome:
         return _parse_format(file)
 
 
-def _parse_format(file: Path) -> bytes:
+def _parse_format(file: Path) -> tuple[int, bytes]:
     lines = file.read_bytes()[:256].decode("ascii", "replace").split("\n")
     if not lines[0].startswith(_FORMAT_LINE) or len(lines) < 2:
         raise ConfigError(f"{file} is damaged", hint="its second line is the salt, bytes 8 to 16 of any pack file, in hex")
-    if lines[0] != f"{_FORMAT_LINE}{FORMAT_VERSION}":
-        found = lines[0].removeprefix(_FORMAT_LINE)
-        if found.isascii() and found.isdigit() and int(found) > FORMAT_VERSION:
-            raise UnsupportedVersion(newer(f"the store {file.parent}", int(found), FORMAT_VERSION), hint=UPGRADE_HINT)
+    found = lines[0].removeprefix(_FORMAT_LINE)
+    if found not in (str(FORMAT_VERSION), str(SEALED_FORMAT_VERSION)):
+        if found.isascii() and found.isdigit() and int(found) > SEALED_FORMAT_VERSION:
+            raise UnsupportedVersion(newer(f"the store {file.parent}", int(found), SEALED_FORMAT_VERSION), hint=UPGRADE_HINT)
         raise UnsupportedVersion(f"{file.parent} is a store of another format: {lines[0]!r}", hint=UPGRADE_HINT)
     try:
         salt = bytes.fromhex(lines[1])
@@ -106,7 +114,7 @@ def _parse_format(file: Path) -> bytes:
         salt = b""
     if len(salt) != SALT_BYTES:
         raise ConfigError(f"{file} is damaged", hint="its second line is the salt, bytes 8 to 16 of any pack file, in hex")
-    return salt
+    return int(found), salt
 
 
 def _make_directories(path: Path, ops: FileOps) -> None:

@@ -19,6 +19,7 @@ from dds.ledger.rules.holding import end_encoding, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.reservations import find_reservation
 from dds.ledger.rules.segments import assign, begin_segment, check_entry
+from dds.ledger.scans import SEALED
 from dds.ledger.state import State
 from dds.wire.ledger import Reencode, SegmentEntry, Tx
 
@@ -35,7 +36,7 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
     end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
     begun = replace(
         begin_segment(state, entry, reservation, contract),
-        former=Former(old.segment_root, old.stripes, old.registered_epoch),
+        former=Former(old.segment_root, old.stripes, old.registered_epoch, old.role if state.rules >= SEALED else ""),
     )
     new = assign(state, entry, begun, reservation)
     _check_others_hold(old, new)

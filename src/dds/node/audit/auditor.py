@@ -7,7 +7,7 @@ segment that the ledger describes wrongly is left out, so no honest node ever si
 The node asks the ledger once an epoch, and for the entries of its own challenge. Nodes spread over the first part of the epoch
 by a hash of beacon and NodeID, so that witnesses are not all told at once; a witness that did not take the answer is tried
 again a few times, later each time, and not after the epoch's answering time is over.
-Source: docs/spec/proofs.md, "Answers".
+Source: docs/spec/proofs.md, "Answers" and "Scans".
 """
 
 from __future__ import annotations
@@ -16,12 +16,15 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Executor
+from functools import partial
 from itertools import groupby
 from typing import Final
 
-from dds.ledger.facts import Reader, asked_of, each
+from dds.ledger.facts import Reader, each
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, number_key
-from dds.primitives.errors import DDSError
+from dds.ledger.scans import challenge_of
+from dds.node.audit.scanning import Scan
+from dds.primitives.errors import CorruptError, DDSError, NotFoundError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
@@ -30,20 +33,24 @@ from dds.proofs.audit import Asked, statement_holds, statement_of
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.runtime.ledger_watch import EpochClock, LedgerPort, look_up
 from dds.runtime.logs import event
-from dds.runtime.metrics import Registry
+from dds.runtime.metrics import Counter, Registry
 from dds.storage.fragment_store import FragmentStore
 from dds.wire.audit import STATEMENTS_MAX, AuditReply, LeafStatement, sign_answer
 from dds.wire.codec import decode, encode
+from dds.wire.scan import SCAN_VERSION, ScanMessage, ScanReply
 from dds.wire.segment import EncodingRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 
 SPREAD_PART: Final = 0.25  # of the epoch: nodes begin to answer within it
 ANSWERS_UNTIL_PART: Final = 0.6  # no attempt begins later: then witnesses look for themselves
+HEALED_BY_PART: Final = 0.4  # so long a scan waits for what it found damaged to be rebuilt
 ATTEMPTS_MAX: Final = 5
 FIRST_PAUSE_PART: Final = 0.02  # of the epoch, before a witness is tried again; doubled each time
 WITNESSES_AT_ONCE: Final = 8
 
 Send = Callable[[NodeID, bytes], Awaitable[AuditReply]]  # raises DDSError
+SendScan = Callable[[NodeID, ScanMessage], Awaitable[ScanReply]]  # raises DDSError
+Step = Callable[[], Awaitable[bool]]  # whether a witness has taken it
 LeftOut = Callable[[set[tuple[SegmentID, int]]], None]
 
 _log: Final = logging.getLogger("dds.auditor")
@@ -61,10 +68,13 @@ class Auditor:
         pool: Executor,
         ledger: LedgerPort,
         send: Send,
+        send_scan: SendScan,
         metrics: Registry,
     ) -> None:
         self._key, self._store, self._pool = key, store, pool
         self._ledger, self._send, self._clock = ledger, send, EpochClock(ledger)
+        self._send_scan = send_scan
+        self._scans = metrics.counter("dds_scans_total", "Scans that were to be opened to a witness.", "outcome")
         self._leaves = metrics.counter("dds_audit_leaves_total", "Challenged leaves, proven or left out.", "what")
         self._pushed = metrics.counter("dds_audit_answers_total", "Answers to witnesses.", "outcome")
 
@@ -96,14 +106,61 @@ class Auditor:
         if found is None:
             return
         asked, witnesses = found
-        await self._clock.until(epoch, spread(asked.beacon, self._key.public) * SPREAD_PART)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._answer(asked, witnesses))
+            if asked.scan:
+                group.create_task(self._scan(asked, witnesses))
+
+    async def _answer(self, asked: Asked, witnesses: Sequence[NodeID]) -> None:
+        await self._clock.until(asked.epoch, spread(asked.beacon, self._key.public) * SPREAD_PART)
         messages, missing = await asyncio.get_running_loop().run_in_executor(self._pool, self._messages, asked)
         if missing and self.left_out is not None:
             self.left_out(missing)
+        await self._push_all(asked, [[partial(self._sent, to, each) for each in messages] for to in witnesses], self._pushed)
+
+    async def _scan(self, asked: Asked, witnesses: Sequence[NodeID]) -> None:
+        scan = Scan(self._store, asked)
+        holes = await self._read(asked, scan, range(len(scan.fragments)))
+        if holes and self.left_out is not None:
+            self.left_out({(SegmentID(scan.fragments[at].segment_id), scan.fragments[at].index) for at in holes})
+        while holes and self._clock.seconds_until(asked.epoch, HEALED_BY_PART) > 0:
+            await asyncio.sleep(self._clock.epoch_s * FIRST_PAUSE_PART)
+            holes = await self._read(asked, scan, holes)
+        await self._clock.until(asked.epoch, spread(asked.beacon, self._key.public) * SPREAD_PART)
+        await self._push_all(asked, [[partial(self._opened, to, asked.epoch, scan)] for to in witnesses], self._scans)
+
+    async def _read(self, asked: Asked, scan: Scan, numbers: Sequence[int]) -> list[int]:
+        """Which of these fragments are gone or damaged. It ends with the epoch: the next one has its own scan."""
+        holes = []
+        for number in numbers:
+            try:
+                await asyncio.get_running_loop().run_in_executor(self._pool, scan.read, number)
+            except (CorruptError, NotFoundError):
+                holes.append(number)
+            except DDSError as error:
+                event(_log, logging.ERROR, "a fragment cannot be scanned", error=error)
+            if self._clock.seconds_until(asked.epoch, 1) <= 0:
+                event(_log, logging.WARNING, "a scan took longer than its epoch", epoch=asked.epoch)
+                break
+        return holes
+
+    async def _opened(self, witness: NodeID, epoch: int, scan: Scan) -> bool:
+        root = scan.root()
+        try:
+            reply = await self._send_scan(witness, ScanMessage(SCAN_VERSION, epoch, root, []))
+            if reply.draw is not None:
+                openings = await asyncio.get_running_loop().run_in_executor(self._pool, scan.open, reply.draw)
+                reply = await self._send_scan(witness, ScanMessage(SCAN_VERSION, epoch, root, openings))
+        except DDSError as error:
+            event(_log, logging.INFO, "a scan was not opened to a witness", witness=id_text(witness), error=error)
+            return False
+        return reply.draw is None
+
+    async def _push_all(self, asked: Asked, by_witness: Sequence[Sequence[Step]], counter: Counter) -> None:
         gate = asyncio.Semaphore(WITNESSES_AT_ONCE)
         async with asyncio.TaskGroup() as group:
-            for witness in witnesses:
-                group.create_task(self._push(epoch, witness, messages, gate))
+            for steps in by_witness:
+                group.create_task(self._push(asked.epoch, steps, gate, counter))
 
     def _messages(self, asked: Asked) -> tuple[list[bytes], set[tuple[SegmentID, int]]]:
         """What is to be sent, and the shares (segment, index) of which something could not be proven."""
@@ -120,18 +177,18 @@ class Auditor:
         parts = [statements[at : at + STATEMENTS_MAX] for at in range(0, len(statements), STATEMENTS_MAX)]
         return [sign_answer(self._key, asked.network, asked.epoch, asked.beacon, part) for part in parts or [[]]], missing
 
-    async def _push(self, epoch: int, witness: NodeID, messages: Sequence[bytes], gate: asyncio.Semaphore) -> None:
+    async def _push(self, epoch: int, steps: Sequence[Step], gate: asyncio.Semaphore, counter: Counter) -> None:
         """Until the witness has taken every message, or it is too late."""
-        left = list(messages)
+        left = list(steps)
         for attempt in range(ATTEMPTS_MAX):
             async with gate:
-                while left and await self._sent(witness, left[0]):
+                while left and await left[0]():
                     left.pop(0)
             pause_s = self._clock.epoch_s * FIRST_PAUSE_PART * 2**attempt
             if not left or pause_s > self._clock.seconds_until(epoch, ANSWERS_UNTIL_PART):
                 break
             await asyncio.sleep(pause_s)
-        self._pushed.add(1, "given-up" if left else "taken")
+        counter.add(1, "given-up" if left else "taken")
 
     async def _sent(self, witness: NodeID, message: bytes) -> bool:
         try:
@@ -152,7 +209,7 @@ def spread(beacon: bytes, node_id: bytes) -> float:
 def _own_part(reader: Reader, node_id: bytes, epoch: int) -> tuple[Asked, list[NodeID]] | None:
     """What we are asked, and the witnesses; None: nothing, or nobody to tell."""
     mine, record = each(lambda: reader.find(NUMBERS, node_id), lambda: reader.find(EPOCHS, number_key(epoch)))
-    asked = None if mine is None or record is None else asked_of(reader, mine.number, epoch)
+    asked = None if mine is None or record is None else challenge_of(reader, mine.number, epoch)
     if asked is None:
         return None
     members = each(*(_node_look(reader, number) for number in record.committee))

@@ -15,6 +15,7 @@ from typing import Final
 from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
 from dds.node.audit.recheck import Rechecker
+from dds.node.audit.sealer import Sealer
 from dds.node.audit.settler import Settler
 from dds.node.audit.witness import Witness
 from dds.node.keep.admission import Admission
@@ -33,6 +34,7 @@ from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 from dds.wire.audit import AuditReply
 from dds.wire.codec import decode
+from dds.wire.scan import ScanMessage, ScanReply
 
 SEND_TIMEOUT_S: Final = 20.0
 AUDIT_REPLY_BYTES_MAX: Final = KIB
@@ -65,7 +67,7 @@ class NodeAudits(Part):
 
     def _make_auditor(self, store: FragmentStore) -> Auditor:
         p = self._parts
-        return Auditor(p.key, store, p.pool, p.ledger, self._send, p.metrics)
+        return Auditor(p.key, store, p.pool, p.ledger, self._send, self._send_scan, p.metrics)
 
     def _make_witness(self, directory: Path) -> Witness:
         p = self._parts
@@ -78,6 +80,12 @@ class NodeAudits(Part):
         node_id = NodeID(p.key.public)
         return None if self.auditor is None else LetGo(node_id, store, p.ledger, directory, said, p.metrics)
 
+    def sealing(self, store: FragmentStore, let_go: LetGo, others_wait: Callable[[], bool]) -> Sealer:
+        p = self._parts
+        sealer = Sealer(p.key.public, store, p.ledger, p.metrics, others_wait)
+        sealer.follow(let_go)
+        return sealer
+
     def admission(self) -> Admission:
         """The door that commits come through."""
         p = self._parts
@@ -89,7 +97,7 @@ class NodeAudits(Part):
         return self._parts.ledger
 
     def routes(self) -> list[Route]:
-        return [] if self.witness is None else [self.witness.route()]
+        return [] if self.witness is None else [self.witness.route(), self.witness.scan_route()]
 
     def jobs(self) -> Mapping[str, Job]:
         running = {"auditor": self.auditor, "settler": self.settler, "witness": self.witness, "rules": self.acceptor}
@@ -104,3 +112,9 @@ class NodeAudits(Part):
             return decode(raw, AuditReply, max_bytes=AUDIT_REPLY_BYTES_MAX)
         except FormatError as error:
             raise PeerProtocolError(error.message, peer=id_text(witness)) from None
+
+    async def _send_scan(self, witness: NodeID, message: ScanMessage) -> ScanReply:
+        self._parts.learn(witness)
+        return await self._parts.client.call(
+            witness, "/v1/scans", message, ScanReply, max_bytes=AUDIT_REPLY_BYTES_MAX, timeout_s=SEND_TIMEOUT_S
+        )

@@ -2,7 +2,7 @@
 
 Decides when things happen within an epoch; what they mean is decided by protocol/audit_round.py.
 
-    epoch e, from its beginning   POST /v1/audits: challenge derived from the ledger, message judged, noted, replied to
+    epoch e, from its beginning   POST /v1/audits, /v1/scans: challenge derived, message judged, noted, replied to
              LOOK_AGAIN_PART      nodes that have not passed are asked for their missing leaves
     epoch e + 1, GRACE_PART       the round is closed and reported: passes, losses, the commitment of round e; and the secret of
                                   the round that is being revealed now
@@ -22,9 +22,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, assert_never
 
-from dds.ledger.facts import Entries, Reader, asked_of, each, was_audited
+from dds.ledger.facts import Entries, Reader, each, was_audited
 from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
+from dds.ledger.scans import challenge_of
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import id_text
@@ -57,6 +58,7 @@ from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.audit import AUDIT_MESSAGE_BYTES_MAX, AuditReply, claimed_epoch, open_message
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import SubmitEvidence, WitnessReport
+from dds.wire.scan import SCAN_MESSAGE_BYTES_MAX, ScanReply, open_scan
 
 LISTENING_PART: Final = 0.4  # who began to listen by then hears every node that answers: nodes try again until 0.6
 LOOK_AGAIN_PART: Final = 0.7
@@ -76,7 +78,7 @@ class _Watch:
     """One epoch that we are in the committee of."""
 
     machine: AuditRound
-    replies: dict[int, asyncio.Future[AuditReply]] = field(default_factory=dict)
+    replies: dict[int, asyncio.Future[AuditReply | ScanReply]] = field(default_factory=dict)
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     vote: Vote | None = None
     known: Entries = field(default_factory=Entries)  # what challenges of this epoch have in common
@@ -84,7 +86,7 @@ class _Watch:
 
 
 class Witness:
-    """One witness. `route` is to be served while `run` runs."""
+    """One witness. `route` and `scan_route` are to be served while `run` runs."""
 
     def __init__(
         self,
@@ -112,14 +114,23 @@ class Witness:
     def route(self) -> Route:
         return Route("POST", "/v1/audits", self._receive, AUDIT_MESSAGE_BYTES_MAX, peer_required=True)
 
+    def scan_route(self) -> Route:
+        return Route("POST", "/v1/scans", self._receive_scan, SCAN_MESSAGE_BYTES_MAX, peer_required=True)
+
     async def _receive(self, request: Request) -> Response:
+        return await self._hear(request, claimed_epoch(open_message(request.body)))
+
+    async def _receive_scan(self, request: Request) -> Response:
+        epoch = open_scan(request.body).epoch
+        return await self._hear(request, epoch, tagged_hash(b"dds/scan-secret/v1", self._key.seed, self._secret(epoch)))
+
+    async def _hear(self, request: Request, epoch: int, scan_secret: bytes = b"") -> Response:
         assert request.peer is not None  # the route requires it
-        epoch = claimed_epoch(open_message(request.body))
         watch = self._watches.get(epoch)
         if watch is None:
             raise UnavailableError(f"no witness of epoch {epoch} now", hint="try again, or look who is in its committee")
         self._requests += 1
-        came = MessageCame(self._requests, request.peer, request.body)
+        came = MessageCame(self._requests, request.peer, request.body, scan_secret)
         reply = watch.replies[came.request] = asyncio.get_running_loop().create_future()
         try:
             self._begin(watch, self._happen(watch, came))  # a task of its own: who hangs up must not stop it half-way
@@ -246,7 +257,9 @@ class Witness:
             async with self._questions:
                 if len(watch.known) > ENTRIES_KEPT_MAX:
                     watch.known = Entries()
-                asked = await look_up(self._ledger, lambda reader: asked_of(reader, number, watch.machine.epoch), watch.known)
+                asked = await look_up(
+                    self._ledger, lambda reader: challenge_of(reader, number, watch.machine.epoch), watch.known
+                )
         except DDSError as error:
             watch.known = Entries()
             event(_log, logging.WARNING, "a challenge cannot be derived", node=id_text(node_id), error=error)
@@ -327,12 +340,12 @@ def beacon_secret(key: SigningKey, network: str, epoch: int) -> bytes:
     return tagged_hash(b"dds/beacon-secret/v1", key.seed, epoch.to_bytes(8, "big"), network.encode())
 
 
-def _settle(reply: asyncio.Future[AuditReply] | None, result: AuditReply) -> None:
+def _settle(reply: asyncio.Future[AuditReply | ScanReply] | None, result: AuditReply | ScanReply) -> None:
     if reply is not None and not reply.done():
         reply.set_result(result)
 
 
-def _fail(reply: asyncio.Future[AuditReply] | None, error: DDSError) -> None:
+def _fail(reply: asyncio.Future[AuditReply | ScanReply] | None, error: DDSError) -> None:
     if reply is not None and not reply.done():
         reply.set_exception(error)
 

@@ -1,0 +1,59 @@
+"""Rules 4: which of its shares a node has to scan in an epoch, beside the leaves that it is asked for.
+
+Decides that from what is frozen while the epoch lasts, so that a node and its witnesses agree whenever they look. A seal
+follows from node and fragment, and a verdict is one bit as ever: the ledger keeps nothing for either.
+Source: docs/spec/proofs.md, "Scans".
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dds.ledger.facts import Reader, asked_of, each
+from dds.ledger.inventory import Held, find_held, inventory_root, locate, total_assignments, total_leaves
+from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE
+from dds.placement.roles import ASN
+from dds.proofs.audit import Asked
+from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves
+
+SEALED: Final = 4  # the first rules under which the archive lane's shares are sealed and scanned
+TARGETS_MAX: Final = 127  # beside a scan: a witness notes 128 bits of a node
+
+
+def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
+    """`asked_of`, with the scan where one is due.
+
+    Raises:
+        NotLoaded: by `Entries` only.
+    """
+    asked: Asked | None
+    asked, upgrade, params = each(
+        lambda: asked_of(reader, number, epoch), lambda: reader.find(UPGRADE), lambda: reader.find(PARAMS)
+    )
+    if asked is None or upgrade is None or upgrade.version < SEALED or epoch < upgrade.since_epoch + params.seal_epochs:
+        return asked
+    draws = min(params.scan_shares_max, -(-total_assignments(reader, number) // params.scan_epochs))
+    seed = audit_seed(asked.beacon, asked.node_id, inventory_root(reader, number))  # the audit's own: its entries are at hand
+    leaves = drawn_leaves(seed, total_leaves(reader, number), draws)
+    found = filter(None, each(*(partial(_archived, reader, number, epoch, leaf) for leaf in leaves)))
+    due = {held: facts for held, facts in found if facts.since_epoch + params.seal_epochs <= epoch}
+    if not due:
+        return asked
+    return replace(
+        asked,
+        targets=asked.targets[:TARGETS_MAX],
+        segments={**asked.segments, **{held.segment_id: facts for held, facts in due.items()}},
+        scan=tuple(sorted((held.segment_id, held.index, held.released) for held in due)),
+    )
+
+
+def _archived(reader: Reader, number: int, epoch: int, leaf: int) -> tuple[Held, SegmentFacts] | None:
+    """The share that a leaf is of, if that lay in the archive lane when the epoch began."""
+    segment_id, index, _ = locate(reader, number, leaf)
+    held, segment = find_held(reader, number, segment_id, index), reader.find(SEGMENTS, segment_id)
+    frozen = segment.former if segment is not None and segment.registered_epoch >= epoch else segment
+    if held is None or frozen is None or frozen.role != ASN:
+        return None
+    return held, SegmentFacts(frozen.segment_root, frozen.stripes, frozen.registered_epoch)

@@ -1,0 +1,106 @@
+"""A paid node seals what it holds in the archive lane, in the background, once the ledger's rules ask for that.
+
+Decides what is sealed next, and at what pace: the oldest segment first, a fragment at a time, in one thread. Remembers nothing:
+the store knows what is sealed, and each epoch tells anew what is held. So it goes on after any break, and what came by a
+repair, a handover or a move is sealed like what was put. Source: docs/spec/proofs.md, "Sealing".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
+from dds.ledger.scans import SEALED
+from dds.node.keep.let_go import LetGo
+from dds.node.part import Job, Part
+from dds.placement.roles import ASN
+from dds.primitives.errors import CorruptError, DDSError, NotFoundError
+from dds.primitives.ids import FragmentRoot, SegmentID
+from dds.runtime.ledger_watch import LedgerPort
+from dds.runtime.logs import event
+from dds.runtime.metrics import Registry
+from dds.storage.fragment_store import FragmentStore
+
+BUSY_TIME_PART: Final = 20  # while others wait for the node, sealing gets one second in so many
+
+_log: Final = logging.getLogger("dds.sealer")
+
+
+class Sealer(Part):
+    """`others_wait`: whether somebody needs the node now."""
+
+    def __init__(
+        self, node_id: bytes, store: FragmentStore, ledger: LedgerPort, metrics: Registry, others_wait: Callable[[], bool]
+    ) -> None:
+        self._node_id, self._store, self._ledger, self._others_wait = node_id, store, ledger, others_wait
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="seal")
+        self._held: dict[SegmentID, tuple[int, bytes]] = {}  # since which epoch, under which root
+        self._news = asyncio.Event()
+        self._sealed = metrics.counter("dds_sealed_fragments_total", "Fragments that this node has sealed.")
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"seal": self._run}
+
+    async def stop(self) -> None:
+        await asyncio.to_thread(self._thread.shutdown)
+
+    def follow(self, let_go: LetGo) -> None:
+        """Hear, beside whoever does already, what the ledger has of each segment here."""
+        others = let_go.heard
+
+        def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
+            if others is not None:
+                others(after, last, entries)
+            self.heard(entries)
+
+        let_go.heard = heard
+
+    def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
+        for segment_id, entry in entries.items():
+            if entry is not None and entry.role == ASN:
+                self._held[segment_id] = entry.registered_epoch, entry.segment_root
+                self._news.set()
+
+    async def _run(self) -> None:
+        while await self._news.wait():
+            self._news.clear()
+            try:
+                await self.seal_heard()
+            except DDSError as error:
+                event(_log, logging.WARNING, "sealing waits for the next epoch", error=error)
+
+    async def seal_heard(self) -> None:
+        """
+        Raises:
+            DDSError: the ledger cannot be asked, or the disk is full or fails.
+        """
+        held, self._held = self._held, {}
+        upgrade, chain, params = await self._ledger.find_many([(UPGRADE, b""), (CHAIN, b""), (PARAMS, b"")])
+        if upgrade is None or upgrade.version < SEALED:
+            return
+        loop = asyncio.get_running_loop()
+        asked_s = loop.time()
+        for segment_id in sorted(held, key=held.__getitem__):
+            since, segment_root = held[segment_id]
+            hurry_s = asked_s + (since + params.seal_epochs / 2 - chain.epoch) * params.epoch_ms / 1000
+            for root in await loop.run_in_executor(self._thread, self._store.unsealed, segment_id, segment_root):
+                began_s, before_bytes = loop.time(), self._taken_bytes()
+                self._sealed.add(await loop.run_in_executor(self._thread, self._seal, root))
+                if began_s < hurry_s and (self._others_wait() or self._taken_bytes() != before_bytes):
+                    await asyncio.sleep((BUSY_TIME_PART - 1) * (loop.time() - began_s))
+
+    def _taken_bytes(self) -> int:
+        """It changes while somebody puts, though none of his requests may be open at this instant."""
+        totals = self._store.index.totals
+        return totals["staged_bytes"] + totals["committed_bytes"]
+
+    def _seal(self, root: FragmentRoot) -> int:
+        try:
+            return int(self._store.seal(root, self._node_id))
+        except (CorruptError, NotFoundError) as error:  # scrub and scan have it rebuilt; the others need not wait
+            event(_log, logging.WARNING, "a fragment cannot be sealed", error=error)
+            return 0
