@@ -104,6 +104,12 @@ def _proofs() -> Iterable[Row]:
     return proofs.run()
 
 
+def _attacks() -> Iterable[Row]:
+    from benchmarks import attacks
+
+    return attacks.run()
+
+
 SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "codec": _codec,
     "transport": _transport,
@@ -121,6 +127,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "ledger-bytes": _ledger_bytes,
     "durability": _durability,
     "proofs": _proofs,
+    "attacks": _attacks,
 }
 
 

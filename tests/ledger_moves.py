@@ -242,7 +242,7 @@ def settle_in(w: World, rng: Random) -> None:
 def play(seed: int, steps: int) -> World:
     """A whole history. What was done least is tried more often, so that nothing is left out.
 
-    Every other one begins under the newest rules; the others begin under rules 1 or 2 and get them when two thirds are over.
+    Every other one begins under the newest rules; the others begin under older ones and get them when two thirds are over.
     """
     rng, w = Random(seed), World(rules=NEWEST if seed % 2 else 1 + seed // 2 % (NEWEST - 1))
     settle_in(w, rng)
