@@ -1,7 +1,7 @@
 """Files, directories and whole sites, as a browser shows them.
 
-Decides that a directory is its index.html or a listing, and what a site's own rules say of paths that it does not have. What
-type a file is: types.py. Source: the IPFS specifications of the path gateway and of the web redirects file.
+Decides that a directory is its index.html, a listing or private, and what a site's own rules say of paths that it lacks.
+What type a file is: types.py. Source: the IPFS specifications of the path gateway and of the web redirects file.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client.read.opened import OpenedContent
+from dds.client.read.private import find_envelope
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere, names_of
+from dds.gateway.address import Elsewhere, names_of, path_text
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.listing import PAGES_MAX, read_page
 from dds.gateway.pages import VERSION, listing_page
@@ -20,6 +21,7 @@ from dds.gateway.refusal import Refusal
 from dds.gateway.reply import Answer, Asked, about, not_in, part_of
 from dds.gateway.types import SNIFFED_BYTES, can_act, is_json, type_by_name, type_by_start
 from dds.gateway.walk import Found, Reading, Step, is_data
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import NoEntryError
 from dds.primitives.units import MIB
 
@@ -42,6 +44,17 @@ async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Ans
     if index is None or is_data(index):
         return await _listing(asked, reading, found)
     return await _file(asked, await reading.open(index), found, INDEX)
+
+
+async def to_reader(asked: Asked, reading: Reading) -> Elsewhere | None:
+    """Where a browser goes that opens a private content. It takes what stands behind the "#" along, and tells no server."""
+    place = asked.place
+    if "text/html" not in asked.header("accept"):
+        return None
+    if await find_envelope((await reading.find([])).end.ref, reading.fetch) is None:
+        return None
+    gateway = f"//{place.parent}" if place.is_isolated else ""
+    return Elsewhere(f"{gateway}/open/{cid_text(place.root)}{path_text(place.names)}", 302)
 
 
 async def turned(asked: Asked, reading: Reading) -> Answer | Elsewhere | None:

@@ -1,4 +1,4 @@
-"""`dds gateway run`: contents for browsers and IPFS tools, served on this machine. What, and how: apps/gateway."""
+"""`dds gateway run`: contents for browsers and IPFS tools, served on this machine. What, and how: gateway/hosting.py."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from dds.apps.cli.gateway_page import reader, token
 from dds.apps.cli.session import Session, command, group, with_client
 
 if TYPE_CHECKING:
@@ -21,28 +22,33 @@ DomainOption = Annotated[
     list[str] | None,
     typer.Option("--domain", metavar="NAME", help="A name that leads here: each content gets an address CID.ipfs.NAME."),
 ]
+DnsOption = Annotated[
+    str,
+    typer.Option("--dns", metavar="RESOLVER", help="Ask it for DNSLink names: 'system', or IP[:PORT].", show_default=False),
+]
 
 
 def app() -> typer.Typer:
     """The `gateway` group."""
     made = group("gateway", "Open contents in a browser, and with IPFS tools.")
     command(made)(run)
+    command(made)(token)
+    command(made)(reader)
     return made
 
 
-def run(session: Session, host: HostOption = "127.0.0.1", port: PortOption = None, domain: DomainOption = None) -> None:
-    """Serve contents over HTTP until it is interrupted. For reading only."""
+def run(
+    session: Session, host: HostOption = "127.0.0.1", port: PortOption = None, domain: DomainOption = None, dns: DnsOption = ""
+) -> None:
+    """Serve contents over HTTP until it is interrupted. It only reads, until 'dds gateway token' lets its page store."""
 
     async def work(client: Client) -> None:
         import asyncio
 
-        from dds.gateway.port import refused_by
-        from dds.gateway.server import DOMAINS, Gateway, serving
-        from dds.storage.refused import RefusedList
+        from dds.gateway.hosting import Settings, hosting
 
-        refused = refused_by(RefusedList(session.open_home().node.root))
-        gateway = Gateway(client, domains=(*DOMAINS, *(name.lower().strip(".") for name in domain or ())), refused=refused)
-        async with serving(gateway, host, *((PORT, 0) if port is None else (port,))) as bound:
+        settings = Settings(host, (PORT, 0) if port is None else (port,), domain or (), dns)
+        async with hosting(client, session.open_home(), settings) as bound:
             address = f"http://{_name(host)}:{bound}"
             session.result({"address": address, "host": host, "port": bound}, address)
             session.say(f"open it in a browser, or {address}/ipfs/CONTENTID; Ctrl-C ends it")

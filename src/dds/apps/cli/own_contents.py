@@ -31,6 +31,14 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
     Raises:
         InputError: nothing of this home, or a name that several have.
     """
+    notes = _notes(session, with_held=not everything)
+    if everything:
+        return [note.cid for note in notes]
+    return list(dict.fromkeys(_find(notes, text, session) for text in named))
+
+
+def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
+    """`with_held`: also what only the home's daemon has so far."""
     from dds.client.pay.home_terms import all_contents
     from dds.client.write.held import held_here, notes_of
     from dds.storage.catalog import Catalog
@@ -39,11 +47,26 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
     home.client_config()  # fails with its hint where there is no network
     with Catalog(home.catalog_file) as catalog:
         notes = all_contents(catalog)
-    if everything:
-        return [note.cid for note in notes]
     known = {note.cid for note in notes}
-    notes += [note for note in notes_of(held_here(home)) if note.cid not in known]
-    return list(dict.fromkeys(_find(notes, text, session) for text in named))
+    return notes + [note for note in notes_of(held_here(home) if with_held else []) if note.cid not in known]
+
+
+def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
+    """Those of this home, each with its salt."""
+    from dds.storage.catalog import Catalog
+
+    home = session.open_home()
+    home.client_config()
+    with Catalog(home.catalog_file) as catalog:
+        privates = catalog.care.privates()
+    notes = _notes(session, with_held=True) if privates else []
+    return [(note, privates[note.cid].salt) for note in notes if note.cid in privates]
+
+
+def newest_private(session: Session, text: str) -> CID:
+    """By its name the newest private content of this home; else as `any_contents`."""
+    named = [note for note, _ in private_contents(session) if note.name == text.rstrip("/")]
+    return max(named, key=lambda note: note.put_ms).cid if named else any_contents(session, [text])[0]
 
 
 def older_versions(session: Session, content: CID) -> list[str]:
@@ -56,7 +79,8 @@ def older_versions(session: Session, content: CID) -> list[str]:
         return []
     count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
     end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
-    return [f"note: {count} of {printable(older[0].name)} stay stored, and paid for where that costs; to end one: {end_one}"]
+    what = f"{count} of {printable(older[0].name)} {'stays' if len(older) == 1 else 'stay'}"
+    return [f"note: {what} stored, and paid for where that costs; to end one: {end_one}"]
 
 
 def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:

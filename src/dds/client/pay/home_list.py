@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from dds.client.find.holders import held_anywhere
@@ -66,6 +67,7 @@ class ContentRow:
     todo: str | None = None  # the command that keeps it, where nothing else does
     held_until: str | None = None  # of one that has ended: about until when nodes keep it yet; as `paid_until`
     held_until_ms: int | None = None
+    private: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +88,10 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         stripes = [{segment: need.stripes for segment, need in found.needs[cid].items()} for cid in known]
         rents = dict(zip(known, month_rents(found.books, stripes), strict=True))
     rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
+    names = Counter(row.name for row in rows)  # a command takes no name that several have
+    rows = [
+        replace(row, todo=f"dds renew {cid_text(row.content)}") if row.todo and names[row.name] > 1 else row for row in rows
+    ]
     rows.sort(key=lambda row: (row.paid_until_ms is None, row.paid_until_ms or 0, -row.put_ms, row.name))
     month = sum(rents.values()) if found.books is not None else None
     missing = len(found.notes) - len(known)
@@ -114,12 +120,13 @@ def _row(
     if state == "ended" and found.books is not None and term.ends_ms is not None:
         held_ms = held_until_ms(found.books.params, term.ends_ms)
     look = found.looks.get(note.cid) if live is None else look_of(found.needs.get(note.cid), live, now_ms)
+    inside = found.privates.get(note.cid) or note
     return ContentRow(
         content=note.cid,
         name=note.name,
-        kind=note.kind,
+        kind=inside.kind,
         class_name=note.class_name,
-        size_bytes=note.size_bytes,
+        size_bytes=inside.size_bytes,
         put_ms=note.put_ms,
         health="unknown" if look is None else health_of(Need(0, look.k, look.n), look.live),
         live=None if look is None else look.live,
@@ -139,6 +146,7 @@ def _row(
         todo=renew_command(note.name, note.cid) if term.renews is False else None,
         held_until=None if held_ms is None else iso_text(held_ms),
         held_until_ms=held_ms,
+        private=note.cid in found.privates,
     )
 
 
