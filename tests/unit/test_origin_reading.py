@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from dds.client.find.network import Network, put_origin_record
+from dds.client.find.announcing import put_origin_record
+from dds.client.find.network import Network
 from dds.client.read.get import Reading
 from dds.client.read.held import HeldContents
 from dds.client.read.opened import open_content
@@ -261,6 +262,7 @@ async def test_a_read_waits_for_nodes_that_are_all_silent_and_says_so(
         def report(progress: Progress) -> None:
             if progress.phase == "waiting":
                 told.append(progress.detail)
+                monkeypatch.undo()  # who answers now has the usual time for it
                 for node in nodes:
                     node.lies.clear()
 
