@@ -100,7 +100,7 @@ def witnessing(directory: Path) -> Row:
 
 async def beside_puts(store: FragmentStore) -> Row:
     """Of the CPU that a store gets while fragments come in without a pause, the part that goes to sealing."""
-    ledger, share = Storage(rules=4), [os.urandom(MIB // 32) for _ in range(64)]
+    ledger, share = Storage(rules=5), [os.urandom(MIB // 32) for _ in range(64)]
     ledger.open()
     ledger.store()
     store.commit(bytes(16), b"owner", encoding := segment_of(share), raw_of(encoding), 0, share)

@@ -23,6 +23,7 @@ from dds.ledger.facts import asked_of
 from dds.ledger.genesis import GenesisOperator, hash_of
 from dds.ledger.machine import Context, apply_block
 from dds.ledger.records import SEGMENTS, Holding
+from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.tree import BucketTree, bucket_of
 from dds.primitives.errors import FormatError, IntegrityError, UnsupportedVersion
 from dds.primitives.hashing import sha256
@@ -88,7 +89,7 @@ def test_every_kind_of_slash_is_shown_with_what_it_rests_on() -> None:
         "beacon secret": "record",
     }
     unseen = set(grounds)
-    for world in chain([silence()], (play(seed, 500) for seed in range(0, 60, 6))):  # these begin under rules 1
+    for world in chain([silence()], (play(seed, 500) for seed in range(0, 80, 2 * (NEWEST - 1)))):  # these begin under rules 1
         for slash in shown_of(world):
             kind = re.findall("|".join(grounds), slash.reason)[0]
             assert slash.ground == grounds[kind], slash

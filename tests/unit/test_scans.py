@@ -148,7 +148,7 @@ def scans(ledger: Archive) -> dict[int, tuple]:
     return {each.number: (each.scan, each.segments) for each in asked if each.scan}
 
 
-@pytest.mark.parametrize("rules", [3, 4])
+@pytest.mark.parametrize("rules", [4, 5])
 def test_archive_shares_are_scanned_when_they_had_time_and_a_move_changes_nothing_within_an_epoch(rules: int) -> None:
     ledger = ledger_under(rules)
     ledger.stored_at(5)
@@ -158,19 +158,19 @@ def test_archive_shares_are_scanned_when_they_had_time_and_a_move_changes_nothin
         assert not scans(ledger)
         ledger.pass_until(epoch)
     due = scans(ledger)
-    assert set(due) == {each.node for each in ledger.segment().assignments if rules == 4}
-    assert len(msgspec.msgpack.decode(ledger.base[SEGMENTS.key(STORED)])[12]) == (4 if rules == 4 else 3)
+    assert set(due) == {each.node for each in ledger.segment().assignments if rules == 5}
+    assert len(msgspec.msgpack.decode(ledger.base[SEGMENTS.key(STORED)])[12]) == (4 if rules == 5 else 3)
     opened = ledger.send(ledger.anna, OpenContract("hot", 3, 1, 50, PRICE_MAX, DEPOSIT))
     reservation = ledger.drawn(opened.events[0].contract)
     ledger.ok(ledger.anna, ledger.anew(reservation, ledger.newcomers(reservation)))
     assert scans(ledger) == due
-    ledger.state.put(UPGRADE, b"", Upgrade(4, since_epoch=6))
+    ledger.state.put(UPGRADE, b"", Upgrade(5, since_epoch=6))
     assert not scans(ledger), "the time counts from the new rules on"
 
 
 @pytest.mark.parametrize(("scan_epochs", "most", "shares"), [(336, 32, 1), (99, 32, 2), (1, 3, 3), (1, 0, 0)])
 def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most: int, shares: int) -> None:
-    ledger = ledger_under(4, scan_epochs=scan_epochs, scan_shares_max=most)
+    ledger = ledger_under(5, scan_epochs=scan_epochs, scan_shares_max=most)
     for name in range(100):
         segment_id = assign(ledger, bytes([name]), 0)
         ledger.state.put(SEGMENTS, segment_id, changed(ledger.state.find(SEGMENTS, segment_id), role="asn"))
@@ -179,7 +179,7 @@ def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most:
     assert len(challenge_of(ledger.state, NODE, ledger.epoch).scan) == shares
 
 
-@pytest.mark.parametrize(("rules", "role", "left"), [(3, "asn", 3), (4, "ssn", 3), (4, "asn", 1)])
+@pytest.mark.parametrize(("rules", "role", "left"), [(4, "asn", 3), (5, "ssn", 3), (5, "asn", 1)])
 async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
     tmp_path: Path, rules: int, role: str, left: int
 ) -> None:

@@ -210,7 +210,7 @@ class Former(Message, frozen=True):
     segment_root: bytes
     stripes: tuple[StripeRun, ...]
     registered_epoch: int
-    role: str = ""  # rules 4
+    role: str = ""  # rules 5
 
 
 class Segment(Message, frozen=True):
@@ -230,6 +230,7 @@ class Segment(Message, frozen=True):
     charged: int = -1  # rules 2: the rent's clock when its sponsors were charged last; -1: as rules 1 keep it
     successors: tuple[Successor, ...] = ()  # rules 3, by index
     lost: tuple[Lost, ...] = ()  # rules 3, by index
+    drawn: tuple[int, ...] = ()  # rules 4: nodes of its redraws that have not come, the latest last
 
 
 class Endowment(Message, frozen=True):
@@ -465,7 +466,7 @@ def _segment_fields(segment: Segment) -> list[Any]:
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10, Contract: 15}  # that rules 1 know
-_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57}  # by rules, how many there were; the present ones know all
+_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57}  # by rules, how many there were; the present ones know all
 _RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
 _FORMER: Final = Segment.__struct_fields__.index("former")
 _SPONSORS: Final = Segment.__struct_fields__.index("sponsors")

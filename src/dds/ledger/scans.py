@@ -1,4 +1,4 @@
-"""Rules 4: which of its shares a node has to scan in an epoch, beside the leaves that it is asked for.
+"""Rules 5: which of its shares a node has to scan in an epoch, beside the leaves that it is asked for.
 
 Decides that from what is frozen while the epoch lasts, so that a node and its witnesses agree whenever they look. A seal
 follows from node and fragment, and a verdict is one bit as ever: the ledger keeps nothing for either.
@@ -18,7 +18,7 @@ from dds.placement.roles import ASN
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves
 
-SEALED: Final = 4  # the first rules under which the archive lane's shares are sealed and scanned
+SEALED: Final = 5  # the first rules under which the archive lane's shares are sealed and scanned
 TARGETS_MAX: Final = 127  # beside a scan: a witness notes 128 bits of a node
 
 
