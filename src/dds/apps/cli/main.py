@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "list": "listing",
     "renew": "renew",
     "repair": "repair",
+    "audit": "audit",
     "rm": "rm",
     "ls": "ls",
     "stat": "stat",
@@ -45,6 +46,7 @@ COMMANDS: Final = {
     "doctor": "doctor",
     "endow": "endow",
     "explain": "explain",
+    "verify-evidence": "evidence",
 }
 GROUPS: Final = (  # each has a module of its name
     "devnet",
