@@ -220,7 +220,8 @@ def summary(result: PutResult) -> list[str]:
         lines.append(
             f"stored {human_bytes(result.encoded_bytes)} as fragments, parity included "
             f"({result.encoded_bytes / max(1, new):.2f} x what was new), "
-            f"on {result.nodes} nodes of {result.operators} operators in {result.regions} regions"
+            f"on {result.nodes} nodes of {result.operators} operator{'s' * (result.operators != 1)} "
+            f"in {result.regions} region{'s' * (result.regions != 1)}"
         )
     own_bytes = result.reused_bytes - result.reused_from_others_bytes
     if own_bytes:
