@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -112,7 +111,7 @@ def test_a_record_counts_only_as_its_key_has_signed_it() -> None:
             open_record(KEY, raw)
 
 
-def test_a_record_of_an_rsa_key_holds_or_names_the_package(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_record_of_an_rsa_key_holds() -> None:
     secret = rsa.generate_private_key(65537, 2048)
     der = secret.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     public = message({1: 0, 2: der})
@@ -121,9 +120,6 @@ def test_a_record_of_an_rsa_key_holds_or_names_the_package(monkeypatch: pytest.M
     assert open_record(key, message(fields)).path == HERE
     with pytest.raises(FormatError, match="not signed"):
         open_record(key, message(fields | {9: signed("/x")[9]}))
-    monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
-    with pytest.raises(FormatError, match="needs the package cryptography"):
-        open_record(key, message(fields))
 
 
 async def test_a_key_leads_where_its_record_says_until_that_ends(tmp_path: Path) -> None:

@@ -146,7 +146,7 @@ from dds.api.sync import LoopThread
 thread = LoopThread()
 async def work():
     try:
-        os.kill(os.getpid(), signal.SIGINT)
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)  # at this thread: it wakes no wait of the other
         await asyncio.sleep(3600)
     finally:
         await asyncio.sleep(0)

@@ -17,7 +17,7 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
 import uvloop
 
@@ -37,6 +37,41 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 BUFFER_BYTES: Final = 256 * KIB  # of an open file, so that lines cost no trip to the loop
+
+
+class _Call(Generic[T]):
+    """Work that one thread waits for while another does it. An interrupt may come between any two steps of the first."""
+
+    WAKE_S: Final = 0.1  # a signal that comes just before a wait begins does not end it
+
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._work, self._has_ended = work, False
+        self._task: asyncio.Task[T] | None = None
+        self._bell = threading.Lock()  # not an Event: an interrupt can leave that one's own lock held
+        self._bell.acquire()
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._work)
+        self._task.add_done_callback(self._end)
+
+    def cancel(self) -> None:
+        if self._task is None:
+            self._work.close()
+            self._end()
+        else:
+            self._task.cancel()
+
+    def _end(self, *_: object) -> None:
+        self._has_ended = True
+        self._bell.release()
+
+    def wait(self) -> None:
+        while not self._has_ended:
+            self._bell.acquire(timeout=self.WAKE_S)
+
+    def result(self) -> T:
+        assert self._task is not None
+        return self._task.result()
 
 
 class LoopThread:
@@ -64,22 +99,15 @@ class LoopThread:
             if self._loop.is_closed():
                 raise InputError("this client is closed", hint="make another one: SyncClient()")
             raise InputError("a function that reports progress cannot use the client that calls it")
-        ended = threading.Event()
-
-        async def told() -> T:
-            try:
-                return await work
-            finally:
-                ended.set()
-
-        future = asyncio.run_coroutine_threadsafe(told(), self._loop)
+        call = _Call(work)
         try:
-            return future.result()
+            self._loop.call_soon_threadsafe(call.start)
+            call.wait()
         except BaseException:
-            if not future.done():
-                future.cancel()
-                ended.wait()
+            self._loop.call_soon_threadsafe(call.cancel)
+            call.wait()
             raise
+        return call.result()
 
     def later(self, work: Coroutine[Any, Any, None]) -> None:
         """Clean up without waiting for it: the garbage collector may call from any thread, the loop's own too."""
