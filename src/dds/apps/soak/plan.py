@@ -71,7 +71,7 @@ def plan(seed: int, seconds: float, members: Sequence[Member]) -> list[Fault]:
 
 def leaver(seed: int, members: Sequence[Member]) -> str:
     """Who leaves half-way, and has its faults all the same. No witness: the plan counts on those."""
-    return Random(f"{seed}/leaver").choice([each.name for each in members if WITNESS not in each.roles])  # noqa: S311
+    return Random(f"{seed}/leaver").choice([each.name for each in members if WITNESS not in each.roles])  # noqa: S311 - a seed
 
 
 def under_way(faults: Iterable[Fault], at_s: float) -> list[Fault]:
