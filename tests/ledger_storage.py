@@ -46,11 +46,17 @@ class Storage(Ledger):
     """Storage nodes stand behind the witnesses: by default numbers 4 to 9. Anna and Bert publish."""
 
     def __init__(
-        self, storers: int = 6, *, params: Params | None = None, storing_roles: tuple[str, ...] = ("ssn",), rules: int = 1
+        self,
+        storers: int = 6,
+        *,
+        params: Params | None = None,
+        storing_roles: tuple[str, ...] = ("ssn",),
+        rules: int = 1,
+        witnesses: int = 4,
     ) -> None:
-        super().__init__(4, storers, params=params, storing_roles=storing_roles, rules=rules)
+        super().__init__(witnesses, storers, params=params, storing_roles=storing_roles, rules=rules)
         self.bert = self.operators[0]  # any funded account
-        self.storing = range(4, 4 + storers)
+        self.storing = range(witnesses, witnesses + storers)
         self.events: list[Event] = []
 
     # -- blocks -------------------------------------------------------------------------------------------------------------

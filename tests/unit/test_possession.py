@@ -33,6 +33,7 @@ from tests.unit.test_mend_paid import stored
 
 ONE = sample()
 FOLDS = "POST", "/v1/folds"
+TRICKS = "an earlier answer", "another node's answer", "passing the question on"
 
 
 @dataclass
@@ -99,8 +100,8 @@ async def test_one_rotten_bit_is_found_and_an_absent_holder_is_only_silent(held:
     assert await held.unproven() == {0: "read", 1: "read", 2: "read", 3: "missing", 4: "silent"}  # any k folds would fit
 
 
-@pytest.mark.parametrize("trick", ["an earlier answer", "another node's answer", "passing the question on"])
-async def test_a_fold_cannot_be_had_without_the_bytes(held: Held, trick: str) -> None:
+async def play_trick(held: Held, trick: str) -> None:
+    held.nodes[4].lies.clear()
     earlier = await ask(held.network, held.nodes[4])
 
     async def fold(asked: FoldRequest) -> bytes:
@@ -113,6 +114,11 @@ async def test_a_fold_cannot_be_had_without_the_bytes(held: Held, trick: str) ->
         return rebuild(3, 2, others, [4])[4]
 
     cheat(held.nodes[4], fold)
+
+
+@pytest.mark.parametrize("trick", TRICKS)
+async def test_a_fold_cannot_be_had_without_the_bytes(held: Held, trick: str) -> None:
+    await play_trick(held, trick)
     assert await held.unproven() == {4: "missing"}
 
 
@@ -136,12 +142,16 @@ async def test_other_bytes_are_wrong_and_a_release_without_folds_is_read(held: H
     assert await held.unproven() == {1: "missing"}
 
 
-async def test_no_holder_is_blamed_for_what_the_publisher_encoded_wrongly(tmp_path: Path) -> None:
+def misencoded() -> Sample:
     fragments = ((*ONE.fragments[0][:4], b"x" * 20_000), *ONE.fragments[1:])
     records = tuple(tuple(record_of(*each) for each in enumerate(row)) for row in fragments)
+    return Sample(replace(ONE.encoding, records=records), fragments)
+
+
+async def test_no_holder_is_blamed_for_what_the_publisher_encoded_wrongly(tmp_path: Path) -> None:
     async with sites(tmp_path, 5) as nodes, reader(nodes) as network:
         for node in nodes:
-            fill(node.store, Sample(replace(ONE.encoding, records=records), fragments), node.number)
+            fill(node.store, misencoded(), node.number)
         audited = await Held(nodes, network).audit()
     assert audited.is_misencoded and {share.found for share in audited.shares} == {"read"}
 

@@ -59,6 +59,12 @@ def test_a_leaf_has_one_sealed_form_also_at_and_beyond_the_prime() -> None:
     assert seal_leaves(KEY, unseal_leaves(KEY, sealed, 7), 7) == sealed
 
 
+@given(st.lists(st.integers(0, 2**256 - 1) | st.integers(PRIME - 9, 2**256 - 1), max_size=4), st.integers(0, 2**32 - 1))
+def test_any_bytes_are_the_seal_of_one_leaf(elements: list[int], leaf: int) -> None:
+    sealed = b"".join(each.to_bytes(32) for each in elements).ljust(LEAF_BYTES, b"\0")
+    assert seal_leaves(KEY, unseal_leaves(KEY, sealed, leaf), leaf) == sealed
+
+
 @given(st.integers(0, len(DATA)), st.integers(0, 9_000), st.integers(0, 700) | st.integers(0, 73_000), st.binary(max_size=2))
 def test_any_range_reads_as_it_was_or_is_called_damaged(sealed: image.Image, at: int, span: int, hit: int, put: bytes) -> None:
     raw, span = sealed.tables + sealed.data, min(span, len(DATA) - at)

@@ -42,7 +42,7 @@ from dds.wire.segment import EncodingRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 
 SPREAD_PART: Final = 0.25  # of the epoch: nodes begin to answer within it
-ANSWERS_UNTIL_PART: Final = 0.6  # no attempt begins later: then witnesses look for themselves
+ANSWERS_UNTIL_PART: Final = 1.04  # no attempt begins later: witnesses close their round at 1.05
 HEALED_BY_PART: Final = 0.4  # so long a scan waits for what it found damaged to be rebuilt
 ATTEMPTS_MAX: Final = 5
 FIRST_PAUSE_PART: Final = 0.02  # of the epoch, before a witness is tried again; doubled each time
@@ -184,10 +184,10 @@ class Auditor:
             async with gate:
                 while left and await left[0]():
                     left.pop(0)
-            pause_s = self._clock.epoch_s * FIRST_PAUSE_PART * 2**attempt
-            if not left or pause_s > self._clock.seconds_until(epoch, ANSWERS_UNTIL_PART):
+            pause = pause_after(attempt, -self._clock.seconds_until(epoch, 0) / self._clock.epoch_s)
+            if not left or pause is None:
                 break
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(pause * self._clock.epoch_s)
         counter.add(1, "given-up" if left else "taken")
 
     async def _sent(self, witness: NodeID, message: bytes) -> bool:
@@ -199,6 +199,13 @@ class Auditor:
         if reply.wrong:
             event(_log, logging.WARNING, "a witness disagrees", witness=id_text(witness), statements=reply.wrong)
         return True
+
+
+def pause_after(attempt: int, now: float) -> float | None:
+    """Before the next attempt, in parts of the epoch as `now` is; None: there is none. Who is late makes them all, sooner."""
+    if attempt + 1 >= ATTEMPTS_MAX or now >= ANSWERS_UNTIL_PART:
+        return None
+    return min(FIRST_PAUSE_PART * (1 << attempt), (ANSWERS_UNTIL_PART - now) / (2 * (ATTEMPTS_MAX - 1 - attempt)))
 
 
 def spread(beacon: bytes, node_id: bytes) -> float:
