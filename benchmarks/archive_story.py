@@ -10,18 +10,17 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
 from msgspec.structs import replace
 
-import dds
 from benchmarks.network import random_file
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
@@ -35,6 +34,7 @@ from dds.transport.client import PeerClient
 COMMAND = (sys.executable, "-m", "dds.apps.cli.main")
 WAITED_EPOCHS_MAX = 30
 SEALED, OPENED = "dds_sealed_fragments_total", 'dds_scans_total{outcome="taken"}'
+FOLDED, LOST = 'dds_folded_shares_total{what="folded"}', 'dds_folded_shares_total{what="lost"}'
 
 
 class Story:
@@ -55,15 +55,15 @@ class Story:
             time.sleep(self.epoch_s)
         raise SystemExit(f"NOT: {what}")
 
-    def counting(self, metric: str) -> set[str]:
-        """The running archive nodes at which it is above zero."""
+    def counting(self, metric: str, role: str = "asn") -> set[str]:
+        """The running nodes of that role at which it is above zero."""
         running = {node.name for node in self.devnet.status() if node.state == "running"}
 
         async def ask() -> set[str]:
             found = set()
             async with PeerClient(None, network=self.home.client_config().network) as client:
                 for member in self.devnet.members():
-                    if "asn" in member.roles and member.name in running:
+                    if role in member.roles and member.name in running:
                         client.learn(node := NodeID(parse_id(member.id)), [parse_host_port(member.address)])
                         page = (await client.get(node, "/metrics", max_bytes=MIB, timeout_s=60)).decode()
                         if any(line.startswith(metric) and float(line.split()[-1]) for line in page.splitlines()):
@@ -89,12 +89,29 @@ class Story:
         assert (self.folder / "copy").read_bytes() == source.read_bytes()
         print("six more are dead: read back from the six sealed shares that are left", flush=True)
 
+    def on_request(self) -> None:
+        self.dds("put", "--sealed", "--class", "custom", "-k", 2, "-m", 1, random_file(self.folder / "sealed", MIB))
+        self.until("3 storage nodes have sealed what was put with --sealed", lambda: len(self.counting(SEALED, "ssn")) == 3)
+        self.until("witnesses have taken a scan of that", lambda: self.counting(OPENED, "ssn"))
+        self.until("witnesses have had segments folded", lambda: self.counting(FOLDED, "witness"))
+        assert not self.counting(LOST, "witness")
+
     def drop_a_tenth(self) -> str:
         """Of a node's only share: then it does not rebuild it without its operator's word, and stays silent. Its name."""
         self.dds("put", "--class", "custom", "-k", 1, "-m", 1, random_file(self.folder / "ten", 10 * MIB))
         file = min(self.home.root.glob("devnet/nodes/node-*/store/frags/*/*.frag"))
         file.unlink()
         return file.parts[-5]
+
+
+def verify_elsewhere(folder: Path, evidence: Path, host: str) -> None:
+    """By a wheel of this source in a new virtual environment; its dependencies come from the package index."""
+    alone = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DDS_", "VIRTUAL_ENV"))}
+    run = partial(subprocess.run, env=alone | {"DDS_HOME": str(folder / "none")}, cwd=folder.parent, check=True)
+    run([sys.executable, "-m", "venv", folder])
+    run([folder / "bin/pip", "-q", "wheel", "--no-deps", "-w", folder, Path(__file__).resolve().parents[1]])
+    run([folder / "bin/pip", "-q", "install", "--no-compile", *folder.glob("*.whl")])
+    run([folder / "bin/dds", "verify-evidence", evidence, "--host", host])
 
 
 def main(epoch_s: float) -> None:
@@ -110,16 +127,15 @@ def main(epoch_s: float) -> None:
                     f"{cheat}, which lacks a tenth, is slashed",
                     lambda: not story.dds("explain", cheat, "--evidence", evidence, check=False).returncode,
                 )
+                story.on_request()
                 assert json.loads(story.dds("--json", "ledger", "verify").stdout)["holds"]
                 host = story.home.client_config().ledger.partition("@")[0]
             finally:
                 story.devnet.down(purge=True)
         print(
-            f"the network is gone; a copy of the program, without a home, reads {evidence.stat().st_size:,} bytes:", flush=True
+            f"the network is gone; another installation, without a home, reads {evidence.stat().st_size:,} bytes:", flush=True
         )
-        shutil.copytree(Path(dds.__file__).parent, elsewhere / "dds")
-        alone = {**os.environ, "PYTHONPATH": str(elsewhere), "DDS_HOME": str(elsewhere / "none")}
-        subprocess.run([*COMMAND, "verify-evidence", evidence, "--host", host], env=alone, check=True)
+        verify_elsewhere(elsewhere, evidence, host)
 
 
 if __name__ == "__main__":

@@ -29,7 +29,7 @@ from dds.protocol.audit_round import MessageCame
 from dds.runtime.metrics import Registry
 from dds.storage.fragment_store import FragmentStore, StoreConfig
 from dds.wire.segment import leaf_count_of
-from tests.audit_kit import answer
+from tests.audit_kit import answer, runs_of
 from tests.ledger_storage import Storage
 from tests.scan_kit import ASKED, ONE, holding, scanned, tell, watching
 from tests.store_kit import raw_of, segment_of
@@ -115,7 +115,9 @@ async def beside_puts(store: FragmentStore) -> Row:
         return time.thread_time() - began
 
     sealer = Sealer(ASKED.node_id, store, SimpleNamespace(find_many=find_many), Registry(), lambda: False)
-    sealer.heard({encoding.segment_id: changed(ledger.segment(), role="asn", segment_root=encoding.root())})
+    sealer.heard(
+        {encoding.segment_id: changed(ledger.segment(), role="asn", segment_root=encoding.root(), stripes=runs_of(encoding))}
+    )
     began, task = time.process_time(), asyncio.create_task(sealer.seal_heard())
     part = 1 - await asyncio.to_thread(put) / (time.process_time() - began)
     assert task.cancel(), "it had work all along"

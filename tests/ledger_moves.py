@@ -18,6 +18,7 @@ from dds.ledger.records import (
     Holding,
 )
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.seals import ON_REQUEST
 from dds.wire import ledger as wire
 from tests.ledger_moves_money import (
     Attempt,
@@ -56,6 +57,7 @@ from tests.ledger_moves_storing import (
     register_segments,
     report_loss,
     reserve,
+    seal_stripes,
     settle,
     sponsor,
     take_up,
@@ -100,6 +102,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "Reencode": (reencode, 9),
     "HandOver": (hand_over, 4),
     "TakeUp": (take_up, 4),
+    "SealStripes": (seal_stripes, 2),
     "Deposit": (deposit, 2),
     "RequestWithdrawal": (request_withdrawal, 1),
     "Withdraw": (withdraw, 3),
@@ -246,11 +249,11 @@ def play(seed: int, steps: int) -> World:
     """
     rng, w = Random(seed), World(rules=NEWEST if seed % 2 else 1 + seed // 2 % (NEWEST - 1))
     settle_in(w, rng)
-    names, weights = list(MOVES), [weight for _, weight in MOVES.values()]
     for at in range(steps):
         if at == 2 * steps // 3:
             accept_all(w)
-        least = min(names, key=lambda name: w.done[name])
+        names = [name for name in MOVES if name != "SealStripes" or w.state.rules >= ON_REQUEST]
+        least, weights = min(names, key=lambda name: w.done[name]), [MOVES[name][1] for name in names]
         step(w, rng, least if rng.random() < 0.15 else rng.choices(names, weights)[0])
     w.end_block()
     return w

@@ -32,6 +32,7 @@ from dds.ledger.rules.holding import could_have_passed
 from dds.ledger.rules.losses import MENDED
 from dds.ledger.rules.settlement import closed_before
 from dds.ledger.rules.standing import standing_of
+from dds.ledger.seals import ON_REQUEST, seal_cost
 from dds.ledger.turns import repairer
 from dds.placement.roles import storage_role
 from dds.primitives.hashing import sha256
@@ -300,6 +301,20 @@ def _sponsored(w: World, rng: Random) -> tuple[bytes, Contract, list[tuple[bytes
         own = [(key, each, entry) for key, each in segments for entry in each.sponsors if entry.contract == name]
         if own:
             return name, contract, own
+    return None
+
+
+def seal_stripes(w: World, rng: Random) -> Attempt | None:
+    found = _sponsored(w, rng) if w.state.rules >= ON_REQUEST else None
+    if found is None:
+        return None
+    name, contract, own = found
+    for key, segment, entry in own:
+        plain, price = entry.stripes & ~entry.sealed, w.chain.lane(segment.role).price
+        if plain and segment.role != "asn" and price <= contract.price_max:
+            stripes = plain & rng.randint(1, plain) or plain
+            if rent.quote_rent(w.params, seal_cost(segment, entry, stripes, price).total).total <= free_escrow(contract):
+                return w.keys[contract.publisher], wire.SealStripes(name, key, stripes.to_bytes(8, "little"))
     return None
 
 

@@ -25,6 +25,7 @@ from dds.node.keep.folds import Folds
 from dds.node.keep.routes import NodeFaces, NodeRoutes
 from dds.node.keep.service import NodeService
 from dds.node.keep.staging import StagingQuota
+from dds.node.reads.meter import PaidMeter
 from dds.node.reads.popularity import PopularityCounter
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID
@@ -55,6 +56,7 @@ class Site:
         self.number, self.address = number, ""
         self.roles = ["ssn"]
         self.admission: Admission | None = None  # of a paid node; to be set before it starts
+        self.meter: PaidMeter | None = None  # of one that is paid for reads; likewise
         self.store = FragmentStore(directory, StoreConfig(GIB))
         self.service = NodeService(self.store, self.key, NETWORK)
         self.popularity = PopularityCounter(self.store, directory)
@@ -87,9 +89,11 @@ class Site:
             published=lambda manifest: None,
             popularity=self.popularity,
             admission=self.admission,
+            meter=self.meter,
         )
         quota = StagingQuota(total_bytes_max=self.staging_bytes_max, ttl_s=3600)
         routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes()]
+        routes += [] if self.meter is None else self.meter.routes()
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
         self.address = format_address("127.0.0.1", await self._server.start())
 

@@ -26,6 +26,7 @@ from dds.client.results import PutOptions, PutResult
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, Segment
+from dds.ledger.rules.upgrade import NEWEST
 from dds.node.keep.admission import Admission
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -37,7 +38,7 @@ from tests.node_sites import Site, put, reader, sites
 WITNESS = NODES[0]
 
 
-def genesis(count: int, **changes: Any) -> Genesis:
+def genesis(count: int, rules: int = NEWEST, **changes: Any) -> Genesis:
     operators = [SigningKey(bytes([150 + number]) * 32).public for number in range(count + 1)]
     keys = [*(SigningKey(bytes([50 + number]) * 32) for number in range(count)), WITNESS]
     params = replace(Params(genesis_ms=BEGAN_MS, epoch_ms=EPOCH_MS), **changes)
@@ -62,6 +63,7 @@ def genesis(count: int, **changes: Any) -> Genesis:
         (GenesisAccount(CREATOR.public, 10_000 * TOKEN),),
         tuple(GenesisOperator(account, 10_000 * TOKEN, ()) for account in operators),
         nodes,
+        rules=rules,
     )
 
 

@@ -21,6 +21,7 @@ from dds.ledger.params import devnet_params
 from dds.ledger.records import EPOCHS, SEGMENTS, STANDINGS, Assignment, EpochRecord, Holding, Segment, Standing, number_key
 from dds.ledger_host.host import LedgerHost
 from dds.node.audit.audits import AuditParts, NodeAudits
+from dds.primitives.errors import NotFoundError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
@@ -242,17 +243,23 @@ async def test_a_witness_started_anew_reveals_what_it_committed_to_and_reports_o
 
 
 @pytest.mark.e2e
-async def test_an_archive_node_passes_by_its_own_seals_kept_or_made_and_not_by_another_nodes(
+async def test_an_archive_node_passes_by_its_own_seals_kept_or_made_and_not_by_another_nodes_and_folds_find_a_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read_sealed = FragmentStore.read_sealed
 
     def shared(store: FragmentStore, root: bytes, holder: bytes, first: int, count: int) -> bytes:
-        return read_sealed(store, root, b"twin" * 8 if store.home.path.name == "node-2" else holder, first, count)
+        return read_sealed(store, root, b"twin" * 8 if store.home.path.name == "node-3" else holder, first, count)
+
+    async def lacks(_request: object) -> None:
+        raise NotFoundError("not here")
 
     monkeypatch.setattr(FragmentStore, "read_sealed", shared)
-    async with network(tmp_path, 3, "asn") as net:
-        for site, holder in ((net.storers[0], net.storers[0].node_id), (net.storers[2], b"twin" * 8)):
+    monkeypatch.setattr("dds.protocol.fold_round.ROUNDS_APART_MS_MIN", 1)
+    async with network(tmp_path, 4, "asn") as net:
+        net.storers[2].lies = {("POST", "/v1/folds"): lacks, ("POST", "/v1/leaves"): lacks}  # it passes audits and scans
+        for site, holder in ((net.storers[0], net.storers[0].node_id), (net.storers[3], b"twin" * 8)):
             assert all(site.store.seal(record.root, holder) for _, record in ONE.encoding.fragments_of(site.number))
         await until(lambda: all(net.standing(number).passed for number in (0, 1)))
-        assert net.standing(2).passed == 0 and net.standing(2).judged > 0 and not net.left_out
+        assert net.standing(3).passed == 0 and net.standing(3).judged > 0 and not net.left_out
+        await until(lambda: net.host.replica.find(SEGMENTS, ONE.segment_id).assignments[2].state == Holding.FREED)

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,25 +17,28 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace as changed
 
-from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, Upgrade
+from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, Seal, Upgrade
 from dds.ledger.scans import challenge_of
+from dds.node.audit.auditor import Auditor
 from dds.node.audit.scanning import Scan
 from dds.node.audit.sealer import Sealer
-from dds.primitives.errors import NotFoundError
+from dds.primitives.errors import FormatError, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.units import LEAF_BYTES
 from dds.proofs.audit import Outcome
 from dds.proofs.scan import fragments_of, is_opened
 from dds.proofs.sealing import seal_key, seal_leaves
 from dds.protocol.audit_round import AuditRound, Close, Derived, MessageCame, Refuse, Vote
+from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.metrics import Registry
 from dds.storage.fragment_store import FragmentStore
-from dds.wire.codec import encode
+from dds.storage.upkeep import Upkeep
+from dds.wire.codec import decode, encode
 from dds.wire.ledger import OpenContract
-from dds.wire.scan import ScanMessage
+from dds.wire.scan import ScanMessage, ScanReply
 from tests.audit_kit import BEACON, EPOCH, HOLDER
 from tests.ledger_storage import DEPOSIT, PRICE_MAX
-from tests.scan_kit import ANSWER, ASKED, INDEX, ONE, SHARE, holding, scanned, tell, unsealed, watching
+from tests.scan_kit import ANSWER, ASKED, INDEX, ONE, SHARE, fill, holding, scanned, tell, unsealed, watching
 from tests.unit.test_audit_facts import NODE, assign
 from tests.unit.test_ledger_reencoding import ONE as STORED
 from tests.unit.test_ledger_reencoding import Archive, done
@@ -128,6 +135,15 @@ def test_foreign_bytes_get_an_answer_and_no_pass(message: ScanMessage, at: int, 
         assert msgspec.msgpack.decode(hostile, type=ScanMessage).openings == message.openings
 
 
+@given(st.integers(0, 35), st.binary(max_size=4), st.integers(0, 35))
+def test_a_reply_is_what_it_was_and_foreign_bytes_are_refused_or_a_draw(at: int, put: bytes, cut: int) -> None:
+    raw = encode(ScanReply(b"d" * 32))
+    assert (raw, encode(ScanReply(None))) == (b"\x91\xc4 " + b"d" * 32, b"\x91\xc0")
+    with suppress(FormatError):
+        draw = decode(raw[:at] + put + raw[at + cut :], ScanReply).draw
+        assert draw is None or len(draw) == 32
+
+
 def test_released_stripes_and_those_without_the_index_are_not_scanned() -> None:
     for index, released, stripes in ((INDEX, 0b010, [0, 2]), (4, 0, [0, 1])):
         assert [each.stripe for each in fragments_of(replace(ASKED, scan=((ONE.segment_id, index, released),)))] == stripes
@@ -179,9 +195,12 @@ def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most:
     assert len(challenge_of(ledger.state, NODE, ledger.epoch).scan) == shares
 
 
-@pytest.mark.parametrize(("rules", "role", "left"), [(4, "asn", 3), (5, "ssn", 3), (5, "asn", 1)])
+@pytest.mark.parametrize(
+    ("rules", "role", "seals", "left"),
+    [(4, "asn", (), 3), (5, "ssn", (), 3), (5, "asn", (), 1), (6, "ssn", (Seal(0b100, 1), Seal(0b11, 0, 1)), 2)],
+)
 async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
-    tmp_path: Path, rules: int, role: str, left: int
+    tmp_path: Path, rules: int, role: str, seals: tuple, left: int
 ) -> None:
     ledger = ledger_under(rules)
     ledger.store()
@@ -192,7 +211,44 @@ async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
     with holding(tmp_path / "store", sealed=False) as store:
         min(store.home.frags.glob("*/*")).unlink()
         sealer = Sealer(HOLDER.public, store, SimpleNamespace(find_many=find_many), Registry(), lambda: False)
-        sealer.heard({ONE.segment_id: changed(ledger.segment(), role=role, segment_root=ONE.encoding.root()), bytes(32): None})
+        entry = changed(ledger.segment(), role=role, seals=seals, segment_root=ONE.encoding.root(), stripes=ONE.facts().stripes)
+        sealer.heard({ONE.segment_id: entry, bytes(32): None})
         await sealer.seal_heard()
         await sealer.stop()
         assert len(unsealed(store)) == left
+
+
+@pytest.mark.parametrize("is_rebuilt", [True, False])
+async def test_a_scan_waits_for_a_repair_and_is_sent_again_late_in_the_epoch(tmp_path: Path, is_rebuilt: bool) -> None:
+    ledger, machine, damaged, sent = ledger_under(5), watching(), [], []
+    ledger.to_epoch(EPOCH)
+    now_ms = EPOCH * 1_000 + 300
+
+    async def find_many(keys: list) -> list:
+        return [ledger.state.find(*key) for key in keys]
+
+    def repair(shares: set) -> None:
+        nonlocal now_ms
+        damaged.extend(shares)
+        if is_rebuilt:
+            Upkeep(store).scrub_step()
+            fill(store)
+        now_ms += 690
+
+    async def send(_witness: bytes, message: ScanMessage) -> ScanReply:
+        sent.append(message)
+        if len(sent) == 1:
+            raise UnavailableError("lost")
+        return tell(machine, message.root, message.openings)[-1].reply
+
+    with holding(tmp_path / "store") as store, ThreadPoolExecutor(1) as pool:
+        max(store.home.frags.glob("*/*")).unlink()
+        port = SimpleNamespace(find_many=find_many)
+        auditor = Auditor(HOLDER, store, pool, port, None, send, Registry())
+        auditor.left_out, auditor._clock = (
+            partial(asyncio.get_running_loop().call_soon, repair),
+            EpochClock(port, lambda: now_ms),
+        )
+        await auditor._clock.start()
+        await auditor._scan(ASKED, [bytes(32)])
+    assert damaged == [(ONE.segment_id, INDEX)] and (answered(machine) is Outcome.PASS) == is_rebuilt

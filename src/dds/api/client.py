@@ -58,6 +58,7 @@ class Options(TypedDict, total=False):
     dedup: str
     term: str
     exclude: Sequence[str]
+    sealed: bool
     private: bool
     key_of: str | None
 

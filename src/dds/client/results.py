@@ -25,6 +25,7 @@ class PutOptions:
     exclude: tuple[str, ...] = field(default=(), repr=False)  # patterns of what is left out, in the syntax of .gitignore
     private: bool | None = field(default=None, repr=False)  # encrypted here; None: public, but refused if its name was private
     key_of: CID | None = field(default=None, repr=False)  # private, with the key of that content of this home
+    sealed: bool = field(default=False, repr=False)  # each holder keeps a copy of its own and proves that; it costs more
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,6 +134,8 @@ class Storing:
 
     def _desk(self, options: PutOptions, confirm: Confirm) -> ContractDesk | None:
         address = self._home.client_config().ledger
+        if not address and options.sealed:
+            raise InputError("nodes seal only what a ledger pays them for, and this home names none", hint="leave out --sealed")
         if not address:
             return None
         return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)

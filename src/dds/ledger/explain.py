@@ -50,6 +50,7 @@ NAMES: Final[dict[str, str]] = {
     "segment-ended": "the segment ended",
     "sponsored": "the contract began to sponsor the segment",
     "unsponsored": "the contract stopped sponsoring the segment",
+    "sealed": "its holders are paid for making copies of their own",
     "extended": "the segment is paid for longer",
     "renewed": "the segment was renewed by itself",
     "grace": "paid out of the segment's reserve, for a while",

@@ -33,6 +33,7 @@ from dds.ledger.rules import (
     reservations,
     retrieval,
     roster,
+    sealing,
     segments,
     sponsors,
     succession,
@@ -42,6 +43,7 @@ from dds.ledger.rules import (
     witnesses,
 )
 from dds.ledger.rules.losses import MENDED
+from dds.ledger.seals import ON_REQUEST
 from dds.ledger.state import State
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
@@ -68,6 +70,7 @@ from dds.wire.ledger import (
     RequestWithdrawal,
     Reserve,
     RetireNode,
+    SealStripes,
     SetAsk,
     SetContract,
     SetRenewing,
@@ -125,6 +128,7 @@ RULES: Final[dict[type, Rule]] = {
     Reencode: reencoding.reencode,
     HandOver: succession.hand_over,
     TakeUp: succession.take_up,
+    SealStripes: sealing.seal_stripes,
     Deposit: retrieval.deposit,
     RequestWithdrawal: retrieval.request_withdrawal,
     Withdraw: retrieval.withdraw,
@@ -136,7 +140,7 @@ RULES: Final[dict[type, Rule]] = {
     AcceptRules: upgrade.accept_rules,
 }
 
-BODIES_SINCE: Final[dict[type, int]] = {HandOver: MENDED, TakeUp: MENDED}  # the first rules that know them
+BODIES_SINCE: Final[dict[type, int]] = {HandOver: MENDED, TakeUp: MENDED, SealStripes: ON_REQUEST}  # their first rules
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     witnesses.close_epoch,

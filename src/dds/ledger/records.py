@@ -18,7 +18,7 @@ from dds.ledger.params import Params
 from dds.placement.roles import ASN, SSN
 from dds.primitives.hashing import tagged_hash
 from dds.wire.codec import Message
-from dds.wire.ledger import StripeRun
+from dds.wire.ledger import EPOCH_MAX, StripeRun
 
 V = TypeVar("V", bound=Message)
 NOBODY: Final = -1  # a node number that is none
@@ -181,6 +181,15 @@ class SponsorEntry(Message, frozen=True):
     carries: tuple[int, ...] = ()  # by index, owed and not paid: less than one base unit, in 1/(840 x 2^20) of it; or none
     part: int = 0  # rules 2: the same, of all indices together
     course: int = Course.PAID  # rules 2
+    sealed: int = 0  # rules 6: of its stripes, those that it has sealed
+
+
+class Seal(Message, frozen=True):
+    """Rules 6: stripes of which each holder keeps a copy of its own."""
+
+    stripes: int  # bit s: stripe s
+    since_epoch: int  # in which it was asked for
+    last_epoch: int = EPOCH_MAX  # in which the last sponsor that asked for it left
 
 
 class Successor(Message, frozen=True):
@@ -211,6 +220,7 @@ class Former(Message, frozen=True):
     stripes: tuple[StripeRun, ...]
     registered_epoch: int
     role: str = ""  # rules 5
+    seals: tuple[Seal, ...] = ()  # rules 6
 
 
 class Segment(Message, frozen=True):
@@ -231,6 +241,7 @@ class Segment(Message, frozen=True):
     successors: tuple[Successor, ...] = ()  # rules 3, by index
     lost: tuple[Lost, ...] = ()  # rules 3, by index
     drawn: tuple[int, ...] = ()  # rules 4: nodes of its redraws that have not come, the latest last
+    seals: tuple[Seal, ...] = ()  # rules 6
 
 
 class Endowment(Message, frozen=True):
@@ -454,11 +465,12 @@ def encoded(record: Message) -> bytes:
 
 def _segment_fields(segment: Segment) -> list[Any]:
     fields = list(astuple(segment))
-    if segment.former is not None and not segment.former.role:
-        fields[_FORMER] = astuple(segment.former)[:-1]
+    if segment.former is not None and not segment.former.seals:
+        fields[_FORMER] = astuple(segment.former)[: -1 if segment.former.role else -2]
     if segment.charged < 0:
         fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
         return fields[: _FIRST_FIELDS[Segment]]
+    fields[_SPONSORS] = [entry if entry.sealed else astuple(entry)[:-1] for entry in segment.sponsors]
     while not fields[-1] and len(fields) > _RATED_FIELDS:
         fields.pop()
     return fields

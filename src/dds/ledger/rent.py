@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import Segment, SponsorEntry
 from dds.primitives.money import MILLION, mul_div_ceil, mul_div_floor, share_ppm
 from dds.wire.ledger import StripeRun
 from dds.wire.segment import leaf_count_of
+
+SEALED_RENT_PPM: Final = 250_000  # rules 6: of the rent of a stripe that its sponsor has sealed, on top of it
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +57,20 @@ def more_time(segment: Segment, entry: SponsorEntry, stripes: int, end: int, tod
     left = end - since
     paid = sponsored_bytes(segment.stripes, entry.stripes) * max(0, entry.end_epoch - since)
     size = sponsored_bytes(segment.stripes, stripes)
-    price = -(-(paid * entry.price + (size * left - paid) * today) // (size * left))
+    seals = _for_seals(segment, entry, today) * (end - max(since, entry.end_epoch))
+    price = -(-(paid * entry.price + (size * left - paid) * today + seals) // (size * left))
     return max(0, rent(size, price, left) + (1 if entry.part else 0) - entry.prepaid), price
+
+
+def price_of(segment: Segment, entry: SponsorEntry, today: int) -> int:
+    """What a sponsorship pays per MiB-epoch of all its stripes where the market's price is `today`: more for sealed ones."""
+    more = _for_seals(segment, entry, today)
+    return today + -(-more // sponsored_bytes(segment.stripes, entry.stripes)) if more else today
+
+
+def _for_seals(segment: Segment, entry: SponsorEntry, today: int) -> int:
+    """Bytes times price."""
+    return mul_div_ceil(sponsored_bytes(segment.stripes, entry.sealed) * today, SEALED_RENT_PPM, MILLION) if entry.sealed else 0
 
 
 def fee_burned(params: Params, fee: int) -> int:

@@ -11,10 +11,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from dds.ledger import rent
 from dds.ledger.facts import Reader, asked_of, each
-from dds.ledger.inventory import Held, find_held, inventory_root, locate, total_assignments, total_leaves
+from dds.ledger.inventory import find_held, inventory_root, locate, total_assignments, total_leaves
 from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE
-from dds.placement.roles import ASN
+from dds.ledger.seals import due_stripes
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves
 
@@ -37,23 +38,27 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     draws = min(params.scan_shares_max, -(-total_assignments(reader, number) // params.scan_epochs))
     seed = audit_seed(asked.beacon, asked.node_id, inventory_root(reader, number))  # the audit's own: its entries are at hand
     leaves = drawn_leaves(seed, total_leaves(reader, number), draws)
-    found = filter(None, each(*(partial(_archived, reader, number, epoch, leaf) for leaf in leaves)))
-    due = {held: facts for held, facts in found if facts.since_epoch + params.seal_epochs <= epoch}
+    due = dict(filter(None, each(*(partial(_sealed, reader, number, epoch, params.seal_epochs, leaf) for leaf in leaves))))
     if not due:
         return asked
     return replace(
         asked,
         targets=asked.targets[:TARGETS_MAX],
-        segments={**asked.segments, **{held.segment_id: facts for held, facts in due.items()}},
-        scan=tuple(sorted((held.segment_id, held.index, held.released) for held in due)),
+        segments={**asked.segments, **{segment_id: facts for (segment_id, _, _), facts in due.items()}},
+        scan=tuple(sorted(due)),
     )
 
 
-def _archived(reader: Reader, number: int, epoch: int, leaf: int) -> tuple[Held, SegmentFacts] | None:
-    """The share that a leaf is of, if that lay in the archive lane when the epoch began."""
+def _sealed(
+    reader: Reader, number: int, epoch: int, seal_epochs: int, leaf: int
+) -> tuple[tuple[bytes, int, int], SegmentFacts] | None:
+    """The share that a leaf is of, with the stripes that its scan leaves out; None: all of them."""
     segment_id, index, _ = locate(reader, number, leaf)
     held, segment = find_held(reader, number, segment_id, index), reader.find(SEGMENTS, segment_id)
     frozen = segment.former if segment is not None and segment.registered_epoch >= epoch else segment
-    if held is None or frozen is None or frozen.role != ASN:
+    if held is None or frozen is None or not (due := due_stripes(frozen, epoch, seal_epochs)):
         return None
-    return held, SegmentFacts(frozen.segment_root, frozen.stripes, frozen.registered_epoch)
+    left_out = held.released | (1 << rent.stripe_count(frozen.stripes)) - 1 & ~due
+    if not rent.stripes_bytes(frozen.stripes, index, left_out):
+        return None
+    return (segment_id, index, left_out), SegmentFacts(frozen.segment_root, frozen.stripes, frozen.registered_epoch)

@@ -47,7 +47,7 @@ class Asked:
     node_id: bytes
     targets: tuple[Target, ...]  # distinct, ascending
     segments: Mapping[bytes, SegmentFacts]  # of every target, and of what is scanned
-    scan: tuple[tuple[bytes, int, int], ...] = ()  # segment id, index and released stripes of each share; ascending
+    scan: tuple[tuple[bytes, int, int], ...] = ()  # segment id, index and the stripes left out of each share; ascending
 
     @property
     def proofs(self) -> int:

@@ -10,9 +10,9 @@ proofs/scan.py), nor when it is late: the host says so.
     offline   no word of it, and it did not answer when it was asked
     unknown   nothing that can be held against it, and no proof either
 
-Only `pass` gets a vote. The host performs effects in order, at once, and reports back with events; it may end a round at any
-time by `Close`. A `Keep` is noted before the `Reply` behind it is sent: what was acknowledged must outlive a restart, or the
-node is a vote short.
+Only who has proven all gets a vote. The host performs effects in order, at once, and reports back with events; it may end
+a round at any time by `Close`. A `Keep` is noted before the `Reply` behind it is sent: what was acknowledged must outlive a
+restart, or the node is a vote short.
 Source: docs/spec/proofs.md, "Witnesses".
 """
 
@@ -83,11 +83,19 @@ class LookedAgain:
 
 
 @dataclass(frozen=True, slots=True)
+class FoundLost:
+    """A fold has led to this leaf, and the node has twice not given it."""
+
+    node_id: bytes
+    target: Target
+
+
+@dataclass(frozen=True, slots=True)
 class Close:
     """No word counts any more."""
 
 
-Event = MessageCame | Derived | LookAgain | LookedAgain | Close
+Event = MessageCame | Derived | LookAgain | LookedAgain | FoundLost | Close
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------------
@@ -160,6 +168,7 @@ class _Node:
     deriving: bool = False
     scan_root: bytes = b""
     looked: dict[Target, Held] = field(default_factory=dict)
+    found_lost: tuple[Target, ...] = ()
 
     @property
     def has_passed(self) -> bool:
@@ -193,6 +202,7 @@ class AuditRound:
         where everybody has proven everything: its not having heard of a node must not count against the node.
         """
         self.epoch, self._heard_all = epoch, heard_all
+        self.scanned: set[bytes] = set()  # the segments of all scans that are known to be due
         self._beacon = beacon
         self._nodes = {node_id: _Node(number) for node_id, number in nodes.items()}
         self._waiting: list[MessageCame] = []
@@ -215,6 +225,8 @@ class AuditRound:
                 return tuple(self._look_again())
             case LookedAgain():
                 return tuple(self._looked_again(event))
+            case FoundLost():
+                return tuple(self._found_lost(event))
             case Close():
                 return tuple(self._close())
             case _:
@@ -224,8 +236,8 @@ class AuditRound:
         """As far as is known now."""
         node = self._nodes[node_id]
         if node.has_passed:
-            return Outcome.PASS
-        if node.wrong or Held.LOST in node.looked.values():
+            return Outcome.FAIL if node.found_lost else Outcome.PASS
+        if node.wrong or node.found_lost or Held.LOST in node.looked.values():
             return Outcome.FAIL
         return Outcome.OFFLINE if not node.heard and Held.OFFLINE in node.looked.values() else Outcome.UNKNOWN
 
@@ -268,6 +280,7 @@ class AuditRound:
         node.deriving = False
         if node.asked is None and event.asked is not None:
             node.asked = event.asked
+            self.scanned.update(segment_id for segment_id, _, _ in event.asked.scan)
             if node.known_count != event.asked.proofs:
                 node.proven = 0  # what was noted belongs to no challenge that we know
         mine = [came for came in self._waiting if came.node_id == event.node_id]
@@ -360,6 +373,12 @@ class AuditRound:
             self._nodes[event.node_id].looked.update(event.found)
         return iter(())
 
+    def _found_lost(self, event: FoundLost) -> Iterator[Effect]:
+        """Its bit stays: the ledger takes the pass where a quorum has found the same."""
+        if not self._closed and event.node_id in self._nodes:
+            self._nodes[event.node_id].found_lost += (event.target,)
+        return iter(())
+
     # -- the vote
 
     def _close(self) -> Iterator[Effect]:
@@ -378,6 +397,7 @@ class AuditRound:
 
 def _losses(node: _Node) -> Iterator[tuple[int, bytes, int]]:
     """What it could not give when it was asked again, and did not prove after that either."""
+    yield from ((node.number, target.segment_id, target.index) for target in node.found_lost)
     missing = set(node.missing())
     for target, held in node.looked.items():
         if held is Held.LOST and target in missing:

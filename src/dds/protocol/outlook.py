@@ -87,7 +87,7 @@ def _dues(params: Params, chain: Chain, contract: Contract, known: Iterable[_Kno
             continue
         epochs = contract.term_epochs + int.from_bytes(segment_id[:4], "big") % (contract.term_epochs // SPREAD + 1)
         size, price = rent.sponsored_bytes(segment.stripes, entry.stripes), chain.lane(segment.role).price
-        cost = quote_rent(params, rent.rent(size, price, epochs))
+        cost = quote_rent(params, rent.rent(size, rent.price_of(segment, entry, price), epochs))
         later = cost.rent + cost.fee
         yield Due(segment_id, entry.end_epoch, epochs, later + max(0, cost.reserve - entry.reserve), later)
 

@@ -182,7 +182,8 @@ def _cost(books: Books, segment: Segment, entry: SponsorEntry, stripes: int, end
     Raises:
         UnavailableError: the price is above the contract's limit.
     """
-    price = max(entry.price, books.chain.lane(segment.role).price)
+    today = books.chain.lane(segment.role).price
+    price = today if entry.sealed else max(entry.price, today)  # what seals cost comes on top of the limit
     limit = books.contracts[entry.contract].price_max
     if price > limit:
         raise UnavailableError(

@@ -28,7 +28,7 @@ from dds.storage.block_file import BLOCKS_NAME, INDEX_NAME, BlockFile
 from dds.storage.fileops import FileOps, disk_errors
 from dds.storage.home import private_directory, write_atomic
 from dds.wire.codec import Message, check_version, decode, decode_versioned, encode, version_of
-from dds.wire.origin import FAILED, ORIGIN_JOB_BYTES_MAX, READING, SENDING, OriginPut, OriginResult
+from dds.wire.origin import FAILED, ORIGIN_JOB_BYTES_MAX, READING, SENDING, OriginPut, OriginResult, encode_put
 
 JOB_VERSION: Final = 1
 PACK_VERSION: Final = 1
@@ -214,7 +214,7 @@ def _held(job: str, saved: SavedJob, content: CID, kind: str, size_bytes: int) -
 
 def _encode(saved: SavedJob) -> bytes:
     """Without the last field where it says nothing, so that older releases read it."""
-    fields = [getattr(saved, name) for name in saved.__struct_fields__]
+    fields = [msgspec.Raw(encode_put(saved.put)) if name == "put" else getattr(saved, name) for name in saved.__struct_fields__]
     return msgspec.msgpack.encode(fields if saved.is_kept else fields[:-1])
 
 

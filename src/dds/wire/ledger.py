@@ -334,6 +334,14 @@ class TakeUp(Body, frozen=True, tag=52):
     losses: Annotated[list[Loss], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
+class SealStripes(Body, frozen=True, tag=53):
+    """Have every holder keep a copy of its own of stripes that the contract sponsors, for as long as it does."""
+
+    contract: ID
+    segment_id: ID
+    stripes: StripeMap
+
+
 # -- retrieval --------------------------------------------------------------------------------------------------------------
 
 
@@ -444,6 +452,7 @@ AnyBody = (
     | Reencode
     | HandOver
     | TakeUp
+    | SealStripes
     | Deposit
     | RequestWithdrawal
     | Withdraw

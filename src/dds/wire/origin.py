@@ -50,12 +50,13 @@ class OriginPut(Message, frozen=True):
     price_max: int | None = None
     archive_after_days: int | None = None
     exclude: tuple[str, ...] = ()
+    sealed: bool = False
 
 
 def encode_put(put: OriginPut) -> bytes:
-    """Without the last field where it says nothing: a daemon that was started by an older release does not know it."""
+    """Without the last fields where they say nothing: a daemon that was started by an older release does not know them."""
     fields = [getattr(put, name) for name in put.__struct_fields__]
-    return msgspec.msgpack.encode(fields if put.exclude else fields[:-1])
+    return msgspec.msgpack.encode(fields if put.sealed else fields[: -1 if put.exclude else -2])
 
 
 class Payment(Message, frozen=True):

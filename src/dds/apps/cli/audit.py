@@ -11,6 +11,7 @@ from dds.apps.cli.own_contents import any_contents
 from dds.apps.cli.session import Session, command, command_hint, progress_on, with_client
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import id_text
+from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ def lines(result: AuditResult) -> list[str]:
         f"{verdict}: {result.proven:,} of {result.shares:,} shares, {human_bytes(result.proven_bytes)}",
         f"of the segments in the manifest of {id_text(result.publisher)}",
         f"moved {human_bytes(result.moved_bytes)} in {result.seconds:.1f} s; shares that were read whole: {result.read:,}",
+        f"paid {format_tokens(result.paid) if result.paid else 'nothing'} for reading; the proofs themselves are free",
     ]
     if result.proven < result.shares and result.to_spare is not None:
         left = f"{result.to_spare} more" if result.to_spare >= 0 else f"{-result.to_spare} FEWER"

@@ -293,6 +293,8 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
         ("rent", f"{format_tokens(found.rent)} an epoch of {params.epoch_ms / 1000:g} s"),
         ("prepaid", format_tokens(found.prepaid)),
     ]
+    if sealed := sum(item.sealed_bytes for item in found.paying):
+        pairs.append(("sealed", f"{human_bytes(sealed)} of the fragments"))
     if found.unnamed:
         text = f"{found.unnamed:,} of the segments: they were stored from another home, and are counted at today's price"
         pairs.append(("not known here", text))

@@ -35,6 +35,7 @@ class Paying:
     reserve: int
     end_epoch: int
     in_grace: bool = False  # its term is over, and the reserve pays until `end_epoch`
+    sealed_bytes: int = 0  # of `fragment_bytes`: sealed because this contract asks
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +181,7 @@ def paying(contract: bytes, segments: Sequence[tuple[bytes, Segment | None]], ep
             reserve=sponsor.reserve,
             end_epoch=sponsor.end_epoch,
             in_grace=sponsor.course == Course.GRACE,
+            sealed_bytes=sponsored_bytes(segment.stripes, sponsor.sealed),
         )
         for identifier, segment in segments
         if segment is not None

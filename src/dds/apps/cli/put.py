@@ -85,11 +85,17 @@ def put(
             help="Private, with the key of an earlier one: what both have is stored once, and either link's key opens both.",
         ),
     ] = None,
+    sealed: Annotated[
+        bool,
+        typer.Option(
+            "--sealed", help="Each holder keeps a copy of its own and proves that, as in class archive. Dearer, slower to read."
+        ),
+    ] = False,
 ) -> None:
     """Store PATH on the network and print its ContentID."""
     options = put_options(class_name, k, m, chunker, ack or "all", hidden=hidden, dedup=dedup)
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()))
-    options = replace(options, term=term, price_max=parse_price_max(max_price))
+    options = replace(options, term=term, price_max=parse_price_max(max_price), sealed=sealed)
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
     if key_of is not None:
@@ -178,7 +184,7 @@ def quote_lines(offer: Offer) -> list[str]:
         length = duration_text(quote.term_epochs * offer.epoch_ms)
     return [
         f"quote: at most {format_tokens(quote.total)} for {human_bytes(quote.stored_bytes)} on the nodes, "
-        f"{quote.term_epochs:,} epochs ({length})",
+        f"{quote.term_epochs:,} epochs ({length}){', sealed' if offer.sealed else ''}",
         f"       rent {format_tokens(quote.rent)}, fee {format_tokens(quote.fee)}, "
         f"repair reserve {format_tokens(quote.reserve)} (comes back if unused)",
         f"       price now {format_tokens(price_per_tib_month(offer.price))} per TiB and 720 epochs; "

@@ -51,6 +51,7 @@ class AuditResult:
     moved_bytes: int = 0
     seconds: float = 0.0
     problems: list[Problem] = field(default_factory=list)
+    paid: int = 0  # base units, to holders for what was read beyond what they give away
 
     def add(self, segment_id: SegmentID, audited: AuditedSegment) -> None:
         for share in audited.shares:
@@ -86,6 +87,7 @@ async def audit_content(
     Raises:
         DDSError: its manifest cannot be read, or the ledger does not answer.
     """
+    before_paid = await _paid(network)
     started_s, before_bytes = time.monotonic(), _moved_bytes(network)
     found, rows = await Reading(network, content, hints).segments()
     named = {row.segment_id: row.holders for row in rows}
@@ -102,7 +104,12 @@ async def audit_content(
 
     await gather_all([one(segment_id) for segment_id in named])
     result.moved_bytes, result.seconds = _moved_bytes(network) - before_bytes, time.monotonic() - started_s
+    result.paid = await _paid(network) - before_paid
     return result
+
+
+async def _paid(network: Network) -> int:
+    return 0 if network.purse is None else await network.purse.settle()
 
 
 def _moved_bytes(network: Network) -> int:

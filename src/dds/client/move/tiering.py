@@ -201,6 +201,7 @@ class Move:
         if entry is None or not entry.sponsors:
             raise UnavailableError(f"{name} is not on the ledger: nobody is paid for it", hint="put the content again")
         await self._check_sponsors(desk, entry, segment_id)
+        desk.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
         target = contract_id(self.network.key.public, self.target.contract_name)
         if any(sponsor.contract == target for sponsor in entry.sponsors):
             if list(entry.stripes) == stripe_runs(shapes):

@@ -28,9 +28,10 @@ from dds.client.pay.escrow_claims import Claim, EscrowClaims
 from dds.client.pay.left_reservations import Holders, LeftReservations, left_reservations
 from dds.client.pay.offers import Confirm, Offer, Reserved, Spent
 from dds.client.pay.put_terms import NO_TERMS, PutTerms, settle_terms
+from dds.client.pay.sealed_share import SEALED_ALREADY, require_seals, seals_owed
 from dds.client.pay.stored_share import Share, share_owed, sizes_of, unpaid
 from dds.client.results import Payment, PutOptions
-from dds.erasure.geometry import Geometry, class_geometry, contract_class
+from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -102,6 +103,7 @@ class ContractDesk:
     standing: StandingTerms | None = None  # of this home's contracts
     segments: list[list[StripeShape]] | None = None  # what will be stored, where that is known: then the quote is exact
     spent: Spent = field(default_factory=Spent)
+    sealed: bool = False  # whether all that the put stores or relies on is to be
     _terms: PutTerms = NO_TERMS  # known from `offer` or `begin` on
     _paid_price: int = 0  # of the last segment
     _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
@@ -159,6 +161,9 @@ class ContractDesk:
         )
         if params is None or chain is None:
             raise UnavailableError("the ledger has no parameters yet", hint="is it set up? dds ledger status")
+        self.sealed &= self.class_name != ARCHIVE_CLASS  # that is sealed unasked
+        if self.sealed:
+            await require_seals(self.ledger)
         if contract is not None and contract.cancelled_epoch >= 0:
             contract = None
         standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
@@ -178,7 +183,7 @@ class ContractDesk:
             escrow = self._free(contract) + self._left.earmarked
         segments = list(segments_of(self.geometry, data_bytes or 0)) if self.segments is None else self.segments
         balance = 0 if account is None else account.balance
-        return self._terms.offer(segments, data_bytes or 0, escrow, balance), contract
+        return self._terms.offer(segments, data_bytes or 0, escrow, balance, sealed=self.sealed), contract
 
     def _agree(self, contract: Contract | None, offer: Offer) -> None:
         """What the ledger is told with the first thing that is paid for: a put that stores nothing moves nothing."""
@@ -341,6 +346,7 @@ class ContractDesk:
         agreed = quote(self._terms.params, sizes_of(record, everything), reserved.price, self._terms.epochs)
         if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter: its own, or by a put at the same time
             await self._pay_share(record.segment_id, record, everything)
+        await self._seal(record.segment_id, everything)
         return True
 
     async def reencode(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> None:
@@ -350,6 +356,7 @@ class ContractDesk:
             LedgerRefused: the old encoding stays what it is.
         """
         await self._to_the_end(self._close(reserved, Reencode(_entry(reserved, record, payload, receipts))))
+        await self._seal(record.segment_id, set(range(len(record.stripes))))
 
     async def _close(self, reserved: Reserved, body: AnyBody) -> TxDone:
         done = await self.ledger.submit(self.key, body)
@@ -390,6 +397,15 @@ class ContractDesk:
             UnavailableError: it cannot be paid for, so that nobody would keep that part of the content.
         """
         self.spent.sponsored += await self._pay_share(segment_id, record, stripes)
+        await self._seal(segment_id, stripes)
+
+    async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
+        if self.sealed and (share := await seals_owed(self.ledger, self._terms, segment_id, stripes)):
+            try:
+                await self._to_the_end(self._take_part(share))
+            except LedgerRefused as refusal:
+                if refusal.refusal != SEALED_ALREADY:  # by a put at the same time
+                    raise
 
     async def _pay_share(self, segment_id: SegmentID, record: EncodingRecord, stripes: set[int]) -> bool:
         """Whether anything was owed. Who joins for the contract's term may have to extend after that."""
@@ -500,7 +516,9 @@ def open_desk(
     """The desk of one put. `ledger` and `claims` are those of all puts of the session."""
     geometry = class_geometry(options.class_name, options.k, options.m)
     name = contract_class(options.class_name, *geometry)
-    return ContractDesk(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
+    return ContractDesk(
+        ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing, sealed=options.sealed
+    )
 
 
 def _now_s() -> float:

@@ -25,6 +25,7 @@ class Offer:
     balance: int
     deposit: int  # what will be moved into escrow
     epoch_ms: int
+    sealed: bool = False  # the quote has what seals cost
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from typing import Final
 from dds.client.pay.offers import Offer
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract
+from dds.ledger.seals import first_term_price
 from dds.placement.roles import storage_role
 from dds.primitives.errors import InputError
 from dds.primitives.money import format_tokens, share_ppm
@@ -55,7 +56,9 @@ class PutTerms:
         """The first one that need not be paid."""
         return self.epoch + self.epochs
 
-    def offer(self, segments: Sequence[list[StripeShape]], data_bytes: int, escrow: int, balance: int) -> Offer:
+    def offer(
+        self, segments: Sequence[list[StripeShape]], data_bytes: int, escrow: int, balance: int, *, sealed: bool = False
+    ) -> Offer:
         """What these segments cost at most. `escrow`: of the contract's, what this put may count on.
 
         Raises:
@@ -66,14 +69,15 @@ class PutTerms:
                 f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB and 720 epochs, above your limit",
                 hint="raise --max-price, or wait: dds market price",
             )
-        bound = segments_quote(self.params, segments, data_bytes, self.price, self.epochs)
+        price = first_term_price(self.price, self.epochs) if sealed else self.price
+        bound = segments_quote(self.params, segments, data_bytes, price, self.epochs)
         deposit = max(0, bound.total - escrow)
         if balance < deposit:
             raise InputError(
                 f"the account has {format_tokens(balance)}, and {format_tokens(deposit)} are needed",
                 hint="look at it with 'dds wallet show'; somebody must send it tokens",
             )
-        return Offer(bound, self.price_now, self.limit, self.reference, escrow, balance, deposit, self.params.epoch_ms)
+        return Offer(bound, self.price_now, self.limit, self.reference, escrow, balance, deposit, self.params.epoch_ms, sealed)
 
 
 NO_TERMS: Final = PutTerms(b"", Params(), 0, 0, 0, 0, 0, 0, 0)

@@ -104,6 +104,7 @@ class OriginClient:
             options.price_max,
             options.archive_after_days,
             tuple(options.exclude),
+            options.sealed,
         )
         if options.ack == LOCAL:
             return await self._keep(put, progress)

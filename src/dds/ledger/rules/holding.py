@@ -44,6 +44,7 @@ from dds.ledger.rules.renewal import go_on
 from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
+from dds.ledger.seals import following_sponsors
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens, share_ppm
 
@@ -320,6 +321,7 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
         wanted |= entry.stripes
     released = (1 << rent.stripe_count(segment.stripes)) - 1 & ~wanted
     segment = _shrink(state, segment_id, replace(segment, sponsors=sponsors, released=released))
+    segment = following_sponsors(segment, state.epoch)
     if not sponsors:
         inventory.end_segment(state, segment_id)
         state.emit("segment-ended", segment=segment_id, detail="nobody sponsors it any more")

@@ -227,6 +227,12 @@ def _owe(state: State, number: int, numerators: int) -> None:
     state.put(EARNINGS, number_key(number), replace(found, due=found.due + due, due_part=part))
 
 
+def grant(state: State, number: int, amount: int) -> None:
+    """Base units that a sponsor has just paid are a node's, to be collected with its rent."""
+    _move(state, amount)
+    _owe(state, number, amount * UNIT)
+
+
 def _counted(state: State, number: int) -> Earning:
     """What a node earns, counted up to now; the caller keeps it. What it missed is in the repair reserve then."""
     clock, passed = rent_of(state).clock, (state.find(STANDINGS, number_key(number)) or Standing()).passed

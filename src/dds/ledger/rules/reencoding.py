@@ -36,7 +36,9 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
     end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
     begun = replace(
         begin_segment(state, entry, reservation, contract),
-        former=Former(old.segment_root, old.stripes, old.registered_epoch, old.role if state.rules >= SEALED else ""),
+        former=Former(
+            old.segment_root, old.stripes, old.registered_epoch, old.role if state.rules >= SEALED else "", old.seals
+        ),
     )
     new = assign(state, entry, begun, reservation)
     _check_others_hold(old, new)

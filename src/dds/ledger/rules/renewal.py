@@ -40,6 +40,7 @@ def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     price = state.chain.lane(segment.role).price
     if not contract.renews or price > contract.price_max:
         return None
+    price = rent.price_of(segment, entry, price)
     epochs, amount = _term(segment_id, segment, entry, contract, price)
     if cost_of(state, amount, entry.reserve).total > contract.escrow - contract.reserved:
         return None
@@ -55,6 +56,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     is_cancelled = contract.cancelled_epoch >= 0
     own = replace(entry, prepaid=0, reserve=0, part=0) if is_cancelled else entry
     price = min(state.chain.lane(segment.role).price, calm_price(state, segment.role))
+    price = rent.price_of(segment, own, price)
     epochs, amount = _term(segment_id, segment, own, contract, price)
     cost = cost_of(state, amount, own.reserve)
     if cost.total > endowment.pool:

@@ -66,7 +66,7 @@ def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
     require_ascending(body.segments, "segments")
     own_contract(state, body.contract, tx.sender)
     for segment_id in body.segments:
-        segment, at = _sponsored(state, body.contract, segment_id)
+        segment, at = sponsored(state, body.contract, segment_id)
         entry = segment.sponsors[at]
         present = max(entry.start_epoch, segment.charged if is_rated(segment) else state.epoch)
         end, course = min(entry.end_epoch, present + 1), Course.LEAVING if is_rated(segment) else entry.course
@@ -88,7 +88,7 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
         spend_due(state, body.contract)
         contract = find_contract(state, body.contract)
     for segment_id in body.segments:
-        segment, at = _sponsored(state, body.contract, segment_id)
+        segment, at = sponsored(state, body.contract, segment_id)
         entry = segment.sponsors[at]
         today = state.chain.lane(segment.role).price
         price = today if is_rated(segment) else max(entry.price, today)
@@ -177,7 +177,8 @@ def _paid_after(segment: Segment, epoch: int) -> int:
     return paid
 
 
-def _sponsored(state: State, contract_id: bytes, segment_id: bytes) -> tuple[Segment, int]:
+def sponsored(state: State, contract_id: bytes, segment_id: bytes) -> tuple[Segment, int]:
+    """The segment, touched, and the place of the contract among its sponsors."""
     segment = touch_living(state, segment_id)
     at = _find(segment, contract_id)
     if at is None:

@@ -26,7 +26,7 @@ from dds.wire.ledger import AcceptRules, Tx
 from dds.wire.seal import seal
 
 FIRST: Final = 1  # what every ledger made before there were others follows
-NEWEST: Final = 5
+NEWEST: Final = 6
 
 
 def require_known(version: int) -> None:
@@ -121,10 +121,10 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 5: entries get their new fields when there is something to put in them."""
+    """Rules 3 to 6: entries get their new fields when there is something to put in them."""
 
 
-_CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {2: _seal, 3: _nothing, 4: _nothing, 5: _nothing}
+_CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {2: _seal, 3: _nothing, 4: _nothing, 5: _nothing, 6: _nothing}
 
 
 def begin_with(state: State, version: int, genesis: bytes) -> None:

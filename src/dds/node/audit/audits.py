@@ -14,6 +14,7 @@ from typing import Final
 
 from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
+from dds.node.audit.possession import Possession
 from dds.node.audit.recheck import Rechecker
 from dds.node.audit.sealer import Sealer
 from dds.node.audit.settler import Settler
@@ -72,7 +73,8 @@ class NodeAudits(Part):
     def _make_witness(self, directory: Path) -> Witness:
         p = self._parts
         look_at = Rechecker(p.client, p.learn).look_at
-        return Witness(p.key, p.network, p.ledger, WitnessLog(directory / p.network), p.pool, look_at, p.metrics)
+        possession = Possession(p.client, p.learn, p.ledger, p.metrics)
+        return Witness(p.key, p.network, p.ledger, WitnessLog(directory / p.network), p.pool, look_at, p.metrics, possession)
 
     def letting_go(self, store: FragmentStore, directory: Path, said: Announcements) -> LetGo | None:
         """None for a node that keeps nothing for others."""

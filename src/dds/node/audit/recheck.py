@@ -8,10 +8,10 @@ Source: docs/spec/proofs.md, "Witnesses".
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from dds.client.find.questions import leaves_of
+from dds.client.find.questions import are_proven, leaves_of
 from dds.primitives.errors import DDSError, FormatError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import RECORD_BYTES_MAX
@@ -21,7 +21,7 @@ from dds.protocol.audit_round import Held
 from dds.transport.client import PeerClient
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, LeavesReply, SegmentReply
 from dds.wire.codec import decode
-from dds.wire.segment import EncodingRecord, decode_encoding
+from dds.wire.segment import EncodingRecord, FragmentRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 
 TIMEOUT_S: Final = 10.0
@@ -38,13 +38,49 @@ class Rechecker:
         """Each target once; the rest is not asked when the node turns out to be away."""
         found: list[tuple[Target, Held]] = []
         for target in targets:
-            held = await self._look(NodeID(asked.node_id), target, asked.segments[target.segment_id])
+            held = await self.look(NodeID(asked.node_id), target, asked.segments[target.segment_id])
             found.append((target, held))
             if held is Held.OFFLINE:
                 break
         return tuple(found)
 
-    async def _look(self, node: NodeID, target: Target, facts: SegmentFacts) -> Held:
+    async def seek(
+        self, node: NodeID, segment_id: bytes, index: int, stripes: Sequence[int], facts: SegmentFacts
+    ) -> Target | None:
+        """Read these stripes of a share: the first leaf that the node does not give. That is no loss yet: `look` says."""
+        first = Target(segment_id, index, stripes[0], 0)
+        try:
+            encoding = await self._encoding(node, first, facts)
+            for stripe in stripes:
+                if encoding is not None and _agree(encoding, Target(segment_id, index, stripe, 0), facts):
+                    leaf = await self._first_lacking(node, encoding.records[stripe][index])
+                    if leaf is not None:
+                        return Target(segment_id, index, stripe, leaf)
+        except DDSError as error:
+            return first if _says_lost(error) else None
+        return None
+
+    async def _first_lacking(self, node: NodeID, record: FragmentRecord) -> int | None:
+        """By halving: a node refuses a whole range for one damaged leaf."""
+        first, behind = 0, record.leaf_count
+        if await self._shows(node, record, first, behind):
+            return None
+        while behind - first > 1:
+            middle = (first + behind) // 2
+            first, behind = (middle, behind) if await self._shows(node, record, first, middle - first) else (first, middle)
+        return first
+
+    async def _shows(self, node: NodeID, record: FragmentRecord, first: int, count: int) -> bool:
+        try:
+            reply = await leaves_of(self._client, node, record.root, first, count, timeout_s=TIMEOUT_S)
+        except PeerRefused as error:
+            if _says_lost(error):
+                return False
+            raise
+        return are_proven(reply, record, first, count)
+
+    async def look(self, node: NodeID, target: Target, facts: SegmentFacts) -> Held:
+        """Never raises."""
         try:
             self._learn(node)
             encoding = await self._encoding(node, target, facts)
@@ -53,7 +89,7 @@ class Rechecker:
             root = encoding.records[target.stripe][target.index].root
             reply = await leaves_of(self._client, node, root, target.leaf, 1, timeout_s=TIMEOUT_S)
         except PeerRefused as error:
-            return Held.LOST if error.remote_code in LOST_CODES else Held.UNKNOWN
+            return Held.LOST if _says_lost(error) else Held.UNKNOWN
         except (PeerUnreachable, PeerTimeout):
             return Held.OFFLINE
         except DDSError:
@@ -73,6 +109,10 @@ class Rechecker:
             if encoding.segment_id == target.segment_id and encoding.root() == facts.segment_root:
                 return encoding
         return None
+
+
+def _says_lost(error: DDSError) -> bool:
+    return isinstance(error, PeerRefused) and error.remote_code in LOST_CODES
 
 
 def _agree(encoding: EncodingRecord, target: Target, facts: SegmentFacts) -> bool:

@@ -1,4 +1,4 @@
-"""A paid node seals what it holds in the archive lane, in the background, once the ledger's rules ask for that.
+"""A paid node seals in the background what the ledger wants sealed: the archive lane, and stripes whose sponsors ask.
 
 Decides what is sealed next, and at what pace: the oldest segment first, a fragment at a time, in one thread. Remembers nothing:
 the store knows what is sealed, and each epoch tells anew what is held. So it goes on after any break, and what came by a
@@ -15,15 +15,17 @@ from typing import Final
 
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
 from dds.ledger.scans import SEALED
+from dds.ledger.seals import seals_of
 from dds.node.keep.let_go import LetGo
+from dds.node.keep.service import own_encoding
 from dds.node.part import Job, Part
-from dds.placement.roles import ASN
 from dds.primitives.errors import CorruptError, DDSError, NotFoundError
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.storage.fragment_store import FragmentStore
+from dds.wire.ledger import EPOCH_MAX
 
 BUSY_TIME_PART: Final = 20  # while others wait for the node, sealing gets one second in so many
 
@@ -38,7 +40,7 @@ class Sealer(Part):
     ) -> None:
         self._node_id, self._store, self._ledger, self._others_wait = node_id, store, ledger, others_wait
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="seal")
-        self._held: dict[SegmentID, tuple[int, bytes]] = {}  # since which epoch, under which root
+        self._held: dict[SegmentID, tuple[int, bytes, int]] = {}  # since which epoch, under which root, which stripes
         self._news = asyncio.Event()
         self._sealed = metrics.counter("dds_sealed_fragments_total", "Fragments that this node has sealed.")
 
@@ -61,8 +63,9 @@ class Sealer(Part):
 
     def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
         for segment_id, entry in entries.items():
-            if entry is not None and entry.role == ASN:
-                self._held[segment_id] = entry.registered_epoch, entry.segment_root
+            if entry is not None and (seals := [seal for seal in seals_of(entry) if seal.last_epoch == EPOCH_MAX]):
+                since, stripes = min(seal.since_epoch for seal in seals), sum(seal.stripes for seal in seals)
+                self._held[segment_id] = since, entry.segment_root, stripes
                 self._news.set()
 
     async def _run(self) -> None:
@@ -85,13 +88,21 @@ class Sealer(Part):
         loop = asyncio.get_running_loop()
         asked_s = loop.time()
         for segment_id in sorted(held, key=held.__getitem__):
-            since, segment_root = held[segment_id]
+            since, segment_root, stripes = held[segment_id]
             hurry_s = asked_s + (since + params.seal_epochs / 2 - chain.epoch) * params.epoch_ms / 1000
-            for root in await loop.run_in_executor(self._thread, self._store.unsealed, segment_id, segment_root):
+            for root in await loop.run_in_executor(self._thread, self._unsealed, segment_id, segment_root, stripes):
                 began_s, before_bytes = loop.time(), self._taken_bytes()
                 self._sealed.add(await loop.run_in_executor(self._thread, self._seal, root))
                 if began_s < hurry_s and (self._others_wait() or self._taken_bytes() != before_bytes):
                     await asyncio.sleep((BUSY_TIME_PART - 1) * (loop.time() - began_s))
+
+    def _unsealed(self, segment_id: SegmentID, segment_root: bytes, stripes: int) -> list[FragmentRoot]:
+        plain = self._store.unsealed(segment_id, segment_root)
+        for raw, _ in self._store.segment(segment_id) if plain else ():
+            if (encoding := own_encoding(raw)).root() == segment_root:
+                wanted = {record.root for stripe, row in enumerate(encoding.records) if stripes >> stripe & 1 for record in row}
+                return [root for root in plain if root in wanted]
+        return []
 
     def _taken_bytes(self) -> int:
         """It changes while somebody puts, though none of his requests may be open at this instant."""

@@ -26,6 +26,8 @@ from dds.ledger.facts import Entries, Reader, each, was_audited
 from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
 from dds.ledger.scans import challenge_of
+from dds.node.audit.auditor import spread
+from dds.node.audit.possession import Possession
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import id_text
@@ -39,6 +41,7 @@ from dds.protocol.audit_round import (
     Derive,
     Derived,
     Effect,
+    Event,
     Held,
     Keep,
     LookAgain,
@@ -60,7 +63,7 @@ from dds.wire.codec import decode, encode
 from dds.wire.ledger import SubmitEvidence, WitnessReport
 from dds.wire.scan import SCAN_MESSAGE_BYTES_MAX, ScanReply, open_scan
 
-LISTENING_PART: Final = 0.4  # who began to listen by then hears every node that answers: nodes try again until 0.6
+LISTENING_PART: Final = 0.4  # who began to listen by then hears every node that answers: nodes that are refused try again
 LOOK_AGAIN_PART: Final = 0.7
 GRACE_PART: Final = 0.05
 REPORT_UNTIL_PART: Final = 0.8  # of the epoch after: no attempt begins later
@@ -97,10 +100,12 @@ class Witness:
         pool: Executor,
         look_at: LookAt,
         metrics: Registry,
+        possession: Possession | None = None,
     ) -> None:
         """`pool`: for the log's disk; one call at a time is made of it."""
         self._key, self._network, self._ledger, self._pool = key, network, ledger, pool
         self._disk, self._look_at, self._clock = log, look_at, EpochClock(ledger)
+        self._possession = possession
         self._disk_turn = asyncio.Lock()
         self._watches: dict[int, _Watch] = {}
         self._node_ids: dict[int, bytes] = {}  # by number: they never change
@@ -199,7 +204,11 @@ class Witness:
         machine = AuditRound(epoch, record.beacon, nodes, heard_all=heard_all)
         for number, (asked, proven) in (await self._on_disk(self._disk.proven, epoch)).items():
             machine.restore(number, asked, proven)
-        return _Watch(machine)
+        watch = _Watch(machine)
+        if self._possession is not None:
+            turn, tell = spread(record.beacon, self._key.public), partial(self._happen, watch)
+            self._begin(watch, self._possession.watch(self._clock, epoch, turn, machine.scanned, tell))
+        return watch
 
     async def _learn_ids(self, numbers: list[int]) -> None:
         nodes = await self._ledger.find_many([(NODES, number_key(number)) for number in numbers]) if numbers else []
@@ -214,7 +223,7 @@ class Witness:
 
     # -- effects ------------------------------------------------------------------------------------------------------------
 
-    async def _happen(self, watch: _Watch, what: MessageCame | Derived | LookAgain | LookedAgain | Close) -> None:
+    async def _happen(self, watch: _Watch, what: Event) -> None:
         async with watch.turn:
             for effect in watch.machine.step(what):
                 await self._perform(watch, effect)

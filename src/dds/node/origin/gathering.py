@@ -42,7 +42,7 @@ def is_small(put: OriginPut, size_bytes: int, blocks: int) -> bool:
 
 def terms_of(put: OriginPut) -> Terms:
     """What must be the same for all that share a segment."""
-    return (put.class_name, put.k, put.m, put.term, put.price_max, put.dedup)
+    return (put.class_name, put.k, put.m, put.term, put.price_max, put.dedup, put.sealed)
 
 
 def send_by_ms(created_ms: int, window_ms: int, now_ms: int) -> int:

@@ -97,6 +97,7 @@ def _options(put: OriginPut) -> PutOptions:
         price_max=put.price_max,
         archive_after_days=put.archive_after_days,
         exclude=put.exclude,
+        sealed=put.sealed,
     )
 
 

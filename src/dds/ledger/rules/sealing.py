@@ -1,0 +1,53 @@
+"""Rules 6: a sponsor asks that each holder keeps a copy of its own of some stripes, and pays for that.
+
+Decides who may ask, and where the money goes. How much it is: ledger/seals.py. Source: docs/spec/ledger.md, "Sealed stripes".
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from dds.ledger.faults import require
+from dds.ledger.records import Assignment, Holding
+from dds.ledger.rules.funding import own_contract, pay_rent, require_price
+from dds.ledger.rules.rates import grant, keep
+from dds.ledger.rules.sponsors import sponsored
+from dds.ledger.seals import following_sponsors, seal_cost
+from dds.ledger.state import State
+from dds.placement.roles import ASN
+from dds.wire.ledger import SealStripes, Tx
+
+
+def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
+    """What sealing takes does not come back: else asking and leaving would make nodes work for nothing."""
+    contract = own_contract(state, body.contract, tx.sender)
+    segment, at = sponsored(state, body.contract, body.segment_id)
+    entry, stripes = segment.sponsors[at], int.from_bytes(body.stripes, "little")
+    require(stripes > 0, "no-stripes", "at least one stripe is to be sealed")
+    require(not stripes & ~entry.stripes, "not-sponsored", "the contract does not sponsor all of these stripes")
+    require(segment.role != ASN and stripes & ~entry.sealed > 0, "sealed-already", "these stripes are sealed already")
+    today = state.chain.lane(segment.role).price
+    require_price(contract, today)
+    cost = seal_cost(segment, entry, stripes, today)
+    paid = pay_rent(state, body.contract, cost.total, body.segment_id)
+    for holder, amount in zip(segment.assignments, cost.work, strict=True):
+        _pay_work(state, holder, amount)
+    sponsors = list(segment.sponsors)
+    sponsors[at] = replace(
+        entry,
+        sealed=entry.sealed | stripes,
+        price=cost.price,
+        prepaid=entry.prepaid + cost.rent,
+        reserve=entry.reserve + paid.reserve,
+    )
+    keep(state, body.segment_id, following_sponsors(replace(segment, sponsors=tuple(sponsors)), state.epoch))
+    detail = f"{stripes.bit_count()} stripes; {cost.price} a MiB-epoch from now on"
+    state.emit("sealed", amount=sum(cost.work), contract=body.contract, segment=body.segment_id, detail=detail)
+
+
+def _pay_work(state: State, holder: Assignment, amount: int) -> None:
+    """An index that nobody holds costs the same, or a sponsor would ask before it brings the receipts."""
+    if holder.state == Holding.ACTIVE:
+        grant(state, holder.node, amount)
+    else:
+        state.set_chain(repair_reserve=state.chain.repair_reserve + amount)

@@ -1,0 +1,119 @@
+"""A witness has the holders of a few sealed segments fold them, and seeks the leaf that a doubted one lacks.
+
+Decides when that happens. No fold counts against anybody: a loss is one leaf that its holder could not give under the ledger's
+root, and cannot when it has had time to rebuild it (recheck.py). What is drawn and who is doubted: protocol/fold_round.py.
+Source: docs/spec/proofs.md, "Folds for witnesses".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, UPGRADE, number_key
+from dds.ledger.seals import ON_REQUEST
+from dds.node.audit.recheck import Rechecker
+from dds.primitives.errors import DDSError, PeerUnreachable
+from dds.primitives.ids import ID_BYTES, NodeID, id_text
+from dds.protocol.audit_round import FoundLost, Held
+from dds.protocol.fold_round import Folding, doubted, drawn_segments, folding_of, has_folds
+from dds.runtime.ledger_watch import EpochClock, LedgerPort
+from dds.runtime.logs import event
+from dds.runtime.metrics import Registry
+from dds.runtime.tasks import gather_all
+from dds.transport.client import PeerClient
+from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest
+
+BEGIN_PART: Final = 0.3  # of the epoch: by then nodes have answered, and their scans are known
+SPREAD_PART: Final = 0.2  # witnesses begin within it
+REBUILD_PART: Final = 0.3  # between the first look at a leaf and the one that counts
+FOLD_PART: Final = 0.1  # the longest that a fold is waited for
+FOLD_TIMEOUT_S_MAX: Final = 60.0
+
+Tell = Callable[[FoundLost], Awaitable[None]]
+
+_log: Final = logging.getLogger("dds.witness")
+
+
+class Possession:
+    """One witness'. `learn` tells the client where a node is, or raises PeerUnreachable."""
+
+    def __init__(self, client: PeerClient, learn: Callable[[NodeID], None], ledger: LedgerPort, metrics: Registry) -> None:
+        self._client, self._learn, self._ledger = client, learn, ledger
+        self._rechecker = Rechecker(client, learn)
+        self._shares = metrics.counter(
+            "dds_folded_shares_total", "Shares that this witness had folded, doubted, found lost.", "what"
+        )
+
+    async def watch(self, clock: EpochClock, epoch: int, turn: float, scanned: Collection[bytes], tell: Tell) -> None:
+        """`turn`: 0 <= x < 1. `scanned` fills while nodes answer. To be cancelled when the round closes."""
+        if not has_folds(epoch, round(clock.epoch_s * 1000)):
+            return
+        await clock.until(epoch, BEGIN_PART + SPREAD_PART * turn)
+        try:
+            await self.check(epoch, scanned, tell, lambda: asyncio.sleep(REBUILD_PART * clock.epoch_s))
+        except DDSError as error:
+            event(_log, logging.WARNING, "no segment is folded in this epoch", epoch=epoch, error=error)
+
+    async def check(self, epoch: int, scanned: Collection[bytes], tell: Tell, wait: Callable[[], Awaitable[None]]) -> None:
+        """`wait`: while a holder may rebuild what it lacks.
+
+        Raises:
+            DDSError: the ledger cannot be asked.
+        """
+        if not scanned:
+            return
+        upgrade, params, record = await self._ledger.find_many([(UPGRADE, b""), (PARAMS, b""), (EPOCHS, number_key(epoch))])
+        if upgrade is None or upgrade.version < ON_REQUEST or record is None:
+            return
+        drawn = drawn_segments(record.beacon, scanned)
+        entries = zip(drawn, await self._ledger.find_many([(SEGMENTS, each) for each in drawn]), strict=True)
+        foldings = [folding_of(name, entry, epoch, record, params) for name, entry in entries if entry is not None]
+        timeout_s = min(FOLD_TIMEOUT_S_MAX, FOLD_PART * params.epoch_ms / 1000)
+
+        async def check_one(folding: Folding) -> None:
+            nodes = await self._ledger.find_many([(NODES, number_key(number)) for number in folding.holders.values()])
+            holders = {index: NodeID(node.node_id) for index, node in zip(folding.holders, nodes, strict=True)}
+            doubts = doubted(record.beacon, folding, await self._folds(folding, holders, timeout_s))
+            self._shares.add(len(doubts), "doubted")
+            await gather_all([self._settle(folding, index, holders[index], tell, wait) for index in doubts])
+
+        await gather_all([check_one(each) for each in foldings if each is not None and each.holders])
+
+    async def _folds(self, folding: Folding, holders: dict[int, NodeID], timeout_s: float) -> dict[int, bytes | None]:
+        nonce = secrets.token_bytes(ID_BYTES)
+        folds: dict[int, bytes | None] = {}
+
+        async def ask(index: int, node: NodeID) -> None:
+            asked = FoldRequest(folding.segment_id, folding.facts.segment_root, index, folding.stripes, nonce)
+            try:
+                self._learn(node)
+                reply = await self._client.call(
+                    node, "/v1/folds", asked, FoldReply, max_bytes=FOLD_MESSAGE_BYTES_MAX, timeout_s=timeout_s
+                )
+            except PeerUnreachable:
+                pass  # being away is the audits' matter
+            except DDSError:
+                folds[index] = None
+            else:
+                folds[index] = reply.fold
+                self._shares.add(1, "folded")
+
+        await gather_all([ask(index, node) for index, node in holders.items()])
+        return folds
+
+    async def _settle(
+        self, folding: Folding, index: int, node: NodeID, tell: Tell, wait: Callable[[], Awaitable[None]]
+    ) -> None:
+        target = await self._rechecker.seek(node, folding.segment_id, index, folding.stripes, folding.facts)
+        if target is None:
+            return
+        await wait()
+        if await self._rechecker.look(node, target, folding.facts) is Held.LOST:
+            self._shares.add(1, "lost")
+            leaf = f"{id_text(target.segment_id)} #{index}, stripe {target.stripe}, leaf {target.leaf}"
+            event(_log, logging.WARNING, "a fold has led to a lost leaf", node=id_text(node), leaf=leaf)
+            await tell(FoundLost(node, target))

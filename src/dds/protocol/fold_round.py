@@ -1,0 +1,84 @@
+"""Which sealed segments an epoch's witnesses have folded, and whose share they doubt then. Pure.
+
+Everything follows from the beacon and from the scans that are due, so witnesses ask about the same bytes and can agree; where
+no scan is due nothing is drawn. A doubt is no verdict. Source: docs/spec/proofs.md, "Folds for witnesses".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from dds.ledger import rent
+from dds.ledger.params import Params
+from dds.ledger.records import EpochRecord, Holding, Segment
+from dds.ledger.seals import due_stripes
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.units import KIB
+from dds.proofs.challenge import SegmentFacts
+from dds.proofs.possession import agreeing
+
+ROUNDS_APART_MS_MIN: Final = 60_000  # where epochs are shorter, not each has folds
+SCANNED_PER_FOLDED: Final = 128  # segments
+SEGMENTS_MAX: Final = 8  # an epoch
+FOLDED_BYTES_PER_S: Final = 256 * KIB  # of an epoch: what a holder folds of a segment for all witnesses together
+STRIPES_MAX: Final = 16
+DOUBTED_SHARES_MAX: Final = 4  # of a segment, that are read
+
+
+@dataclass(frozen=True, slots=True)
+class Folding:
+    """Stripes of one geometry. `holders`: node numbers by index, of those that have it since before the epoch."""
+
+    segment_id: bytes
+    facts: SegmentFacts
+    k: int
+    m: int
+    stripes: tuple[int, ...]
+    holders: Mapping[int, int]
+
+
+def has_folds(epoch: int, epoch_ms: int) -> bool:
+    return epoch % -(-ROUNDS_APART_MS_MIN // epoch_ms) == 0
+
+
+def drawn_segments(beacon: bytes, scanned: Collection[bytes]) -> list[bytes]:
+    """Of those that some node has to scan."""
+    count = min(SEGMENTS_MAX, -(-len(scanned) // SCANNED_PER_FOLDED))
+    return sorted(scanned, key=partial(_rank, beacon))[:count]
+
+
+def folding_of(segment_id: bytes, segment: Segment, epoch: int, record: EpochRecord, params: Params) -> Folding | None:
+    """None: nothing of it is sealed, as it is now."""
+    due = due_stripes(segment, epoch, params.seal_epochs) & ~segment.released
+    runs = {stripe: run for stripe, run in rent.shapes(segment.stripes) if due >> stripe & 1}
+    if not runs:
+        return None
+    order = sorted(runs, key=lambda stripe: _rank(record.beacon, segment_id + bytes((0, stripe))))
+    k, m = runs[order[0]].k, runs[order[0]].m
+    alike = [stripe for stripe in order if (runs[stripe].k, runs[stripe].m) == (k, m)]
+    room_bytes = FOLDED_BYTES_PER_S * params.epoch_ms // (1000 * len(record.committee))
+    count = max(1, min(STRIPES_MAX, room_bytes // max(runs[stripe].slot_bytes for stripe in alike)))
+    holders = {
+        index: each.node
+        for index, each in enumerate(segment.assignments[: k + m])
+        if each.state == Holding.ACTIVE and each.first_epoch <= epoch
+    }
+    facts = SegmentFacts(segment.segment_root, segment.stripes, segment.registered_epoch)
+    return Folding(segment_id, facts, k, m, tuple(sorted(alike[:count])), holders)
+
+
+def doubted(beacon: bytes, folding: Folding, folds: Mapping[int, bytes | None]) -> list[int]:
+    """The indices that are read. `folds`: of the holders that were reached; None: it gave none, and comes first."""
+    agreed = agreeing(folding.k, folding.m, {index: fold for index, fold in folds.items() if fold is not None})
+
+    def turn(index: int) -> tuple[bool, bytes]:
+        return folds[index] is not None, _rank(beacon, folding.segment_id + bytes((1, index)))
+
+    return sorted(folds.keys() - agreed, key=turn)[:DOUBTED_SHARES_MAX]
+
+
+def _rank(beacon: bytes, what: bytes) -> bytes:
+    return tagged_hash(b"dds/fold-order/v1", beacon, what)
