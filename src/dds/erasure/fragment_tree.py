@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import FragmentRoot
-from dds.primitives.merkle import leaf_hash, leaf_hashes, path_of, root_of, verify_path
+from dds.primitives.merkle import Tree, leaf_hash, leaf_hashes, leaf_level, path_of, verify_path
 from dds.primitives.units import LEAF_BYTES
 from dds.wire.segment import FragmentRecord, leaf_count_of
 
@@ -22,13 +22,12 @@ def leaf_hashes_of(fragment: Buffer) -> list[bytes]:
 
 
 def fragment_root(fragment: Buffer) -> FragmentRoot:
-    return FragmentRoot(root_of(leaf_hashes_of(fragment)))
+    return FragmentRoot(Tree(leaf_level(fragment, LEAF_BYTES)).root)
 
 
 def record_of(index: int, fragment: Buffer) -> FragmentRecord:
     """The record of a fragment's bytes at `index` of its stripe."""
-    hashes = leaf_hashes_of(fragment)
-    return FragmentRecord(FragmentRoot(root_of(hashes)), len(fragment), index, len(hashes))
+    return FragmentRecord(fragment_root(fragment), len(fragment), index, leaf_count_of(len(fragment)))
 
 
 def matches_record(record: FragmentRecord, fragment: Buffer) -> bool:

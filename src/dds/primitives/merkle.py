@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Sequence
 
 from dds.primitives.hashing import Buffer
+from dds.primitives.lanes import DIGEST_BYTES, hash_rows, split_digests
 
 _sha256 = hashlib.sha256
 EMPTY_ROOT = _sha256(b"").digest()  # RFC 9162: the root of no leaves
@@ -24,43 +25,42 @@ def node_hash(left: bytes, right: bytes) -> bytes:
     return _sha256(b"\x01" + left + right).digest()
 
 
+def leaf_level(data: Buffer, leaf_bytes: int) -> bytes:
+    """Hashes, end to end, of `data` cut into leaves of exactly `leaf_bytes`; the last is padded with zero bytes."""
+    rest = len(data) % leaf_bytes
+    last = bytes(data[-rest:]).ljust(leaf_bytes, b"\x00") if rest else b""
+    return hash_rows((data, last), leaf_bytes, b"\x00")
+
+
 def leaf_hashes(data: Buffer, leaf_bytes: int) -> list[bytes]:
-    """Hashes of `data` cut into leaves of exactly `leaf_bytes`; the last is padded with zero bytes (docs/spec/segments.md)."""
-    view = memoryview(data)
-    whole = len(view) // leaf_bytes * leaf_bytes
-    hashes = [_sha256(b"\x00" + view[at : at + leaf_bytes]).digest() for at in range(0, whole, leaf_bytes)]
-    if whole < len(view):
-        hashes.append(leaf_hash(bytes(view[whole:]).ljust(leaf_bytes, b"\x00")))
-    return hashes
+    return split_digests(leaf_level(data, leaf_bytes))
+
+
+class Tree:
+    """Over leaf hashes that lie end to end: hashed once for its root and any number of paths."""
+
+    def __init__(self, level: bytes) -> None:
+        self._levels: list[bytes] = []  # below the root, the leaves first
+        while len(level) > DIGEST_BYTES:
+            self._levels.append(level)
+            paired = hash_rows((level,), 2 * DIGEST_BYTES, b"\x01")
+            level = paired + level[2 * len(paired) :]
+        self.root = level or EMPTY_ROOT
+
+    def path(self, index: int) -> list[bytes]:
+        """Siblings from leaf `index` up to the root (levels where the node is promoted contribute none)."""
+        starts = [(index >> height ^ 1) * DIGEST_BYTES for height in range(len(self._levels))]
+        return [level[at : at + DIGEST_BYTES] for level, at in zip(self._levels, starts, strict=True) if at < len(level)]
 
 
 def root_of(hashes: Sequence[bytes]) -> bytes:
     """Root over leaf hashes."""
-    if not hashes:
-        return EMPTY_ROOT
-    level = list(hashes)
-    while len(level) > 1:
-        paired = [_sha256(b"\x01" + level[at] + level[at + 1]).digest() for at in range(0, len(level) - 1, 2)]
-        if len(level) % 2:
-            paired.append(level[-1])
-        level = paired
-    return level[0]
+    return Tree(b"".join(hashes)).root
 
 
 def path_of(hashes: Sequence[bytes], index: int) -> list[bytes]:
-    """Siblings from leaf `index` up to the root (levels where the node is promoted contribute none)."""
     assert 0 <= index < len(hashes)
-    path: list[bytes] = []
-    level = list(hashes)
-    while len(level) > 1:
-        sibling = index ^ 1
-        if sibling < len(level):
-            path.append(level[sibling])
-        paired = [node_hash(level[at], level[at + 1]) for at in range(0, len(level) - 1, 2)]
-        if len(level) % 2:
-            paired.append(level[-1])
-        level, index = paired, index // 2
-    return path
+    return Tree(b"".join(hashes)).path(index)
 
 
 def path_length(index: int, count: int) -> int:
@@ -74,13 +74,14 @@ def path_length(index: int, count: int) -> int:
 
 def verify_path(leaf: bytes, index: int, count: int, path: Sequence[bytes], root: bytes) -> bool:
     """Whether `leaf` (a leaf hash) stands at `index` of the tree of `count` leaves with `root`."""
-    if not 0 <= index < count or len(path) != path_length(index, count):
+    if not 0 <= index < count:
         return False
-    current, used = leaf, 0
-    while count > 1:
-        if index ^ 1 < count:
-            sibling = path[used]
-            used += 1
-            current = node_hash(sibling, current) if index & 1 else node_hash(current, sibling)
-        index, count = index // 2, (count + 1) // 2
-    return current == root
+    current, last = leaf, count - 1
+    for sibling in path:
+        if not last:
+            return False
+        while index == last and not index & 1:  # promoted
+            index = last = last >> 1
+        current = _sha256(b"\x01" + (sibling + current if index & 1 else current + sibling)).digest()
+        index, last = index >> 1, last >> 1
+    return not last and current == root

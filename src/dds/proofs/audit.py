@@ -13,7 +13,7 @@ from enum import Enum
 
 from dds.erasure.fragment_tree import leaf_range, verify_leaf
 from dds.primitives.errors import FormatError
-from dds.primitives.merkle import leaf_hash, path_of, root_of, verify_path
+from dds.primitives.merkle import leaf_hash, verify_path
 from dds.proofs.challenge import SegmentFacts, Target, spot_of
 from dds.wire.audit import LeafStatement, open_answer, open_message, open_statement, statement_digest
 from dds.wire.segment import EncodingRecord
@@ -79,18 +79,18 @@ def statement_of(encoding: EncodingRecord, target: Target, stored: bytes, path: 
     """What the holder of a fragment says of a leaf that it read; zero bytes that its store keeps behind the end are cut off."""
     record = encoding.records[target.stripe][target.index]
     first, behind = leaf_range(record.size, target.leaf)
-    hashes = [leaf_hash(each.pack()) for row in encoding.records for each in row]
+    tree = encoding.tree()
     position = sum(len(row) for row in encoding.records[: target.stripe]) + target.index
     return LeafStatement(
         encoding.segment_id,
-        root_of(hashes),
+        tree.root,
         target.index,
         target.stripe,
         target.leaf,
         stored[: behind - first],
         record.root,
         list(path),
-        path_of(hashes, position),
+        tree.path(position),
     )
 
 

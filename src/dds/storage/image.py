@@ -23,7 +23,8 @@ from typing import NamedTuple
 from dds.primitives.errors import CorruptError
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, FragmentRoot
-from dds.primitives.merkle import leaf_hashes, node_hash, root_of
+from dds.primitives.lanes import split_digests
+from dds.primitives.merkle import Tree, leaf_level
 from dds.primitives.units import KIB, LEAF_BYTES
 from dds.proofs.sealing import seal_key, seal_leaves, unseal_leaves
 from dds.storage.checksum import crc32
@@ -69,11 +70,10 @@ class Image:
 
 
 def build_image(data: Buffer) -> Image:
-    """Hash a fragment once and lay out its image. Costs about 1 ms for 1 MiB."""
+    """Hash a fragment once and lay out its image."""
     raw = data if isinstance(data, bytes) else bytes(data)
-    hashes = leaf_hashes(raw, LEAF_BYTES)
-    root = FragmentRoot(root_of(hashes))
-    return _laid_out(root, len(raw), b"".join(hashes), raw, b"")
+    hashes = leaf_level(raw, LEAF_BYTES)
+    return _laid_out(FragmentRoot(Tree(hashes).root), len(raw), hashes, raw, b"")
 
 
 def build_sealed(root: FragmentRoot, data: bytes, holder: bytes) -> Image:
@@ -84,7 +84,7 @@ def build_sealed(root: FragmentRoot, data: bytes, holder: bytes) -> Image:
     """
     assert len(holder) == ID_BYTES
     sealed = seal_leaves(seal_key(holder, root), data)
-    image = _laid_out(root, len(data), b"".join(leaf_hashes(data, LEAF_BYTES)), sealed, holder)
+    image = _laid_out(root, len(data), leaf_level(data, LEAF_BYTES), sealed, holder)
     whole = image.tables + image.data
     verify(lambda length, at: whole[at : at + length], root, len(data), deep=True)
     return image
@@ -138,7 +138,10 @@ def read_range(read: ReadAt, root: FragmentRoot, size: int, offset: int, length:
     Raises:
         CorruptError: a checksum fails, or the image is not this fragment's.
     """
-    head = _read_head(read, root, size)
+    return _read_plain(read, root, _read_head(read, root, size), offset, length)
+
+
+def _read_plain(read: ReadAt, root: FragmentRoot, head: _Head, offset: int, length: int) -> bytes:
     if not head.holder:
         return _read_stored(read, root, head, offset, length)
     first, last = offset // LEAF_BYTES, -(-(offset + length) // LEAF_BYTES)
@@ -177,12 +180,15 @@ def read_leaf_hashes(read: ReadAt, root: FragmentRoot, size: int) -> list[bytes]
     Raises:
         CorruptError
     """
-    head = _read_head(read, root, size)
+    return split_digests(_read_level(read, root, _read_head(read, root, size)))
+
+
+def _read_level(read: ReadAt, root: FragmentRoot, head: _Head) -> bytes:
     where = head.where
     raw = read(where.data_at - where.leaves_at, where.leaves_at)
     if len(raw) != where.data_at - where.leaves_at or crc32(raw) != head.leaves_crc:
         raise corrupt(root, "its leaf hashes fail their checksum")
-    return [raw[at : at + HASH_BYTES] for at in range(0, len(raw), HASH_BYTES)]
+    return raw
 
 
 def read_leaves(read: ReadAt, root: FragmentRoot, size: int, first: int, count: int) -> tuple[list[bytes], list[list[bytes]]]:
@@ -191,32 +197,14 @@ def read_leaves(read: ReadAt, root: FragmentRoot, size: int, first: int, count: 
     Raises:
         CorruptError
     """
-    levels = _levels(read_leaf_hashes(read, root, size))
-    if levels[-1] and levels[-1][0] != root:
+    head = _read_head(read, root, size)
+    tree = Tree(_read_level(read, root, head))
+    if tree.root != root:
         raise corrupt(root, "its leaf hashes do not give its root")
     start, stop = first * LEAF_BYTES, min(size, (first + count) * LEAF_BYTES)
-    raw = read_range(read, root, size, start, stop - start)
+    raw = _read_plain(read, root, head, start, stop - start)
     leaves = [raw[at : at + LEAF_BYTES] for at in range(0, len(raw), LEAF_BYTES)]
-    return leaves, [_path(levels, index) for index in range(first, first + count)]
-
-
-def _levels(hashes: list[bytes]) -> list[list[bytes]]:
-    """All levels of the tree of primitives.merkle, leaves first: hashed once for any number of paths."""
-    levels = [hashes]
-    while len(levels[-1]) > 1:
-        below = levels[-1]
-        level = [node_hash(below[at], below[at + 1]) for at in range(0, len(below) - 1, 2)]
-        levels.append(level + below[len(level) * 2 :])
-    return levels
-
-
-def _path(levels: list[list[bytes]], index: int) -> list[bytes]:
-    path = []
-    for level in levels[:-1]:
-        if index ^ 1 < len(level):
-            path.append(level[index ^ 1])
-        index //= 2
-    return path
+    return leaves, [tree.path(index) for index in range(first, first + count)]
 
 
 def verify(read: ReadAt, root: FragmentRoot, size: int, *, deep: bool) -> None:
@@ -225,9 +213,9 @@ def verify(read: ReadAt, root: FragmentRoot, size: int, *, deep: bool) -> None:
     Raises:
         CorruptError
     """
-    stored = read_leaf_hashes(read, root, size)
+    head = _read_head(read, root, size)
+    stored = _read_level(read, root, head)
     if not deep:
-        head = _read_head(read, root, size)
         _read_stored(read, root, head, 0, head.where.length - head.where.data_at)
-    elif leaf_hashes(read_range(read, root, size, 0, size), LEAF_BYTES) != stored or root_of(stored) != root:
+    elif leaf_level(_read_plain(read, root, head, 0, size), LEAF_BYTES) != stored or Tree(stored).root != root:
         raise corrupt(root, "its data does not give its root")

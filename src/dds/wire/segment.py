@@ -20,7 +20,8 @@ from dds.primitives.cid import CID, cid_from_bytes
 from dds.primitives.errors import FormatError, UnsupportedVersion
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import ID_BYTES, FragmentRoot, SegmentID, SegmentRoot
-from dds.primitives.merkle import leaf_hash, root_of
+from dds.primitives.lanes import hash_rows
+from dds.primitives.merkle import Tree
 from dds.primitives.units import (
     BLOCK_BYTES_MAX,
     K_MAX,
@@ -163,10 +164,16 @@ class EncodingRecord:
         return [(at, row[index]) for at, row in enumerate(self.records) if index < len(row)]
 
     def root(self) -> SegmentRoot:
-        return SegmentRoot(root_of([leaf_hash(record.pack()) for row in self.records for record in row]))
+        return SegmentRoot(self.tree().root)
+
+    def tree(self) -> Tree:
+        """Over all fragment records."""
+        return Tree(hash_rows((self._packed(),), FRAGMENT_RECORD_BYTES, b"\x00"))
+
+    def _packed(self) -> bytes:
+        return b"".join([record.pack() for row in self.records for record in row])
 
     def encode(self) -> bytes:
-        packed = b"".join(record.pack() for row in self.records for record in row)
         return encode(
             _EncodingPayload(
                 ENCODING_VERSION,
@@ -175,7 +182,7 @@ class EncodingRecord:
                 self.index_offset,
                 self.index_bytes,
                 list(self.stripes),
-                packed,
+                self._packed(),
             )
         )
 

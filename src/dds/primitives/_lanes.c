@@ -1,0 +1,261 @@
+/* SHA-256 (FIPS 180-4) of many messages of one length, side by side. lanes.py is its only caller, and does without it.
+ *
+ * One message cannot be hashed faster than its chain of rounds allows. Several fill the processor: two with the SHA
+ * extensions, eight in the registers of AVX2. No branch and no address depends on what is hashed.
+ */
+#define Py_LIMITED_API 0x030B0000
+#include <Python.h>
+#include <stdint.h>
+#include <string.h>
+
+enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 8, PREFIX_BYTES_MAX = 63, WITH_GIL_BYTES_MAX = 128 << 10 };
+
+typedef uint32_t State[8];
+
+typedef struct {
+    const char *name;
+    size_t lanes;
+    void (*compress)(State *states, const uint8_t *const *data, size_t blocks);
+} Kernel;
+
+static Kernel kernels[2]; /* that this processor runs, the fastest first */
+static Py_ssize_t kernel_count;
+
+static const State START = {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19};
+
+#if defined(__x86_64__) && defined(__GNUC__)
+#include <cpuid.h>
+#include <immintrin.h>
+
+static const uint32_t K[64] = {
+    0x428a2f98, 0x71374491, 0xb5c0fbcf, 0xe9b5dba5, 0x3956c25b, 0x59f111f1, 0x923f82a4, 0xab1c5ed5,
+    0xd807aa98, 0x12835b01, 0x243185be, 0x550c7dc3, 0x72be5d74, 0x80deb1fe, 0x9bdc06a7, 0xc19bf174,
+    0xe49b69c1, 0xefbe4786, 0x0fc19dc6, 0x240ca1cc, 0x2de92c6f, 0x4a7484aa, 0x5cb0a9dc, 0x76f988da,
+    0x983e5152, 0xa831c66d, 0xb00327c8, 0xbf597fc7, 0xc6e00bf3, 0xd5a79147, 0x06ca6351, 0x14292967,
+    0x27b70a85, 0x2e1b2138, 0x4d2c6dfc, 0x53380d13, 0x650a7354, 0x766a0abb, 0x81c2c92e, 0x92722c85,
+    0xa2bfe8a1, 0xa81a664b, 0xc24b8b70, 0xc76c51a3, 0xd192e819, 0xd6990624, 0xf40e3585, 0x106aa070,
+    0x19a4c116, 0x1e376c08, 0x2748774c, 0x34b0bcb5, 0x391c0cb3, 0x4ed8aa4a, 0x5b9cca4f, 0x682e6ff3,
+    0x748f82ee, 0x78a5636f, 0x84c87814, 0x8cc70208, 0x90befffa, 0xa4506ceb, 0xbef9a3f7, 0xc67178f2,
+};
+
+#define UNROLLED _Pragma("GCC unroll 64")
+#define LOAD(at) _mm_loadu_si128((const __m128i *)(at))
+#define BIG_ENDIAN_WORDS _mm_set_epi8(12, 13, 14, 15, 8, 9, 10, 11, 4, 5, 6, 7, 0, 1, 2, 3)
+
+__attribute__((target("sha,sse4.1"))) static void compress_sha(State *states, const uint8_t *const *data, size_t blocks)
+{
+    __m128i abef[2], cdgh[2], w[2][4];
+    UNROLLED for (int lane = 0; lane < 2; lane++) {
+        const uint32_t *s = states[lane];
+        abef[lane] = _mm_set_epi32(s[0], s[1], s[4], s[5]);
+        cdgh[lane] = _mm_set_epi32(s[2], s[3], s[6], s[7]);
+    }
+    for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {
+        const __m128i abef_before[2] = {abef[0], abef[1]}, cdgh_before[2] = {cdgh[0], cdgh[1]};
+        UNROLLED for (int i = 0; i < 16; i++) { /* four rounds each */
+            UNROLLED for (int lane = 0; lane < 2; lane++) {
+                __m128i *m = w[lane];
+                if (i < 4) {
+                    m[i] = _mm_shuffle_epi8(LOAD(data[lane] + at + 16 * i), BIG_ENDIAN_WORDS);
+                } else {
+                    __m128i early = _mm_sha256msg1_epu32(m[i % 4], m[(i + 1) % 4]);
+                    __m128i seventh = _mm_alignr_epi8(m[(i + 3) % 4], m[(i + 2) % 4], 4);
+                    m[i % 4] = _mm_sha256msg2_epu32(_mm_add_epi32(early, seventh), m[(i + 3) % 4]);
+                }
+                __m128i sum = _mm_add_epi32(m[i % 4], LOAD(K + 4 * i));
+                cdgh[lane] = _mm_sha256rnds2_epu32(cdgh[lane], abef[lane], sum);
+                abef[lane] = _mm_sha256rnds2_epu32(abef[lane], cdgh[lane], _mm_shuffle_epi32(sum, 0x0e));
+            }
+        }
+        UNROLLED for (int lane = 0; lane < 2; lane++) {
+            abef[lane] = _mm_add_epi32(abef[lane], abef_before[lane]);
+            cdgh[lane] = _mm_add_epi32(cdgh[lane], cdgh_before[lane]);
+        }
+    }
+    UNROLLED for (int lane = 0; lane < 2; lane++) {
+        _mm_storeu_si128((__m128i *)states[lane], _mm_shuffle_epi32(_mm_unpackhi_epi64(abef[lane], cdgh[lane]), 0xb1));
+        _mm_storeu_si128((__m128i *)(states[lane] + 4), _mm_shuffle_epi32(_mm_unpacklo_epi64(abef[lane], cdgh[lane]), 0xb1));
+    }
+}
+
+typedef uint32_t Words __attribute__((vector_size(32))); /* the same word of eight lanes */
+#define ROTR(x, n) ((x) >> (n) | (x) << (32 - (n)))
+
+/* Four words of each lane, from byte `at` on. */
+__attribute__((target("avx2"))) static inline void gather(Words *w, const uint8_t *const *data, size_t at)
+{
+    __m256i rows[4];
+    UNROLLED for (int lane = 0; lane < 4; lane++) {
+        __m256i both = _mm256_set_m128i(LOAD(data[lane + 4] + at), LOAD(data[lane] + at));
+        rows[lane] = _mm256_shuffle_epi8(both, _mm256_broadcastsi128_si256(BIG_ENDIAN_WORDS));
+    }
+    __m256i low01 = _mm256_unpacklo_epi32(rows[0], rows[1]), high01 = _mm256_unpackhi_epi32(rows[0], rows[1]);
+    __m256i low23 = _mm256_unpacklo_epi32(rows[2], rows[3]), high23 = _mm256_unpackhi_epi32(rows[2], rows[3]);
+    w[0] = (Words)_mm256_unpacklo_epi64(low01, low23);
+    w[1] = (Words)_mm256_unpackhi_epi64(low01, low23);
+    w[2] = (Words)_mm256_unpacklo_epi64(high01, high23);
+    w[3] = (Words)_mm256_unpackhi_epi64(high01, high23);
+}
+
+__attribute__((target("avx2"))) static void compress_avx2(State *states, const uint8_t *const *data, size_t blocks)
+{
+    Words s[8], w[16];
+    for (int i = 0; i < 64; i++)
+        s[i / 8][i % 8] = states[i % 8][i / 8];
+    for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {
+        Words a = s[0], b = s[1], c = s[2], d = s[3], e = s[4], f = s[5], g = s[6], h = s[7];
+        UNROLLED for (int i = 0; i < 16; i += 4)
+            gather(w + i, data, at + 4 * i);
+        UNROLLED for (int t = 0; t < 64; t++) {
+            if (t >= 16) {
+                Words x = w[(t - 15) % 16], y = w[(t - 2) % 16];
+                w[t % 16] += (ROTR(x, 7) ^ ROTR(x, 18) ^ x >> 3) + w[(t - 7) % 16] + (ROTR(y, 17) ^ ROTR(y, 19) ^ y >> 10);
+            }
+            Words t1 = h + (ROTR(e, 6) ^ ROTR(e, 11) ^ ROTR(e, 25)) + ((e & f) ^ (~e & g)) + K[t] + w[t % 16];
+            Words t2 = (ROTR(a, 2) ^ ROTR(a, 13) ^ ROTR(a, 22)) + (b ^ ((a ^ b) & (b ^ c)));
+            h = g, g = f, f = e, e = d + t1, d = c, c = b, b = a, a = t1 + t2;
+        }
+        s[0] += a, s[1] += b, s[2] += c, s[3] += d, s[4] += e, s[5] += f, s[6] += g, s[7] += h;
+    }
+    for (int i = 0; i < 64; i++)
+        states[i % 8][i / 8] = s[i / 8][i % 8];
+}
+
+static void find_kernels(void)
+{
+    unsigned a, b, c, d;
+    kernel_count = 0;
+    if (__get_cpuid_count(7, 0, &a, &b, &c, &d) && (b & bit_SHA) && __builtin_cpu_supports("sse4.1"))
+        kernels[kernel_count++] = (Kernel){"sha", 2, compress_sha};
+    if (__builtin_cpu_supports("avx2"))
+        kernels[kernel_count++] = (Kernel){"avx2", 8, compress_avx2};
+}
+#else
+static void find_kernels(void) {}
+#endif
+
+typedef struct {
+    const uint8_t *prefix;
+    size_t prefix_bytes, width;
+} Shape;
+
+/* One message for each lane; the first `wanted` digests are written. Only the first block and the padded end are copied. */
+static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *rows, size_t wanted, uint8_t *out)
+{
+    State states[LANES_MAX];
+    uint8_t copies[LANES_MAX][2 * BLOCK_BYTES];
+    const uint8_t *copied[LANES_MAX], *middle[LANES_MAX];
+    const size_t total = shape.prefix_bytes + shape.width, whole = total / BLOCK_BYTES, rest = total % BLOCK_BYTES;
+    const size_t first = whole ? BLOCK_BYTES - shape.prefix_bytes : shape.width;
+    const size_t end = rest + 9 <= BLOCK_BYTES ? BLOCK_BYTES : 2 * BLOCK_BYTES;
+
+    for (size_t lane = 0; lane < kernel->lanes; lane++) {
+        memcpy(states[lane], START, sizeof START);
+        memcpy(copies[lane], shape.prefix, shape.prefix_bytes);
+        memcpy(copies[lane] + shape.prefix_bytes, rows[lane], first);
+        copied[lane] = copies[lane];
+        middle[lane] = rows[lane] + first;
+    }
+    if (whole) {
+        kernel->compress(states, copied, 1);
+        kernel->compress(states, middle, whole - 1);
+    }
+    for (size_t lane = 0; lane < kernel->lanes; lane++) {
+        if (whole)
+            memcpy(copies[lane], rows[lane] + shape.width - rest, rest);
+        memset(copies[lane] + rest, 0, end - rest);
+        copies[lane][rest] = 0x80;
+        for (int i = 0; i < 8; i++)
+            copies[lane][end - 1 - i] = (uint8_t)((uint64_t)total * 8 >> 8 * i);
+    }
+    kernel->compress(states, copied, end / BLOCK_BYTES);
+    for (size_t i = 0; i < wanted * 8; i++, out += 4) {
+        uint32_t word = states[i / 8][i % 8];
+        out[0] = word >> 24, out[1] = word >> 16, out[2] = word >> 8, out[3] = word;
+    }
+}
+
+/* Every whole row of every buffer, in order. Lanes that are left over at the end repeat the first. */
+static void hash_buffers(const Kernel *kernel, Shape shape, const Py_buffer *buffers, Py_ssize_t count, uint8_t *out)
+{
+    const uint8_t *rows[LANES_MAX];
+    size_t filled = 0;
+    for (Py_ssize_t i = 0; i < count; i++) {
+        for (size_t row = 0; row < (size_t)buffers[i].len / shape.width; row++) {
+            rows[filled++] = (const uint8_t *)buffers[i].buf + row * shape.width;
+            if (filled == kernel->lanes) {
+                hash_lanes(kernel, shape, rows, filled, out);
+                out += filled * DIGEST_BYTES;
+                filled = 0;
+            }
+        }
+    }
+    if (filled) {
+        for (size_t lane = filled; lane < kernel->lanes; lane++)
+            rows[lane] = rows[0];
+        hash_lanes(kernel, shape, rows, filled, out);
+    }
+}
+
+static PyObject *hash_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *given, *prefix, *digests = NULL;
+    Py_ssize_t kernel, width, taken = 0, rows = 0;
+    if (!PyArg_ParseTuple(arguments, "nO!nS", &kernel, &PyTuple_Type, &given, &width, &prefix))
+        return NULL;
+    if (kernel < 0 || kernel >= kernel_count || width < 1 || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
+        return PyErr_Format(PyExc_ValueError, "no such kernel, width or prefix");
+    const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width};
+    const Py_ssize_t count = PyTuple_Size(given);
+    Py_buffer *buffers = PyMem_Calloc(count + 1, sizeof *buffers);
+    if (!buffers)
+        return PyErr_NoMemory();
+    while (taken < count) {
+        if (PyObject_GetBuffer(PyTuple_GetItem(given, taken), &buffers[taken], PyBUF_SIMPLE) < 0)
+            goto release;
+        Py_ssize_t more = buffers[taken++].len / width;
+        if (more > PY_SSIZE_T_MAX / DIGEST_BYTES - rows) {
+            PyErr_NoMemory();
+            goto release;
+        }
+        rows += more;
+    }
+    digests = PyBytes_FromStringAndSize(NULL, rows * DIGEST_BYTES);
+    if (digests) {
+        uint8_t *out = (uint8_t *)PyBytes_AsString(digests);
+        PyThreadState *thread = rows > WITH_GIL_BYTES_MAX / width ? PyEval_SaveThread() : NULL;
+        hash_buffers(&kernels[kernel], shape, buffers, count, out);
+        if (thread)
+            PyEval_RestoreThread(thread);
+    }
+release:
+    while (taken)
+        PyBuffer_Release(&buffers[--taken]);
+    PyMem_Free(buffers);
+    return digests;
+}
+
+static PyObject *list_kernels(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(nothing))
+{
+    PyObject *list = PyList_New(kernel_count);
+    for (Py_ssize_t i = 0; list && i < kernel_count; i++) {
+        PyObject *entry = Py_BuildValue("sn", kernels[i].name, (Py_ssize_t)kernels[i].lanes);
+        if (!entry || PyList_SetItem(list, i, entry) < 0)
+            Py_CLEAR(list);
+    }
+    return list;
+}
+
+static PyMethodDef methods[] = {
+    {"hash_rows", hash_rows, METH_VARARGS, NULL},
+    {"kernels", list_kernels, METH_NOARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_lanes", .m_size = -1, .m_methods = methods};
+
+PyMODINIT_FUNC PyInit__lanes(void)
+{
+    find_kernels();
+    return PyModule_Create(&definition);
+}

@@ -1,0 +1,55 @@
+"""SHA-256 of many rows of one length: side by side where the kernel was compiled (_lanes.c), else one by one, alike.
+
+A kernel is used only if it agrees with hashlib on this machine, so a compiler's mistake names no content wrongly.
+Source: docs/why/segments.md, "The code".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+from dds.primitives.hashing import Buffer
+
+DIGEST_BYTES: Final = 32
+
+
+class Kernel(NamedTuple):
+    name: str
+    lanes: int  # rows that it hashes at once
+    run: Callable[[tuple[Buffer, ...], int, bytes], bytes]
+
+
+def one_by_one(buffers: tuple[Buffer, ...], width: int, prefix: bytes) -> bytes:
+    rows = [view[at : at + width] for view in map(memoryview, buffers) for at in range(0, len(view) - width + 1, width)]
+    return b"".join([sha256(prefix + row if prefix else row).digest() for row in rows])
+
+
+def kernels() -> list[Kernel]:
+    """All that this installation and processor have, the fastest first."""
+    plain = Kernel("hashlib", 1, one_by_one)
+    try:
+        from dds.primitives._lanes import hash_rows as run
+        from dds.primitives._lanes import kernels as compiled
+    except ImportError:
+        return [plain]
+    return [*(Kernel(name, lanes, partial(run, number)) for number, (name, lanes) in enumerate(compiled())), plain]
+
+
+def first_sound(found: Sequence[Kernel]) -> Kernel:
+    probe = (bytes(range(256)) * 9,), 249, b"\x01"
+    return next(kernel for kernel in found if kernel.run(*probe) == one_by_one(*probe))
+
+
+KERNEL: Final = first_sound(kernels())
+
+
+def hash_rows(buffers: tuple[Buffer, ...], width: int, prefix: bytes = b"") -> bytes:
+    """SHA-256(prefix || row) of every whole row of `width` bytes in each buffer, end to end. A prefix has under 64 bytes."""
+    return KERNEL.run(buffers, width, prefix)
+
+
+def split_digests(digests: bytes) -> list[bytes]:
+    return [digests[at : at + DIGEST_BYTES] for at in range(0, len(digests), DIGEST_BYTES)]
