@@ -13,24 +13,21 @@ from __future__ import annotations
 
 import asyncio
 import re
+import ssl
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Final, Protocol, Self, TypeVar
-
-import aiohttp
-from aiohttp.http_exceptions import ContentLengthError
-from yarl import URL
+from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 from dds.primitives.errors import FormatError, InputError, PeerProtocolError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
-from dds.transport.bandwidth import PIECE_BYTES, Bandwidth
-from dds.transport.bodies import JOIN_BYTES_MAX, read_sized
+from dds.transport.answer import Answer
+from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
-from dds.transport.dialling import Address, AddressBook, Distance, NodeConnector, WayTo
-from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEADER_LINE_BYTES_MAX, ClientLimits, Traffic
+from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
+from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
+from dds.transport.lines import Lines
 from dds.transport.loop_faults import ignore_closed_connections
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
 from dds.transport.routes import NETWORK_HEADER, OCTETS
@@ -41,7 +38,8 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
-READ_AHEAD_BYTES: Final = 64 * KIB
+_NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
+_HEADER: Final = re.compile(r"[A-Za-z0-9-]+: [ -~]*")
 _PATH: Final = re.compile(r"/[!-~]*")
 
 
@@ -89,23 +87,14 @@ class PeerClient:
 
     async def __aenter__(self) -> Self:
         ignore_closed_connections(asyncio.get_running_loop())
-        self._session = aiohttp.ClientSession(
-            connector=NodeConnector(client_context(self._key), self._book, self._limits, self._distance),
-            timeout=aiohttp.ClientTimeout(total=None),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            headers={NETWORK_HEADER: self._network, "Accept-Encoding": "identity"},
-            skip_auto_headers=("User-Agent", "Accept"),
-            auto_decompress=False,
-            read_bufsize=READ_AHEAD_BYTES,
-            max_line_size=HEADER_LINE_BYTES_MAX,
-            max_field_size=HEADER_LINE_BYTES_MAX,
-        )
+        self._lines = Lines(Dialler(client_context(self._key), self._book, self._limits, self._distance).dial, self._limits)
+        self._turns = asyncio.Semaphore(self._limits.connections_max)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._session.close()
+        await self._lines.close()
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
         """Where to dial a node: (IPv4, IPv6 or host name, port), in order of preference; replaces what was known.
@@ -223,133 +212,100 @@ class PeerClient:
         timeout_s: float,
     ) -> tuple[int, bytes]:
         """Status (2xx) and body of the answer; every failure translated."""
-        if _PATH.fullmatch(path) is None:
-            raise InputError(f"not a path: {path[:80]!r}")
-        url = URL(peer.origin + path, encoded=True)
-        data = None if body is None else _Outgoing(body, self._bandwidth, peer.traffic)
+        head = _head(peer, method, path, headers, body)
         peer.traffic.requests += 1
         done = False
         try:
             async with asyncio.timeout(timeout_s):
                 if self._distance is not None:
                     await asyncio.sleep(self._distance(peer.node_id))
-                async with self._session.request(method, url, headers=headers, data=data, allow_redirects=False) as response:
-                    await self._check_head(peer, response)
-                    answer = await self._body(peer, response, max_bytes)
+                async with peer.turns, self._turns:
+                    answer = await self._ask(peer, head, body, max_bytes, fresh=False)
+                    if not answer.has_begun and method != "POST":  # the peer may have closed an idle line just then
+                        answer = await self._ask(peer, head, body, max_bytes, fresh=True)
+            self._check(peer, answer)
             done = True
-            return response.status, answer
-        except TimeoutError as error:
-            raise _timeout(peer, error, timeout_s) from None
-        except aiohttp.ClientError as error:
-            raise _translated(peer, error) from None
+            return answer.status, answer.body()
+        except TimeoutError:
+            raise PeerTimeout(f"no whole answer within {timeout_s:g} s", peer=peer.text) from None
         finally:
             peer.traffic.failures += not done
 
-    async def _check_head(self, peer: _Peer, response: aiohttp.ClientResponse) -> None:
-        if response.headers.get("Content-Encoding", "identity") != "identity":
-            raise PeerProtocolError("the answer has a content encoding", peer=peer.text)
-        if not 200 <= response.status < 300:
-            raise await self._refusal(peer, response)
-        if response.headers.get(NETWORK_HEADER) != self._network:
-            raise PeerProtocolError("the peer belongs to another network", peer=peer.text)
-
-    async def _refusal(self, peer: _Peer, response: aiohttp.ClientResponse) -> PeerRefused:
+    async def _ask(self, peer: _Peer, head: bytes, body: bytes | memoryview | None, max_bytes: int, *, fresh: bool) -> Answer:
         try:
-            reply = decode(await self._body(peer, response, ERROR_BODY_BYTES_MAX), ErrorReply)
-        except (PeerProtocolError, FormatError):
-            reply = ErrorReply(f"http-{response.status}", f"refused with status {response.status}")
-        return PeerRefused(reply.message, peer=peer.text, status=response.status, remote_code=reply.code, hint=reply.hint)
-
-    async def _body(self, peer: _Peer, response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
-        """The whole body; more than `max_bytes`, announced or not, is a fault of the peer."""
-        content = response.content
-        declared = response.content_length
+            line = await self._lines.take(peer.node_id, fresh=fresh)
+        except (OSError, UnicodeError) as error:  # the latter: a host name that DNS cannot spell
+            raise _unreachable(peer, error) from None
+        answer = Answer(max_bytes)
         try:
-            if declared is not None and declared > max_bytes:
-                raise _too_much(peer, max_bytes)
-            if declared and self._bandwidth.down.is_open:
-                return await read_sized(content, declared)
-            pieces: list[bytes] = []
-            size = 0
-            while piece := await content.readany():
-                size += len(piece)
-                if size > max_bytes:
-                    raise _too_much(peer, max_bytes)
-                pieces.append(piece)
-                await self._bandwidth.down.take(len(piece))
-            return b"".join(pieces)
+            await line.exchange(head, body or b"", answer, self._bandwidth, peer.traffic)
         finally:
-            peer.traffic.received_bytes += content.total_bytes
+            self._lines.give_back(peer.node_id, line)
+        return answer
+
+    def _check(self, peer: _Peer, answer: Answer) -> None:
+        if not (answer.is_whole or answer.fault):
+            why = "went away in the middle of an answer" if answer.has_begun else "cannot be reached: it hung up"
+            raise PeerUnreachable(why, peer=peer.text)
+        if answer.status and not answer.is_success:
+            raise _refusal(peer, answer)
+        if answer.fault:
+            raise PeerProtocolError(answer.fault[:200], peer=peer.text)
+        if answer.headers.get(_NETWORK_NAME) != self._network.encode():
+            raise PeerProtocolError("the peer belongs to another network", peer=peer.text)
 
     def _peer(self, node_id: NodeID) -> _Peer:
         peer = self._peers.get(node_id)
         if peer is None:
-            peer = self._peers[node_id] = _Peer(node_id, id_text(node_id), "https://" + host_name(node_id))
+            usual = _header_lines({"Host": host_name(node_id), NETWORK_HEADER: self._network, "Accept-Encoding": "identity"})
+            turns = asyncio.Semaphore(self._limits.connections_per_peer_max)
+            peer = self._peers[node_id] = _Peer(node_id, id_text(node_id), usual, turns, Traffic())
             if len(self._peers) > self._limits.peers_max:
                 self._forgotten.add(self._peers.pop(next(iter(self._peers))).traffic)
         return peer
 
 
-@dataclass(slots=True)
-class _Peer:
+class _Peer(NamedTuple):
     """What is worth keeping about a peer; base32 in Python costs more than the rest of a request's preparation."""
 
     node_id: NodeID
     text: str
-    origin: str
-    traffic: Traffic = field(default_factory=Traffic)
+    headers: str  # of every request
+    turns: asyncio.Semaphore
+    traffic: Traffic
 
 
-class _Outgoing(aiohttp.Payload):
-    """A request body that is written in one go, or in pieces when there is a cap, and counted as it is written."""
-
-    def __init__(self, body: bytes | memoryview, bandwidth: Bandwidth, traffic: Traffic) -> None:
-        super().__init__(body, content_type=OCTETS)
-        self._body = body
-        self._gate = bandwidth.up
-        self._traffic = traffic
-        self._size = len(body)
-
-    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
-        return bytes(self._body).decode(encoding, errors)
-
-    async def write(self, writer: aiohttp.abc.AbstractStreamWriter) -> None:
-        if self._gate.is_open:
-            self._traffic.sent_bytes += len(self._body)
-            if len(self._body) > JOIN_BYTES_MAX:
-                writer.send_headers()  # else they are joined with the body, which is copied for it
-            await writer.write(self._body)
-            return
-        view = memoryview(self._body)
-        for start in range(0, len(view), PIECE_BYTES):
-            piece = view[start : start + PIECE_BYTES]
-            await self._gate.take(len(piece))
-            self._traffic.sent_bytes += len(piece)
-            await writer.write(piece)
-            await writer.drain()
+def _head(peer: _Peer, method: str, path: str, headers: Mapping[str, str] | None, body: bytes | memoryview | None) -> bytes:
+    if _PATH.fullmatch(path) is None:
+        raise InputError(f"not a path: {path[:80]!r}")
+    sized = "" if body is None else f"Content-Type: {OCTETS}\r\nContent-Length: {len(body)}\r\n"
+    return f"{method} {path} HTTP/1.1\r\n{peer.headers}{_header_lines(headers) if headers else ''}{sized}\r\n".encode()
 
 
-def _timeout(peer: _Peer, error: TimeoutError, timeout_s: float) -> PeerTimeout | PeerUnreachable:
-    if isinstance(error, aiohttp.ConnectionTimeoutError):
+def _header_lines(headers: Mapping[str, str]) -> str:
+    lines = [f"{name}: {value}" for name, value in headers.items()]
+    for line in lines:
+        if _HEADER.fullmatch(line) is None:
+            raise InputError(f"not a header: {line[:80]!r}")
+    return "\r\n".join(lines) + "\r\n"
+
+
+def _refusal(peer: _Peer, answer: Answer) -> PeerRefused:
+    try:
+        reply = decode(answer.body() if answer.is_whole else b"", ErrorReply)
+    except FormatError:
+        reply = ErrorReply(f"http-{answer.status}", f"refused with status {answer.status}")
+    return PeerRefused(reply.message, peer=peer.text, status=answer.status, remote_code=reply.code, hint=reply.hint)
+
+
+def _unreachable(peer: _Peer, error: Exception) -> PeerUnreachable:
+    """Why no connection was made. Somebody else answering at a node's address is not the node's fault."""
+    if isinstance(error, TimeoutError) and error.errno is None:
         return PeerUnreachable("no connection in time", peer=peer.text, silent=True)
-    return PeerTimeout(f"no whole answer within {timeout_s:g} s", peer=peer.text)
-
-
-def _translated(peer: _Peer, error: aiohttp.ClientError) -> PeerUnreachable | PeerProtocolError:
-    """Whose fault a failure is. Somebody else answering at a node's address is not the node's fault."""
-    if isinstance(error, aiohttp.ClientSSLError):
+    if isinstance(error, ssl.SSLError):
         return PeerUnreachable("what answers there has not this node's key", peer=peer.text, detail=str(error)[:200])
-    if isinstance(error, aiohttp.ClientPayloadError) and isinstance(error.__cause__, ContentLengthError):
-        return PeerUnreachable("went away in the middle of an answer", peer=peer.text)
-    if isinstance(error, aiohttp.ClientPayloadError | aiohttp.ClientResponseError):
-        return PeerProtocolError(f"the answer is not HTTP as it should be: {error}"[:200], peer=peer.text)
-    cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
-    if is_out_of_files(cause):  # ours, whoever was asked
-        found = PeerUnreachable(f"cannot be reached: {cause}"[:200], peer=peer.text, hint=OPEN_FILES_HINT)
+    if is_out_of_files(error):  # ours, whoever was asked
+        found = PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, hint=OPEN_FILES_HINT)
         found.fields[OUT_OF_FILES] = True
         return found
-    return PeerUnreachable(f"cannot be reached: {cause}"[:200], peer=peer.text)
-
-
-def _too_much(peer: _Peer, max_bytes: int) -> PeerProtocolError:
-    return PeerProtocolError(f"the answer is larger than {max_bytes} bytes", peer=peer.text)
+    return PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text)

@@ -12,19 +12,14 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
-
-import aiohttp
+from typing import Final
 
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
-from dds.transport.certificate import parse_host_name
-from dds.transport.limits import ClientLimits
+from dds.transport.certificate import host_name
+from dds.transport.limits import TLS_CLOSE_TIMEOUT_S, ClientLimits
+from dds.transport.lines import Line
 from dds.transport.race import first_of
-
-if TYPE_CHECKING:
-    from aiohttp.client_proto import ResponseHandler
-    from aiohttp.tracing import Trace
 
 Address = tuple[str, int]
 WayTo = Callable[[NodeID], Awaitable["Address | None"]]  # another address for a node, behind which a tunnel lies
@@ -58,28 +53,17 @@ class AddressBook:
         return self._addresses.get(node_id, ())
 
 
-class NodeConnector(aiohttp.TCPConnector):
-    """aiohttp's pool of connections, each to a `<NodeID>.dds.invalid`."""
-
+class Dialler:
     def __init__(self, context: ssl.SSLContext, book: AddressBook, limits: ClientLimits, distance: Distance | None) -> None:
-        super().__init__(
-            ssl=context,
-            limit=limits.connections_max,
-            limit_per_host=limits.connections_per_peer_max,
-            keepalive_timeout=limits.idle_timeout_s,
-        )
         self._context, self._book, self._distance = context, book, distance
         self._patience_s = limits.connect_timeout_s
 
-    async def _create_connection(
-        self,
-        req: aiohttp.ClientRequest,
-        traces: list[Trace],
-        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp's own
-    ) -> ResponseHandler:
-        """What aiohttp's connectors differ in."""
-        name = req.connection_key.host
-        node = parse_host_name(name)
+    async def dial(self, node: NodeID) -> Line:
+        """
+        Raises:
+            OSError: a TimeoutError without a number where the node is silent; an SSLError where another answers.
+        """
+        name = host_name(node)
         if self._distance is not None:
             await asyncio.sleep(CONNECTING_ROUND_TRIPS * self._distance(node))
         tunnel = await self._book.way_to(node) if self._book.way_to is not None else None
@@ -90,33 +74,20 @@ class NodeConnector(aiohttp.TCPConnector):
             pauses_s.append(TUNNEL_S)
         patience_s = self._patience_s + (TUNNEL_S if tunnel is not None else 0)  # a tunnel has as much time as an address
         if not attempts:
-            raise aiohttp.ClientConnectorError(req.connection_key, OSError("no address of this node is known"))
-        try:
-            async with asyncio.timeout(patience_s):
-                return await first_of(attempts, pauses_s, _close)
-        except ssl.CertificateError as error:
-            raise aiohttp.ClientConnectorCertificateError(req.connection_key, error) from None
-        except ssl.SSLError as error:
-            raise aiohttp.ClientConnectorSSLError(req.connection_key, error) from None
-        except TimeoutError as error:
-            if error.errno is None:
-                raise  # ours
-            raise aiohttp.ClientConnectorError(req.connection_key, error) from None
-        except OSError as error:
-            raise aiohttp.ClientConnectorError(req.connection_key, error) from None
+            raise OSError("no address of this node is known")
+        async with asyncio.timeout(patience_s):
+            return await first_of(attempts, pauses_s, Line.close)
 
-    async def _reach(self, name: str, address: Address) -> ResponseHandler:
+    async def _reach(self, name: str, address: Address) -> Line:
         """The node itself at an address: an IP address, or a host name that may stand for several."""
         host, port = address
-        found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
         attempts = [partial(self._shake_hands, name, each, port) for each in hosts]
-        return await first_of(attempts, [NEXT_ADDRESS_S] * len(hosts), _close)
+        return await first_of(attempts, [NEXT_ADDRESS_S] * len(hosts), Line.close)
 
-    async def _shake_hands(self, name: str, host: str, port: int) -> ResponseHandler:
-        made = await self._loop.create_connection(self._factory, host, port, ssl=self._context, server_hostname=name)
-        return made[1]
-
-
-def _close(connection: ResponseHandler) -> None:
-    connection.close()
+    async def _shake_hands(self, name: str, host: str, port: int) -> Line:
+        _, line = await asyncio.get_running_loop().create_connection(
+            Line, host, port, ssl=self._context, server_hostname=name, ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S
+        )
+        return line

@@ -16,11 +16,10 @@ from typing import Final
 
 from dds.primitives.errors import ConfigError
 from dds.transport.connections import Connection, ConnectionTable
-from dds.transport.limits import ServerCounters, ServerLimits
+from dds.transport.limits import TLS_CLOSE_TIMEOUT_S, ServerCounters, ServerLimits
 
 BACKLOG: Final = 256
 SWEEP_S: Final = 0.5
-TLS_CLOSE_TIMEOUT_S: Final = 1.0
 OUT_OF_FILES_PAUSE_S: Final = 0.1
 _OUT_OF: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 

@@ -20,6 +20,8 @@ async def first_of(
     Raises:
         what the last one raised, where all have failed.
     """
+    if len(attempts) == 1:
+        return await attempts[0]()
     tasks: list[asyncio.Future[T]] = []
     winner: asyncio.Future[T] | None = None
     try:

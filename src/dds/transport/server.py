@@ -26,9 +26,9 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.transport.bandwidth import PIECE_BYTES, Bandwidth
-from dds.transport.bodies import JOIN_BYTES_MAX, BodyRoom, read_sized
+from dds.transport.bodies import BodyRoom, read_sized
 from dds.transport.connections import Connection, Phase
-from dds.transport.limits import HEADER_LINE_BYTES_MAX, HEADERS_MAX, ServerCounters, ServerLimits
+from dds.transport.limits import HEADER_LINE_BYTES_MAX, HEADERS_MAX, JOIN_BYTES_MAX, ServerCounters, ServerLimits
 from dds.transport.listener import Listener
 from dds.transport.routes import NETWORK_HEADER, Body, Request, Response, Route, RouteTable, error_response, refusal
 from dds.transport.tls import peer_of, server_context

@@ -1,0 +1,136 @@
+"""One HTTP answer as its bytes come, within bounds. The parser is llhttp, by httptools; nothing here does I/O.
+
+Decides where an answer ends and whether another may follow it. Does not decide what a status or a header means (client.py).
+Source: RFC 9112, section 6.3.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
+
+from dds.primitives.units import KIB
+from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEADER_LINE_BYTES_MAX, HEADERS_MAX
+
+HEAD_BYTES_MAX: Final = 16 * KIB  # with the interim answers before it
+CHUNKED_FACTOR_MAX: Final = 6  # bytes that come for each of a body, where every one is a chunk
+HEAD_END: Final = b"\r\n\r\n"
+NOT_HTTP: Final = "the answer is not HTTP as it should be"
+
+
+class Answer:
+    """`feed` it until it `is_over`. Then it `is_whole`, or has a `fault` of the peer, or neither: the peer went away."""
+
+    def __init__(self, max_bytes: int) -> None:
+        """`max_bytes`: of the body of a success."""
+        self.status = 0  # until its head has come
+        self.headers: dict[bytes, bytes] = {}  # names in lower case
+        self.size = 0  # of the body so far
+        self.is_whole = self.may_go_on = self.has_begun = False
+        self.fault = ""
+        self._parser: HttpResponseParser | None = HttpResponseParser(self)  # type: ignore[arg-type]  # callbacks are optional
+        self._max_bytes, self._room = max_bytes, HEAD_BYTES_MAX
+        self._head = b""
+        self._declared: int | None = None
+        self._pieces: list[bytes] = []
+
+    @property
+    def is_over(self) -> bool:
+        return self._parser is None
+
+    @property
+    def is_success(self) -> bool:
+        return 200 <= self.status < 300
+
+    def body(self) -> bytes:
+        return b"".join(self._pieces)
+
+    def feed(self, data: bytes) -> None:
+        self.has_begun = True
+        while data and not (self.status or self.is_over):
+            data = self._take_head(data)
+        if not data:
+            return
+        if self.is_over:
+            self.may_go_on = False  # nobody asked for that
+        elif self._declared is None:
+            self._parse(data)
+        else:  # past the parser, which would copy it
+            left = self._declared - self.size
+            self.may_go_on &= len(data) <= left
+            self.on_body(data[:left])
+            if self.size == self._declared:
+                self.on_message_complete()
+
+    def end(self) -> None:
+        """No more comes."""
+        if self.status and self._declared is None and not self.is_over:
+            if b"transfer-encoding" in self.headers:
+                self._fail(f"{NOT_HTTP}: its chunks do not end")
+            self.on_message_complete()
+        self._parser, self.may_go_on = None, False
+
+    def _take_head(self, data: bytes) -> bytes:
+        """What lies behind it."""
+        data, seen = self._head + data, len(self._head)
+        head, end, rest = data.partition(HEAD_END)
+        self._head = b"" if end else data
+        self._parse((head + end)[seen:])
+        return rest
+
+    def _parse(self, data: bytes) -> None:
+        assert self._parser is not None
+        data, excess = data[: self._room], len(data) > self._room
+        self._room -= len(data)
+        try:
+            self._parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            self._fail(f"{NOT_HTTP}: {error}")
+        if excess:
+            self._fail(f"{NOT_HTTP}: its head or its framing is too long")
+
+    def _fail(self, fault: str) -> None:
+        if not self.is_over:
+            self.fault = fault
+        self._parser, self.may_go_on = None, False
+
+    def _check_size(self, size: int) -> None:
+        if size > self._max_bytes:
+            self._fail(f"the answer is larger than {self._max_bytes} bytes")
+
+    # -- called by the parser, also for what follows an answer that is over ---------------------------------------------------
+
+    def on_message_begin(self) -> None:
+        self.may_go_on = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if len(self.headers) >= HEADERS_MAX or len(name) + len(value) > HEADER_LINE_BYTES_MAX:
+            self._fail(f"{NOT_HTTP}: too many headers, or too long")
+        elif not self.status:
+            self.headers.setdefault(name.lower(), value.strip())
+
+    def on_headers_complete(self) -> None:
+        if self._parser is None or self._parser.get_status_code() < 200:
+            if not self.status:
+                self.headers.clear()
+            return
+        self.status, self.may_go_on = self._parser.get_status_code(), self._parser.should_keep_alive()
+        if not self.is_success:
+            self._max_bytes = ERROR_BODY_BYTES_MAX
+        self._room += CHUNKED_FACTOR_MAX * self._max_bytes
+        if self.headers.get(b"content-encoding", b"identity") != b"identity":
+            self._fail("the answer has a content encoding")
+        if b"content-length" in self.headers:
+            self._declared = int(self.headers[b"content-length"])
+            self._check_size(self._declared)
+
+    def on_body(self, piece: bytes) -> None:
+        if not self.is_over:
+            self.size += len(piece)
+            self._pieces.append(piece)
+            self._check_size(self.size)
+
+    def on_message_complete(self) -> None:
+        if self.status and not self.is_over:
+            self._parser, self.is_whole = None, True

@@ -1,0 +1,168 @@
+"""A client's connections: one request at a time on each, kept a while for the next one.
+
+Decides how many there are and which is used. Does not decide how one is made (dialling.py) nor what is asked (client.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import cast
+
+from dds.primitives.ids import NodeID
+from dds.transport.answer import Answer
+from dds.transport.bandwidth import PIECE_BYTES, Bandwidth, Gate
+from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
+
+
+class Line(asyncio.Protocol):
+    """One connection. It is closed unless an exchange ends so that another can follow."""
+
+    def __init__(self) -> None:
+        self.is_open = False
+        self.idle_since_s = 0.0
+        self._answer: Answer | None = None
+        self._news = asyncio.Event()
+        self._is_full = self._is_paced = False
+
+    async def exchange(self, head: bytes, body: bytes | memoryview, answer: Answer, caps: Bandwidth, traffic: Traffic) -> None:
+        """Send a request, and fill `answer` until it is over."""
+        self._answer, self._is_paced, is_clean = answer, not caps.down.is_open, False
+        try:
+            if self.is_open:
+                is_sent = await self._send(head, body, answer, caps.up, traffic)
+                await self._receive(answer, caps.down)
+                is_clean = is_sent and answer.may_go_on and (answer.is_success or len(body) <= JOIN_BYTES_MAX)
+        finally:
+            traffic.received_bytes += answer.size
+            self._answer = None
+            if not is_clean:
+                answer.end()
+                self.close()
+
+    async def _send(self, head: bytes, body: bytes | memoryview, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
+        """Whether all of it went out before the answer came."""
+        if gate.is_open:
+            traffic.sent_bytes += len(body)
+            self._transport.writelines((head + body,) if len(body) <= JOIN_BYTES_MAX else (head, body))
+            return True
+        self._transport.write(head)
+        for start in range(0, len(body), PIECE_BYTES):
+            piece = memoryview(body)[start : start + PIECE_BYTES]
+            await gate.take(len(piece))
+            while self._is_full and not answer.is_over:
+                await self._wait()
+            if answer.is_over:
+                return False
+            traffic.sent_bytes += len(piece)
+            self._transport.write(piece)
+        return True
+
+    async def _receive(self, answer: Answer, gate: Gate) -> None:
+        passed = 0
+        while True:
+            while self._is_paced and passed < answer.size:
+                count = min(answer.size - passed, PIECE_BYTES)
+                await gate.take(count)
+                passed += count
+            if self._is_paced and self.is_open:
+                self._transport.resume_reading()
+            if answer.is_over:
+                return
+            await self._wait()
+
+    async def _wait(self) -> None:
+        self._news.clear()
+        await self._news.wait()
+
+    def close(self, *, at_once: bool = False) -> None:
+        """`at_once`: without TLS's farewell, for which the loop would have to go on."""
+        if self.is_open:
+            self.is_open = False
+            (self._transport.abort if at_once or self._is_full else self._transport.close)()
+        if self._answer is not None:
+            self._answer.end()
+        self._news.set()
+
+    # -- called by the event loop -------------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport, self.is_open = cast("asyncio.Transport", transport), True
+
+    def data_received(self, data: bytes) -> None:
+        answer = self._answer
+        if answer is None:  # nobody asked
+            self.close()
+            return
+        answer.feed(data)
+        if answer.is_over:
+            self._news.set()
+        elif self._is_paced:
+            self._transport.pause_reading()
+            self._news.set()
+
+    def eof_received(self) -> None:
+        self.connection_lost(None)  # the transport closes itself
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.is_open = False
+        self.close()
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+
+    def resume_writing(self) -> None:
+        self._is_full = False
+        self._news.set()
+
+
+class Lines:
+    """Those of one client. Pair `take` with `give_back`."""
+
+    def __init__(self, dial: Callable[[NodeID], Awaitable[Line]], limits: ClientLimits) -> None:
+        self._dial, self._limits = dial, limits
+        self._idle: dict[NodeID, list[Line]] = {}  # the latest last
+        self._taken: set[Line] = set()
+        self._sweeping: asyncio.TimerHandle | None = None
+        self._is_closed = False
+
+    async def take(self, node: NodeID, *, fresh: bool = False) -> Line:
+        """Raises what dialling does, and ConnectionError after `close`."""
+        idle, line = self._idle.get(node, []), None
+        while idle and not fresh and (line is None or not line.is_open):
+            line = idle.pop()
+        if (line is None or not line.is_open) and not self._is_closed:
+            line = await self._dial(node)
+        if line is None or self._is_closed:
+            if line is not None:
+                line.close()
+            raise ConnectionError("this client is closed")
+        self._taken.add(line)
+        return line
+
+    def give_back(self, node: NodeID, line: Line) -> None:
+        self._taken.discard(line)
+        if line.is_open:
+            loop = asyncio.get_running_loop()
+            line.idle_since_s = loop.time()
+            self._idle.setdefault(node, []).append(line)
+            self._sweeping = self._sweeping or loop.call_later(self._limits.idle_timeout_s, self._sweep)
+
+    def _sweep(self) -> None:
+        """A line is closed between one and two idle times after its last use."""
+        loop = asyncio.get_running_loop()
+        for lines in self._idle.values():
+            for line in lines:
+                if loop.time() - line.idle_since_s >= self._limits.idle_timeout_s:
+                    line.close()
+        self._idle = {node: left for node, lines in self._idle.items() if (left := [each for each in lines if each.is_open])}
+        self._sweeping = loop.call_later(self._limits.idle_timeout_s, self._sweep) if self._idle else None
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+        for line in [*self._taken, *(line for lines in self._idle.values() for line in lines)]:
+            line.close(at_once=True)
+        self._idle.clear()
+        await asyncio.sleep(0)  # sockets are closed in the loop's next turn
