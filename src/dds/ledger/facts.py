@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol, cast
 
-from dds.ledger.inventory import find_held, inventory_root, locate, new_assignments, total_leaves
+from dds.ledger.inventory import find_held, inventory_root, locate, new_assignments, page_id, total_leaves
 from dds.ledger.records import (
     CHAIN,
     EPOCHS,
     NODES,
+    PAGES,
     PARAMS,
     SEGMENTS,
     UPGRADE,
@@ -108,20 +109,22 @@ def asked_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     Raises:
         NotLoaded: by `Entries` only, naming as many entries as can be named at once.
     """
-    chain, record, params, node = each(
+    chain, record, params, node, total, news, _ = each(
         lambda: reader.find(CHAIN),
         lambda: reader.find(EPOCHS, number_key(epoch)),
         lambda: reader.find(PARAMS),
         lambda: reader.find(NODES, number_key(number)),
+        lambda: total_leaves(reader, number),
+        lambda: new_assignments(reader, number),
+        lambda: reader.find(PAGES, page_id(number)),  # every leaf is found from it: one request less
     )
     if chain is None or chain.epoch != epoch or record is None or params is None or node is None:
         return None
-    total = total_leaves(reader, number)
     if not total or not was_audited(record, number):
         return None
     seed = audit_seed(record.beacon, node.node_id, inventory_root(reader, number))
     drawn = [_drawn(reader, number, epoch, leaf) for leaf in drawn_leaves(seed, total, params.audit_leaves)]
-    fresh = [_fresh(reader, number, epoch, seed, *new) for new in new_assignments(reader, number)]
+    fresh = [_fresh(reader, number, epoch, seed, *new) for new in news]
     found = [spot for spot in each(*drawn, *fresh) if spot is not None]
     segments = {target.segment_id: facts for target, facts in found}
     targets = tuple(sorted({target for target, _ in found}))

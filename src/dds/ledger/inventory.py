@@ -36,6 +36,7 @@ EMPTY_ROOT: Final = bytes(32)
 CHUNK_ITEMS: Final = 64  # of a queue, in one entry
 
 _HEAD: Final = struct.Struct(">QQ32s")
+_NIBBLES: Final = bytes.maketrans(b"0123456789abcdef", bytes(range(16)))
 _ENTRY: Final = struct.Struct(">32sHIQ")
 _CHILD: Final = struct.Struct(">IQ32s")
 _NEW: Final = struct.Struct(">32sH")
@@ -116,15 +117,15 @@ def locate(reader: Reader, number: int, leaf: int) -> tuple[bytes, int, int]:
         page = _page(reader, number, path)
         if page[:1] == _LEAF:
             break
-        for nibble, child in enumerate(_children(page)):
-            if leaf < child.leaves:
+        for nibble, (_, leaves, _) in enumerate(_CHILD.iter_unpack(page[1:])):
+            if leaf < leaves:
                 path += bytes((nibble,))
                 break
-            leaf -= child.leaves
-    for held in _entries(page):
-        if leaf < held.leaves:
-            return held.segment_id, held.index, leaf
-        leaf -= held.leaves
+            leaf -= leaves
+    for segment_id, index, leaves, _ in _ENTRY.iter_unpack(page[1:]):
+        if leaf < leaves:
+            return segment_id, index, leaf
+        leaf -= leaves
     raise AssertionError("a page's sums are its entries'")
 
 
@@ -133,7 +134,7 @@ def find_held(reader: Reader, number: int, segment_id: bytes, index: int) -> Hel
     path, way = b"", _nibbles(_digest(segment_id, index))
     while (page := _page(reader, number, path))[:1] == _INNER:
         path += bytes((way[len(path)],))
-    return next((held for held in _entries(page) if (held.segment_id, held.index) == (segment_id, index)), None)
+    return next((Held(*entry) for entry in _ENTRY.iter_unpack(page[1:]) if entry[0] == segment_id and entry[1] == index), None)
 
 
 def new_assignments(reader: Reader, number: int) -> tuple[tuple[bytes, int], ...]:
@@ -180,7 +181,7 @@ def _entries(page: bytes) -> Iterator[Held]:
 
 
 def _nibbles(digest: bytes) -> bytes:
-    return bytes(nibble for byte in digest for nibble in (byte >> 4, byte & 15))
+    return digest.hex().encode().translate(_NIBBLES)
 
 
 # -- announcing changes -----------------------------------------------------------------------------------------------------

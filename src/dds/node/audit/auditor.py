@@ -20,7 +20,7 @@ from functools import partial
 from itertools import groupby
 from typing import Final
 
-from dds.ledger.facts import Reader, each
+from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, number_key
 from dds.ledger.scans import challenge_of
 from dds.node.audit.scanning import Scan
@@ -209,11 +209,11 @@ def spread(beacon: bytes, node_id: bytes) -> float:
 def _own_part(reader: Reader, node_id: bytes, epoch: int) -> tuple[Asked, list[NodeID]] | None:
     """What we are asked, and the witnesses; None: nothing, or nobody to tell."""
     mine, record = each(lambda: reader.find(NUMBERS, node_id), lambda: reader.find(EPOCHS, number_key(epoch)))
-    asked = None if mine is None or record is None else challenge_of(reader, mine.number, epoch)
-    if asked is None:
+    if mine is None or record is None or not was_audited(record, mine.number):
         return None
-    members = each(*(_node_look(reader, number) for number in record.committee))
-    return asked, [NodeID(node.node_id) for node in members if node is not None]
+    looks = [_node_look(reader, number) for number in record.committee]
+    asked, *members = each(lambda: challenge_of(reader, mine.number, epoch), *looks)
+    return None if asked is None else (asked, [NodeID(node.node_id) for node in members if node is not None])
 
 
 def _node_look(reader: Reader, number: int) -> Callable[[], object]:

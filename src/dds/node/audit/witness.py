@@ -22,10 +22,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, assert_never
 
-from dds.ledger.facts import Entries, Reader, each, was_audited
+from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
-from dds.ledger.scans import challenge_of
+from dds.node.audit.challenges import Challenges
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import id_text
@@ -66,7 +66,6 @@ GRACE_PART: Final = 0.05
 REPORT_UNTIL_PART: Final = 0.8  # of the epoch after: no attempt begins later
 REPORT_PAUSE_PART: Final = 0.02  # before the second attempt; doubled each time
 QUESTIONS_AT_ONCE: Final = 8
-ENTRIES_KEPT_MAX: Final = 1024  # of the ledger, in memory for the next challenge
 
 LookAt = Callable[[Asked, tuple[Target, ...]], Awaitable[tuple[tuple[Target, Held], ...]]]  # recheck.py; never raises
 
@@ -78,10 +77,10 @@ class _Watch:
     """One epoch that we are in the committee of."""
 
     machine: AuditRound
+    challenges: Challenges
     replies: dict[int, asyncio.Future[AuditReply | ScanReply]] = field(default_factory=dict)
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     vote: Vote | None = None
-    known: Entries = field(default_factory=Entries)  # what challenges of this epoch have in common
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # effects of one event are performed before those of the next
 
 
@@ -199,7 +198,7 @@ class Witness:
         machine = AuditRound(epoch, record.beacon, nodes, heard_all=heard_all)
         for number, (asked, proven) in (await self._on_disk(self._disk.proven, epoch)).items():
             machine.restore(number, asked, proven)
-        return _Watch(machine)
+        return _Watch(machine, Challenges(self._ledger, epoch, record.beacon, nodes))
 
     async def _learn_ids(self, numbers: list[int]) -> None:
         nodes = await self._ledger.find_many([(NODES, number_key(number)) for number in numbers]) if numbers else []
@@ -251,17 +250,11 @@ class Witness:
         task.add_done_callback(watch.tasks.discard)
 
     async def _derive(self, watch: _Watch, node_id: bytes) -> None:
-        number = next(number for number, known in self._node_ids.items() if known == node_id)
         asked: Asked | None = None
         try:
             async with self._questions:
-                if len(watch.known) > ENTRIES_KEPT_MAX:
-                    watch.known = Entries()
-                asked = await look_up(
-                    self._ledger, lambda reader: challenge_of(reader, number, watch.machine.epoch), watch.known
-                )
+                asked = await watch.challenges.of(node_id)
         except DDSError as error:
-            watch.known = Entries()
             event(_log, logging.WARNING, "a challenge cannot be derived", node=id_text(node_id), error=error)
         await self._happen(watch, Derived(node_id, asked))
 

@@ -1,0 +1,47 @@
+"""What a witness asks of each node in one epoch, looked up for many nodes in the same few requests to the ledger.
+
+Decides which nodes are looked up together: those whose answers are due next. What is asked follows from ledger/scans.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from dds.ledger.facts import Reader, each
+from dds.ledger.scans import challenge_of
+from dds.node.audit.auditor import spread
+from dds.proofs.audit import Asked
+from dds.runtime.ledger_watch import LedgerPort, look_up
+
+GROUP_NODES: Final = 32
+
+
+class Challenges:
+    def __init__(self, ledger: LedgerPort, epoch: int, beacon: bytes, numbers: Mapping[bytes, int]) -> None:
+        """`numbers`: of the audited nodes, by their ids."""
+        self._ledger, self._epoch, self._numbers = ledger, epoch, numbers
+        in_turn = [numbers[node] for node in sorted(numbers, key=partial(spread, beacon))]
+        groups = [(in_turn[at : at + GROUP_NODES], asyncio.Lock()) for at in range(0, len(in_turn), GROUP_NODES)]
+        self._groups = {number: group for group in groups for number in group[0]}
+        self._ready: dict[int, Asked | None] = {}  # until they are asked for
+
+    async def of(self, node_id: bytes) -> Asked | None:
+        """None: the epoch is over, or nothing is asked of the node.
+
+        Raises:
+            DDSError: the ledger cannot be asked.
+        """
+        number = self._numbers[node_id]
+        unseen, turn = self._groups[number]
+        async with turn:
+            if number not in self._ready:
+                wanted = unseen or [number]
+                self._ready.update(zip(wanted, await look_up(self._ledger, partial(self._look, wanted)), strict=True))
+                unseen.clear()
+            return self._ready.pop(number)
+
+    def _look(self, numbers: Sequence[int], reader: Reader) -> Sequence[Asked | None]:
+        return each(*(partial(challenge_of, reader, number, self._epoch) for number in numbers))
