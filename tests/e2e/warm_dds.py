@@ -5,8 +5,6 @@ same `main` as the program. Commands that are interrupted, read a pipe or run at
 tests/e2e/devnet_cli.py.
 """
 
-import gc
-import io
 import json
 import os
 import selectors
@@ -15,23 +13,12 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import redirect_stdout
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 
-from typer.main import get_command
-
 from tests.patience import HANG_S
 
-PROGRAM = (
-    "uvloop",
-    "rich.progress",
-    "dds.client.client",
-    "dds.devnet.devnet",
-    "dds.runtime.ledger_client",
-    "dds.client.pay.purse",
-)
 REQUEST_BYTES_MAX = 1 << 20
 ROOT = Path(__file__).parents[2]
 
@@ -67,15 +54,11 @@ def _nursery() -> socket.socket:
 
 def serve(requests: socket.socket) -> int:
     """Divide for every request, and tell its sender how the child ended."""
-    from dds.apps.cli import main
+    from dds.apps.cli import main, warm
 
-    for name in PROGRAM:
+    for name in ("dds.devnet.devnet", "dds.client.mend.contents", "dds.client.move.tiering"):
         import_module(name)
-    command = get_command(main.build())
-    main.build = lambda wanted: command  # put together once, with every command
-    with redirect_stdout(io.StringIO()):
-        main.run(["cid", __file__])  # and whatever the first command reads
-    gc.freeze()
+    warm.load([*main.COMMANDS, *main.GROUPS])
     with selectors.DefaultSelector() as selector:
         selector.register(requests, selectors.EVENT_READ)
         while True:

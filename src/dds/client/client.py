@@ -3,6 +3,8 @@
 async with open_client(Home.open()) as client:
     result = await client.put(Path("site"), PutOptions())
     await client.get(result.content, Path("copy"))
+
+An operation imports what it alone needs: loading all of them takes longer than reading a post.
 """
 
 from __future__ import annotations
@@ -12,40 +14,23 @@ import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from dds.client.class_choice import Explanation
 from dds.client.find.network import Network, open_network
 from dds.client.links import link_text
-from dds.client.mend.contents import Repair
-from dds.client.mend.results import ExplainedSegment, RepairResult
-from dds.client.move.tier_status import TierDesk, TierStatus
-from dds.client.move.tiering import Move, MovePlan, MoveResult, Target
-from dds.client.pay.adopting import Adoption, find_adopted
-from dds.client.pay.care import Seen, look
-from dds.client.pay.content_removal import Removal, RemovalPlan
-from dds.client.pay.content_term import add_term, tell_end, tell_unpaid
-from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.home_list import HomeList, list_rows
-from dds.client.pay.home_terms import LIST_PATIENCE_S, all_contents, look_at_terms
 from dds.client.pay.offers import Confirm, accept
 from dds.client.pay.purse import Purse, PurseTerms
-from dds.client.pay.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.read.content_stat import Payers
-from dds.client.read.exporting import ExportResult, export_car
 from dds.client.read.get import Reading
 from dds.client.read.held import HeldContent, HeldContents
-from dds.client.read.home_stat import index_from, measure_home
 from dds.client.read.opened import OpenedContent, open_content
 from dds.client.read.paths import check_kept
 from dds.client.read.private import Key, PlainContents, find_envelope
 from dds.client.read.single_blocks import SingleBlocks
 from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult
-from dds.client.storing import Storing, on_network
-from dds.client.write.held import give_up, held_here, hint_of, removal_of_held, send_held
-from dds.client.write.importing import ImportedRoot
 from dds.content.block import Ref
 from dds.content.private import Envelope, Keys
 from dds.erasure.geometry import class_geometry
@@ -65,6 +50,17 @@ from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_
 from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
 
 if TYPE_CHECKING:
+    from dds.client.class_choice import Explanation
+    from dds.client.mend.results import ExplainedSegment, RepairResult
+    from dds.client.move.tier_status import TierStatus
+    from dds.client.move.tiering import MovePlan, MoveResult
+    from dds.client.pay.care import Seen
+    from dds.client.pay.content_removal import RemovalPlan
+    from dds.client.pay.home_list import HomeList
+    from dds.client.pay.renewal import RenewalOffer, RenewalResult
+    from dds.client.read.exporting import ExportResult
+    from dds.client.storing import Storing
+    from dds.client.write.importing import ImportedRoot
     from dds.runtime.ledger_client import LedgerClient
 
 
@@ -79,10 +75,15 @@ class Client:
         self.network = network
         self._catalog, self._home = catalog, home
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
-        self._storing = Storing(network, catalog, home, self._claims, self._standing)
         self._plain = PlainContents()
         self._contents = HeldContents(network, self._holders, catalog)
         self._blocks = SingleBlocks(self._contents)
+
+    @cached_property
+    def _storing(self) -> Storing:
+        from dds.client.storing import Storing
+
+        return Storing(self.network, self._catalog, self._home, self._claims, self._standing)
 
     async def put(
         self,
@@ -153,6 +154,8 @@ class Client:
         Raises:
             InputError: no daemon runs. UnavailableError: a try has failed; the daemon goes on trying.
         """
+        from dds.client.write.held import send_held
+
         return await send_held(self._home, self.network.client, progress)
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions | None = None) -> Explanation:
@@ -235,6 +238,8 @@ class Client:
             InputError: no such path, or something is in the way. DiskFullError: there is no room for it.
             NotFoundError, NotEnoughFragments: a block is not to be had.
         """
+        from dds.client.read.exporting import export_car
+
         async with self.telling_its_end(content):
             return await export_car(self._contents.of(content), out, path, spelled, progress, overwrite=overwrite)
 
@@ -300,12 +305,16 @@ class Client:
 
     async def stat(self, content: CID) -> ContentStat:
         """Sizes, savings, segments and how many of their fragments are live; on a paid network, what others pay for too."""
+        from dds.client.read.home_stat import index_from
+
         async with self.telling_its_end(content):
             found = await self._reading(content, _silent).stat(index_from(self._catalog), self._payers())
         return await self.with_term(found)
 
     async def home_stat(self, progress: Callable[[Progress], None] = _silent) -> HomeStat:
         """Totals over everything that was put from this home; a block of several contents counts once."""
+        from dds.client.read.home_stat import measure_home
+
         return await measure_home(self.network, self._catalog, progress)
 
     def _payers(self) -> Payers | None:
@@ -317,6 +326,8 @@ class Client:
 
     async def tier_status(self) -> list[TierStatus]:
         """Every content of this home: its class, how often it is read, and which class it should be in."""
+        from dds.client.move.tier_status import TierDesk
+
         desk = TierDesk(self.network, self._catalog, self._home.client_config().archive_after_days)
         return [row async for row in desk.all()]
 
@@ -339,6 +350,10 @@ class Client:
             InputError: not this home's, others pay for it too, or the quote was declined.
             UnavailableError: nodes or the ledger would not; what is stored is as it was, and running it again goes on.
         """
+        from dds.client.move.tiering import Move, Target
+        from dds.client.pay.contract_desk import ContractDesk
+        from dds.client.storing import on_network
+
         self._catalog.check_writable()
         await self.network.keep_current()
         note = self._catalog.content(content)
@@ -361,6 +376,8 @@ class Client:
         Raises:
             RemoteError: the ledger does not answer. What is wrong with one content is told in its row.
         """
+        from dds.client.mend.contents import Repair
+
         return await Repair(self.network, self._catalog, self._paying_ledger(), progress).run(contents)
 
     async def explain_repair(self, contents: Sequence[CID], segments: Sequence[SegmentID] = ()) -> list[ExplainedSegment]:
@@ -369,6 +386,8 @@ class Client:
         Raises:
             DDSError: a content's segments cannot be found out. What is wrong with one segment is told in its row.
         """
+        from dds.client.mend.contents import Repair
+
         return await Repair(self.network, self._catalog, self._paying_ledger()).explain(contents, segments)
 
     # -- terms ------------------------------------------------------------------------------------------------------------
@@ -380,6 +399,9 @@ class Client:
 
     async def look(self, *, health: bool = True) -> Seen:
         """How everything that was put from this home is, by segment too: what `contents` tells in rows."""
+        from dds.client.pay.care import look
+        from dds.client.pay.home_terms import LIST_PATIENCE_S
+
         await self.network.keep_current()
         node = self._home.node.read_state()
         own = None if node is None else NodeID(parse_id(node.id))
@@ -387,6 +409,8 @@ class Client:
         return await look(self.network, self._catalog, ledger, now_ms, LIST_PATIENCE_S, health=health, own=own)
 
     async def rows_of(self, seen: Seen) -> HomeList:
+        from dds.client.pay.home_list import list_rows
+
         live, is_paid = None if seen.is_offline else seen.live, self._paying_ledger() is not None
         rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid)
         return replace(rows, notes=[*seen.notes, *rows.notes])
@@ -406,6 +430,11 @@ class Client:
             InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
             RemoteError: the ledger does not answer; running it again goes on where it stopped.
         """
+        from dds.client.pay.adopting import Adoption, find_adopted
+        from dds.client.pay.home_terms import look_at_terms
+        from dds.client.pay.renewal import Renewal
+        from dds.client.write.held import held_here
+
         self._catalog.check_writable()
         unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
         waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
@@ -435,6 +464,10 @@ class Client:
             InputError: not this home's, or declined.
             UnavailableError: what they share with others cannot be told now. RemoteError: the ledger does not answer.
         """
+        from dds.client.pay.content_removal import Removal
+        from dds.client.pay.home_terms import all_contents, look_at_terms
+        from dds.client.write.held import give_up, held_here, removal_of_held
+
         self._catalog.check_writable()
         held = await asyncio.to_thread(held_here, self._home, contents)
         stored = set(await self._stored(contents))
@@ -462,6 +495,8 @@ class Client:
 
     async def with_term(self, stat: ContentStat) -> ContentStat:
         """The same with until when it is paid for, by the ledger; where that cannot be asked, as this home noted it."""
+        from dds.client.pay.content_term import add_term
+
         return await add_term(stat, self._paying_ledger(), self._catalog, self.network.now_ms())
 
     @asynccontextmanager
@@ -471,6 +506,9 @@ class Client:
         try:
             yield
         except (NotFoundError, NotEnoughFragments) as error:
+            from dds.client.pay.content_term import tell_end, tell_unpaid
+            from dds.client.write.held import hint_of
+
             if hint := await asyncio.to_thread(hint_of, self._home, content):
                 error.hint = hint
                 raise
@@ -482,6 +520,8 @@ class Client:
             raise
 
     def _own(self, contents: Sequence[CID]) -> list[ContentNote]:
+        from dds.client.write.held import hint_of
+
         found = {content: self._catalog.content(content) for content in contents}
         for content, note in found.items():
             if note is None:

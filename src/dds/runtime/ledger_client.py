@@ -26,7 +26,21 @@ from typing import Any, Final, TypeVar, cast
 
 from dds.ledger.events import Event
 from dds.ledger.genesis import GENESIS_BYTES_MAX, Genesis
-from dds.ledger.records import ACCOUNTS, CHAIN, RENT, SEGMENTS, UPGRADE, Rent, Segment, Table, Upgrade, V, signed_networks
+from dds.ledger.records import (
+    ACCOUNTS,
+    CHAIN,
+    NODES,
+    RENT,
+    SEGMENTS,
+    UPGRADE,
+    Rent,
+    Segment,
+    Table,
+    Upgrade,
+    V,
+    number_key,
+    signed_networks,
+)
 from dds.ledger.rules.rates import told_in_epochs
 from dds.ledger.rules.upgrade import NEWEST, require_known
 from dds.ledger.tree import verify_proof
@@ -158,6 +172,7 @@ class LedgerClient:
         self.upgrade = Upgrade()  # as of the last time that anything was signed
         self._names: tuple[str, ...] = (network,)  # what is signed for
         self._named_epoch: int | None = None  # as of which epoch
+        self._node_ids: dict[int, NodeID] = {}
         self._senders: dict[bytes, AccountSender] = {}
         self.journal_dir: Path | None = None  # where what is sent is remembered
         self._journals: list[Journal] = []
@@ -324,6 +339,13 @@ class LedgerClient:
             if table is UPGRADE and values[-1] is not None:
                 require_known(values[-1].version)
         return values
+
+    async def node_ids(self, numbers: Sequence[int]) -> list[NodeID]:
+        """Of nodes that the ledger has named. A number never means another node, so each is asked for once."""
+        unknown = [number for number in numbers if number not in self._node_ids]
+        for node in await self.find_many([(NODES, number_key(number)) for number in unknown]):
+            self._node_ids[node.number] = NodeID(node.node_id)
+        return [self._node_ids[number] for number in numbers]
 
     async def proven(self, wanted: Sequence[tuple[Table[Any], bytes]]) -> tuple[list[Any], bytes]:
         """A few entries under one head, and an EntriesReply's bytes that prove them to whoever trusts the same host."""

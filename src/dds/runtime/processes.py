@@ -150,8 +150,13 @@ def spawn(module: str, root: Path, *, console: Path, environment: Mapping[str, s
     Returns:
         the pid, and the read end of its readiness pipe, which the caller closes.
     """
-    ready, told = os.pipe()
     argv = [sys.executable, "-m", module, "--home", str(root), "--ready-fd", str(READY_FD)]
+    return launch_telling(argv, console=console, environment=environment)
+
+
+def launch_telling(argv: list[str], *, console: Path, environment: Mapping[str, str] | None = None) -> tuple[int, int]:
+    """The same for any program that says on READY_FD when it serves."""
+    ready, told = os.pipe()
     try:
         return launch(argv, console=console, environment=environment, ready=told), ready
     except OSError:

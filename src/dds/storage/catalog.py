@@ -16,6 +16,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -49,6 +50,11 @@ CREATE TABLE acks(upload BLOB, root BLOB, node BLOB, PRIMARY KEY(upload, root, n
 CREATE TABLE contents(cid BLOB PRIMARY KEY, name TEXT, size INT, class TEXT, kind TEXT, put_ms INT, holders BLOB)
 WITHOUT ROWID;
 """
+_INDEXES = (
+    "CREATE INDEX IF NOT EXISTS contents_name ON contents(name)",
+    "CREATE INDEX IF NOT EXISTS ends_ms ON ends(ends_ms)",
+    "CREATE INDEX IF NOT EXISTS aheads_state ON aheads(state)",
+)
 _MOVES = "CREATE TABLE IF NOT EXISTS moves(cid BLOB PRIMARY KEY, class TEXT, moved_ms INT) WITHOUT ROWID"
 _TIERS = """
 CREATE TABLE IF NOT EXISTS tiers(
@@ -165,6 +171,10 @@ class Catalog:
         )
         for statement in (_MOVES, _TIERS, *TERM_TABLES, *CARE_TABLES):  # older releases leave them alone
             add_table(self._db, statement)
+        if not self.refusal:
+            with suppress(sqlite3.OperationalError):  # on a full or read-only disk all is found without them
+                for statement in _INDEXES:
+                    self._db.execute(statement)
 
     def close(self) -> None:
         with self._lock:

@@ -66,7 +66,12 @@ def load_config(path: Path, kind: type[C]) -> C:
     Raises:
         ConfigError: naming the file, and the line or the key.
     """
-    return _convert(path, parse_toml(read_text(path, CONFIG_FILE_BYTES_MAX), str(path)), kind)
+    return parse_config(path, read_text(path, CONFIG_FILE_BYTES_MAX), kind)
+
+
+def parse_config(path: Path, text: str, kind: type[C]) -> C:
+    """The same of its text."""
+    return _convert(path, parse_toml(text, str(path)), kind)
 
 
 def read_text(path: Path, bytes_max: int) -> str:

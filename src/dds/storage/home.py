@@ -6,6 +6,7 @@
       wallets/         further accounts on the ledger: NAME.key, 0600
       catalog.sqlite   what this home has published, and uploads that were broken off
       known-nodes      whom this home can ask: nodes that answered its daemon lately (storage/known_nodes.py)
+      commands.sock    where commands are handed to a process that has the program loaded (apps/cli/warm.py)
       spool/           data space of uploads in progress
       terms/           how long puts are paid for where nobody says otherwise (storage/standing_terms.py)
       policy.toml      which class a put gets, where somebody has written one (storage/policy_file.py)
@@ -28,6 +29,7 @@ import stat
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -36,7 +38,18 @@ import msgspec
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, GIB, MIB
-from dds.storage.config_file import SIZE_WORDS, BaseUnits, Size, checked, load_config, seconds, write_config
+from dds.storage.config_file import (
+    CONFIG_FILE_BYTES_MAX,
+    SIZE_WORDS,
+    BaseUnits,
+    Size,
+    checked,
+    load_config,
+    parse_config,
+    read_text,
+    seconds,
+    write_config,
+)
 from dds.storage.fileops import FileOps
 from dds.storage.fileops import write_atomic as write_atomic
 
@@ -413,7 +426,12 @@ def load_client_config(path: Path) -> ClientConfig:
     Raises:
         ConfigError: naming the file and the key.
     """
-    config = load_config(path, ClientConfig)
+    return _client_config(path, read_text(path, CONFIG_FILE_BYTES_MAX))
+
+
+@lru_cache(1)  # a session reads the file for every put, so that a change counts at once
+def _client_config(path: Path, text: str) -> ClientConfig:
+    config = parse_config(path, text, ClientConfig)
     _check_addresses(path, config.bootstrap + ((config.ledger,) if config.ledger else ()), config.dht_bootstrap)
     return config
 

@@ -5,6 +5,7 @@ Decides which file is in force. Does not decide what a rule may say (placement/p
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import resources
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,11 @@ def load_policy(home: Home) -> Policy:
     """
     if home.policy_file.exists():
         return read_policy(home.policy_file)
+    return _built_in()
+
+
+@cache
+def _built_in() -> Policy:
     return parse_policy(default_policy_text(), BUILT_IN)
 
 

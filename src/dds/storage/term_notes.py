@@ -198,7 +198,10 @@ def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
             tables = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
             kept = "kept_ms, state" if "aheads" in tables else "NULL, NULL"
             join = "LEFT JOIN aheads USING(cid, ends_ms)" if "aheads" in tables else ""
-            rows = db.execute(f"SELECT ends_ms, since_ms, {kept} FROM ends JOIN contents USING(cid) {join}").fetchall()  # noqa: S608 - our own names
+            query = f"SELECT ends_ms, since_ms, {kept} FROM ends JOIN contents USING(cid) {join}"  # noqa: S608 - our own names
+            rows = db.execute(query + " WHERE ends_ms <= ?", (now_ms + SOON_MS,)).fetchall()
+            if "aheads" in tables:  # a grace is told of however long it is
+                rows += db.execute(query + " WHERE state = ? AND +ends_ms > ?", (Ahead.GRACE, now_ms + SOON_MS)).fetchall()
             failed = db.execute("SELECT count(*) FROM keeps WHERE problem != ''").fetchone()[0] if "keeps" in tables else 0
         finally:
             db.close()

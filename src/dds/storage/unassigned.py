@@ -32,6 +32,7 @@ COMMITS_MAX: Final = 1 << 20  # rows; beyond them the oldest go: their reservati
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS commits(at INTEGER PRIMARY KEY, segment BLOB, root BLOB, place INT, reservation BLOB,
   UNIQUE(segment, root, place, reservation));
+CREATE INDEX IF NOT EXISTS commits_reservation ON commits(reservation);
 CREATE TABLE IF NOT EXISTS unassigned(segment BLOB, root BLOB, place INT, since INT, PRIMARY KEY(segment, root, place))
   WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS ended(segment BLOB, root BLOB, place INT, seen INT, PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
@@ -65,7 +66,8 @@ class UnassignedLog:
     def committed(self, hold: HoldKey, reservation: bytes) -> None:
         """A share became durable for a reservation: whatever was thought of it before no longer holds. It is evidence only once
         the ledger has said which one it is: the node may be given another one before that."""
-        with disk_errors("noting a commit"), self._lock:
+        with disk_errors("noting a commit"), self._lock, self._db:
+            self._db.execute("BEGIN IMMEDIATE")
             self._db.execute(
                 "INSERT OR REPLACE INTO commits(segment, root, place, reservation) VALUES (?, ?, ?, ?)", (*hold, reservation)
             )

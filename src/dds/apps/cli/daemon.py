@@ -6,6 +6,7 @@ found; `status` asks nobody: it says what the home has noted.
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,7 +41,7 @@ def app() -> typer.Typer:
 
 
 def start(session: Session) -> None:
-    """Start it in the background; it runs until 'dds daemon stop'. Safe to repeat."""
+    """Start it in the background; until 'dds daemon stop', put and get start faster too. Safe to repeat."""
     from dds.runtime import processes
 
     home = session.open_home()
@@ -60,8 +61,20 @@ def start(session: Session) -> None:
             hint=f"start it again: {command_hint('daemon stop', session)}; {command_hint('daemon start', session)}",
         )
     pid = None if process is None else process.pid
+    if pid is not None and sys.platform == "linux":
+        _keep_warm(session, home, pid)
     session.result({"state": "running", "pid": pid, "network": config.network}, f"the daemon runs, pid {pid}")
     session.say(f"see what it says of this home with: {command_hint('daemon status', session)}")
+
+
+def _keep_warm(session: Session, home: Home, daemon_pid: int) -> None:
+    from dds.runtime import processes
+
+    console = home.node.root / "console.log"
+    argv = [sys.executable, "-P", "-m", "dds.apps.cli.warm", "--home", str(home.root), "--with-pid", str(daemon_pid)]
+    _, ready = processes.launch_telling(argv, console=console)
+    if processes.await_ready({NAME: ready}, timeout_s=READY_TIMEOUT_S, on_ready=lambda name: None):
+        session.say(f"note: commands start no faster than without it: {processes.last_line(console)}")
 
 
 def status(session: Session) -> None:

@@ -6,20 +6,24 @@ for is imported and built: commands must answer at once.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from types import ModuleType
 from typing import Annotated, Final
 
 import typer
+from typer.main import get_command
 
 from dds import __version__
 from dds.apps.cli import exits
 from dds.apps.cli.session import HomeOption, JsonOption, Session, VerboseOption
 
+YOUNG_OBJECTS_MAX: Final = 5_000  # between two collections; loading the program makes some 100,000 that stay
 _EPILOG = (
     "Exit codes: 0 done, 1 failed, 2 bad usage or input, 3 not found, 4 unavailable (too few nodes or fragments), "
     "5 integrity, 130 interrupted. Start here: dds devnet up; dds put DIR; dds get CONTENTID"
@@ -85,13 +89,25 @@ def build(wanted: str = "") -> typer.Typer:
     return app
 
 
+@cache
+def prepared(wanted: str) -> Callable[..., object]:
+    """`build`, ready to be run."""
+    return get_command(build(wanted))
+
+
 def _module(name: str) -> ModuleType:
     return import_module(f"dds.apps.cli.{name}")
 
 
 def _wanted(argv: Sequence[str]) -> str:
-    """The command in `argv`, if it is where it is mostly written: first, or after options that take nothing."""
-    return next((word for word in argv if word not in ("--json", "-v", "--verbose")), "")
+    """The command in `argv`, if nothing but the common options stands before it; else nothing."""
+    words = iter(argv)
+    for word in words:
+        if word == "--home":
+            next(words, None)
+        elif word not in ("--json", "-v", "--verbose") and not word.startswith("--home="):
+            return word if word in COMMANDS or word in GROUPS else ""
+    return ""
 
 
 def _print_version(wanted: bool) -> None:
@@ -120,7 +136,7 @@ def run(argv: Sequence[str]) -> int:
     """
     as_json = "--json" in argv
     try:
-        code = build(_wanted(argv))(args=list(argv), prog_name="dds", standalone_mode=False)
+        code = prepared(_wanted(argv))(args=list(argv), prog_name="dds", standalone_mode=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else exits.OK
     except (KeyboardInterrupt, exits.Interrupted):
@@ -156,11 +172,14 @@ def _drop_output() -> None:
 
 
 def main() -> None:
-    """The `dds` program."""
+    """Run this process's command line, and end."""
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")  # foreign names may hold what the terminal's encoding lacks
-    sys.exit(run(sys.argv[1:]))
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
+    code = run(sys.argv[1:])
+    gc.freeze()  # the interpreter would go through all that was loaded before it ends
+    sys.exit(code)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
 """From a ContentID to manifests, from a segment id to its encoding record and holders.
 
 Asks in the order of cost, side by side where that saves waiting: what this home remembers, the holders that announcements in
-the DHT name, and, while the DHT is still being asked, a few known nodes directly. Whatever answers is checked: a manifest by
+the DHT name, and, while the DHT is still being asked, a few known nodes directly; in a small network these at once, for
+asking them costs less than one lookup. Whatever answers is checked: a manifest by
 its signature and the ContentID in it, an encoding record by its signature and segment id. Neither is bound by the ContentID,
 so the reader falls back to the next when what one says cannot be had: manifests come one by one, and a record that `refuse`
 was told of is not given again, nor asked of the node that gave it.
@@ -12,8 +13,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from dds.client.find.holders import holders_among_known
@@ -39,6 +41,7 @@ log = logging.getLogger(__name__)
 ASK_TIMEOUT_S: Final = 5.0
 ASK_AT_ONCE: Final = 2  # holders asked side by side for metadata; the next one after each failure or ASK_PATIENCE_S
 ASK_PATIENCE_S: Final = 0.4
+HEAD_START_S: Final = 0.05  # of remembered holders, and of all nodes of a small network, before the DHT is asked
 DIRECT_PATIENCE_S: Final = 0.3  # how long the DHT is given before known nodes are asked directly as well
 ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; anybody may announce many that are none
 MANIFESTS_LOOKED_AT_MAX: Final = 16  # of one content, on the way to this home's own
@@ -137,46 +140,45 @@ class Resolver:
                     fresh.append((raw, manifest))
         return fresh
 
-    async def _feed(self, content: CID, hints: Sequence[NodeID], queue: asyncio.Queue[NodeID | None]) -> None:
-        """Nodes to ask, best first: hints, announced holders, then known nodes; None ends the list."""
-        for node in sorted(hints, key=self._network.ranking.expected_s):
-            queue.put_nowait(node)
-        announced = self.providers(content)
-        try:
-            await asyncio.wait((announced,), timeout=DIRECT_PATIENCE_S)
-            if announced.done():
-                for node in announced.result().holders[:ANNOUNCED_FIRST]:
-                    queue.put_nowait(node)
-            known = self._network.known_nodes()
-            expected_s = self._network.ranking.expected_s  # nearest first; among equals every reader begins with the same
+    def _whom(self, content: CID, hints: Sequence[NodeID], announced: Sequence[NodeID], *, directly: bool) -> Iterator[NodeID]:
+        """Nodes to ask, best first: hints, announced holders, and with `directly` known nodes."""
+        expected_s = self._network.ranking.expected_s
+        yield from sorted(hints, key=expected_s)
+        yield from announced[:ANNOUNCED_FIRST]
+        if directly:
+            known = self._network.known_nodes()  # nearest first; among equals every reader begins with the same
             known.sort(key=lambda node: (round(expected_s(node), 2), tagged_hash(b"dds/ask-order/v1", content, node)))
-            for node in known[:DIRECT_ASKS_MAX]:
-                queue.put_nowait(node)
-            for node in (await asyncio.shield(announced)).holders:
-                queue.put_nowait(node)
-        finally:
-            queue.put_nowait(None)
+            yield from known[:DIRECT_ASKS_MAX]
+        yield from announced
 
     async def _race(
         self, content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]
     ) -> AsyncIterator[tuple[NodeID, ContentReply]]:
-        """Replies as they come. A few requests run side by side; one more after each failure and each ASK_PATIENCE_S."""
-        queue: asyncio.Queue[NodeID | None] = asyncio.Queue()
-        feeder = asyncio.create_task(self._feed(content, hints, queue))
-        upcoming: asyncio.Task[NodeID | None] | None = asyncio.create_task(queue.get())
+        """Replies as they come. One request at a time until the DHT is asked too, then a few side by side, and one more for
+        each wait in vain. Nothing is begun while the caller is content with a reply."""
+        now = asyncio.get_running_loop().time
+        look_up_at, is_small = now() + HEAD_START_S, len(self._network.known_nodes()) <= DIRECT_ASKS_MAX
+        lookup: asyncio.Task[ContentProviders] | None = None
         running: dict[asyncio.Task[ContentReply], NodeID] = {}
-        room = ASK_AT_ONCE
+        room = 1
         try:
-            while running or upcoming is not None:
-                watched = {*running, *([upcoming] if upcoming is not None and len(running) < room else [])}
-                done, _ = await asyncio.wait(watched, timeout=ASK_PATIENCE_S, return_when=asyncio.FIRST_COMPLETED)
-                room += not done
-                if upcoming in done:
-                    node = upcoming.result()
-                    upcoming = None if node is None else asyncio.create_task(queue.get())
-                    if node is not None and node not in asked:
-                        asked.add(node)
-                        running[asyncio.create_task(self._ask_content(content, node))] = node
+            while True:
+                announced = None if lookup is None else _holders_by_now(lookup)
+                directly = is_small or announced is not None or now() >= look_up_at + DIRECT_PATIENCE_S
+                unasked = (node for node in self._whom(content, hints, announced or (), directly=directly) if node not in asked)
+                for node in islice(unasked, room - len(running)):
+                    asked.add(node)
+                    running[asyncio.create_task(self._ask_content(content, node))] = node
+                if lookup is None and (not running or now() >= look_up_at):
+                    lookup, look_up_at, room = self.providers(content), now(), ASK_AT_ONCE
+                    continue
+                watched = {*running, *([lookup] if lookup is not None and announced is None else [])}
+                if not watched:
+                    return
+                patience_s = ASK_PATIENCE_S if directly else look_up_at + DIRECT_PATIENCE_S - now()
+                patience_s = look_up_at - now() if lookup is None else patience_s
+                done, _ = await asyncio.wait(watched, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                room += lookup is not None and directly and not done
                 for task in [each for each in running if each.done()]:
                     node = running.pop(task)
                     error = task.exception()
@@ -187,9 +189,8 @@ class Resolver:
                     elif not isinstance(error, DDSError):
                         raise error
         finally:
-            for job in (feeder, upcoming, *running):
-                if job is not None:
-                    job.cancel()
+            for task in running:
+                task.cancel()
 
     async def _ask_content(self, content: CID, node: NodeID) -> ContentReply:
         path = f"/v1/content/{cid_text(content)}"
@@ -306,6 +307,13 @@ class Resolver:
     def _best(self, encodings: Iterable[bytes], row: SegmentRow, encoder: bytes, source: NodeID) -> Segment | None:
         valid = [segment for raw in encodings if (segment := self._open(raw, row.segment_id, source)) is not None]
         return max(valid, key=lambda each: (each.record.width == len(row.holders), each.publisher == encoder), default=None)
+
+
+def _holders_by_now(lookup: asyncio.Task[ContentProviders]) -> list[NodeID] | None:
+    """None: the DHT is still being asked."""
+    if not lookup.done():
+        return None
+    return [] if lookup.cancelled() else lookup.result().holders
 
 
 def _learn_named(segment: Segment, row: SegmentRow) -> None:

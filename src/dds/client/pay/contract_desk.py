@@ -35,20 +35,18 @@ from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
     CONTRACTS,
-    NODES,
     PARAMS,
     RESERVATIONS,
     Contract,
     Reservation,
     contract_id,
-    number_key,
 )
 from dds.ledger.rent import quote
 from dds.placement.draw import Draw
 from dds.placement.roles import more_nodes, storage_role
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import sha256
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import segments_of
@@ -174,7 +172,10 @@ class ContractDesk:
         )
         escrow = 0
         if contract is not None:
-            self._left = await left_reservations(self.ledger, identifier, contract, chain.epoch, uploads)
+            if uploads or self.claims.swept.get(identifier) != chain.epoch:
+                self._left = await left_reservations(self.ledger, identifier, contract, chain.epoch, uploads)
+            if not self._left.expired:
+                self.claims.swept[identifier] = chain.epoch
             escrow = self._free(contract) + self._left.earmarked
         segments = list(segments_of(self.geometry, data_bytes or 0)) if self.segments is None else self.segments
         balance = 0 if account is None else account.balance
@@ -251,9 +252,7 @@ class ContractDesk:
             raise UnavailableError("the ledger has no such reservation any more", hint="run the same put again")
         if reservation.price > self._terms.price:
             raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new one")
-        numbers = [*reservation.chosen, *reservation.spares]
-        nodes = await self.ledger.find_many([(NODES, number_key(number)) for number in numbers])
-        ids = [NodeID(node.node_id) for node in nodes]
+        ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), ())
         return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(reservation.bends))
 

@@ -27,6 +27,7 @@ class EscrowClaims:
 
     def __init__(self) -> None:
         self._claims: dict[bytes, list[Claim]] = {}
+        self.swept: dict[bytes, int] = {}  # an epoch in which no reservation had expired; none does before the next
 
     def enter(self, contract: bytes, claim: Claim) -> None:
         self._claims.setdefault(contract, []).append(claim)

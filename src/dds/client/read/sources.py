@@ -16,7 +16,7 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.patience import SilentAnswers
-from dds.client.find.resolver import Found, Resolver
+from dds.client.find.resolver import HEAD_START_S, Found, Resolver
 from dds.client.read.beside import Beside
 from dds.client.read.content_blocks import ContentBlocks, Kept
 from dds.client.read.edge_blocks import BlockSource, EdgeFirst, Edges, Upcoming, open_edges
@@ -117,6 +117,9 @@ class Sources:
 
     async def _is_origin_sooner(self, manifest: asyncio.Task[Found | None]) -> bool:
         """Whether the DHT names an origin, and no manifest comes within a moment of that."""
+        await asyncio.wait((manifest,), timeout=HEAD_START_S)
+        if manifest.done():
+            return False
         lookup = self._resolver.providers(self._content)
         await asyncio.wait((manifest, lookup), return_when=asyncio.FIRST_COMPLETED)
         if manifest.done() or not lookup.result().origins:

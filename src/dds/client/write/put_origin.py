@@ -30,7 +30,6 @@ from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 from dds.storage.catalog import Catalog
 from dds.transport.limits import ServerLimits
 from dds.transport.routes import Request, Response, Route
-from dds.transport.server import PeerServer
 from dds.wire.discovery import format_address
 from dds.wire.segment import IndexEntry
 
@@ -107,6 +106,8 @@ class PutOrigin:
         if host is None:
             log.info("this put is not served while it runs: set `host` in config.toml to an address that others can dial")
             return
+        from dds.transport.server import PeerServer  # aiohttp takes longer to load than most puts do
+
         routes = [Route("GET", "/v1/blocks/{cid}", self._get_block, max_reply_bytes=BLOCK_BYTES_MAX)]
         limits = ServerLimits(bodies_bytes_max=MEMORY_BYTES_MAX)
         server = PeerServer(self.network.key, network=self.network.name, routes=routes, limits=limits)

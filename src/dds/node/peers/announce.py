@@ -53,6 +53,7 @@ log = logging.getLogger("dds.announce")
 
 BATCH_MAX: Final = 20  # taken from the queue, put side by side and rescheduled together
 UNWRITTEN_MAX: Final = 20_000  # news that wait for the queue; beyond it the store offers them at the next start
+GATHER_PART: Final = 0.1  # of `first_after_s`: what comes or falls due within it is written and said together
 REST_S_MAX: Final = 3600.0
 AFTER_DISK_ERROR_S: Final = 30.0
 LOOKED_UP: Final = 8  # announcements each time it is looked whether the DHT still has them
@@ -317,6 +318,7 @@ class Announcer(Part):
             async with asyncio.timeout(pause_s):
                 await self._news.wait()
         self._idle.clear()
+        await asyncio.sleep(self._config.first_after_s * GATHER_PART)
 
     async def _put(self, queued: Queued, count: int) -> bool:
         lifetime_ms = self._schedule.lifetime_ms(queued.turn.lane, count)

@@ -1,0 +1,155 @@
+"""The `dds` program. It hands its command line to the home's warm process (warm.py) where that runs, else to main.py.
+
+Loading the program takes several times as long as reading a post, so this file imports next to nothing. A command is begun
+once: whatever goes wrong before the word GO leaves it to this process, and nothing does afterwards.
+
+    caller  circumstances, arguments and environment; standard input, output, error and the directory as descriptors
+    warm    READY and the number of the process that would run it; anything else is a no
+    caller  GO
+    warm    ENDED and how
+
+Source: docs/why/rooms-and-processes.md, "Commands".
+"""
+
+from __future__ import annotations
+
+import _socket
+import marshal
+import os
+import signal
+import sys
+
+SOCKET_NAME = "commands.sock"
+WARM_COMMANDS = ("put", "get", "ls", "stat", "list", "cid", "version")  # they start no process and open no terminal
+READY, GO, ENDED = b"ready", b"go", b"ended"
+READY_WITHIN_S = 1.0
+MESSAGE_BYTES_MAX = 128 << 10
+PASSED_ON = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+_RIGHTS = (b"Uid", b"Gid", b"Groups", b"Umask", b"Cap", b"NoNewPrivs", b"Seccomp", b"Cpus_allowed:")
+_READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "OPENSSL")
+
+
+def main() -> None:
+    code = hand_over(sys.argv[1:]) if sys.platform == "linux" else None
+    if code is None:
+        from dds.apps.cli.main import main as run_here
+
+        run_here()
+    elif code < 0:  # so that a shell sees the same end
+        if code != -signal.SIGKILL:
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    sys.exit(code)
+
+
+def circumstances() -> list[object]:
+    """What two processes must have in common for one to act as the other: program, rights, limits, view of the machine."""
+    with open("/proc/self/status", "rb") as status, open("/proc/self/limits", "rb") as limits:
+        rights = [line for line in status if line.startswith(_RIGHTS)], limits.read(), os.nice(0)
+    view = [os.readlink(f"/proc/self/ns/{kind}") for kind in ("mnt", "net", "pid", "user")], os.stat("/").st_ino
+    settings = {name: value for name, value in os.environ.items() if name.startswith(_READ_AT_START)}
+    return [sys.prefix, __file__, rights, view, settings]
+
+
+def socket_path(directory: int) -> str:
+    """By way of a descriptor of the home, because a socket's path has 107 bytes at most."""
+    return f"/proc/self/fd/{directory}/{SOCKET_NAME}"
+
+
+def hand_over(argv: list[str]) -> int | None:
+    """The command's exit code, or minus the signal that ended it; None: it was not begun."""
+    home = _home_of(argv)
+    if home is None:
+        return None
+    try:
+        for standard in range(3):
+            os.fstat(standard)  # the number of one that is closed would become the socket's
+        line = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+    except OSError:
+        return None
+    try:
+        runner = _offer(line, home, argv)
+    except (OSError, ValueError):
+        line.close()
+        return None
+    _pass_signals_on(runner)
+    try:
+        line.settimeout(None)
+        line.send(GO)
+        return _hear(line, ENDED)
+    except (OSError, ValueError):
+        from dds.apps.cli import exits
+
+        why, as_json = "the daemon's process that ran this command was killed", "--json" in argv
+        return exits.tell(why, hint="run it again", code="interrupted", exit_code=exits.FAILED, as_json=as_json)
+
+
+def _home_of(argv: list[str]) -> str | None:
+    """Where to look for a warm process; the command finds its home by itself. None: it is not to be handed over."""
+    home, words, rest = os.environ.get("DDS_HOME") or "~/.dds", [], iter(argv)
+    for word in rest:
+        if word == "--home":
+            home = next(rest, "")
+        elif word.startswith("--home="):
+            home = word.removeprefix("--home=")
+        elif not word.startswith("-"):
+            words.append(word)
+    is_bound = any(mark in word for word in argv for mark in ("/dev/fd", "/dev/tty", "/proc/"))  # to this very process
+    if is_bound or not words or words[0] not in WARM_COMMANDS or os.environ.get("DDS_WARM") == "0":
+        return None
+    return os.path.expanduser(home)
+
+
+def _offer(line: _socket.socket, home: str, argv: list[str]) -> int:
+    """A descriptor of the process that waits for GO."""
+    line.settimeout(READY_WITHIN_S)
+    directory = os.open(home, os.O_PATH)
+    try:
+        line.connect(socket_path(directory))
+    finally:
+        os.close(directory)
+    if not is_own(line):
+        raise PermissionError
+    ignored = [int(each) for each in PASSED_ON if signal.getsignal(each) == signal.SIG_IGN]
+    request = marshal.dumps([circumstances(), argv, dict(os.environ), ignored])
+    here = os.open(".", os.O_PATH)
+    try:
+        files = b"".join(each.to_bytes(4, sys.byteorder) for each in (0, 1, 2, here))
+        line.sendmsg([request], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, files)])
+    finally:
+        os.close(here)
+    return os.pidfd_open(_hear(line, READY))
+
+
+def _hear(line: _socket.socket, word: bytes) -> int:
+    """The number behind it; a ValueError where anything else is said."""
+    return int(line.recv(MESSAGE_BYTES_MAX).removeprefix(word))
+
+
+def is_own(line: _socket.socket) -> bool:
+    """Whether the other end belongs to this user."""
+    credentials = line.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)  # pid, uid, gid
+    return int.from_bytes(credentials[4:8], sys.byteorder) == os.geteuid()
+
+
+def _pass_signals_on(runner: int) -> None:
+    def send(number: int, _frame: object = None) -> None:
+        try:
+            signal.pidfd_send_signal(runner, number)
+        except ProcessLookupError:  # its end is on the way here
+            return
+
+    def pause(number: int, _frame: object) -> None:
+        send(signal.SIGSTOP)
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)  # returns when the shell lets this process go on
+        signal.signal(number, pause)
+        send(signal.SIGCONT)
+
+    for number in (*PASSED_ON, signal.SIGTSTP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, pause if number == signal.SIGTSTP else send)
+
+
+if __name__ == "__main__":
+    main()

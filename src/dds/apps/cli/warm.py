@@ -1,0 +1,215 @@
+"""A process that has loaded `dds`, and divides for each command that is handed to it (start.py).
+
+`dds daemon start` starts it beside the home's daemon. It has no key, no connection and no thread, so commands share nothing but
+code. It takes no more commands when the daemon ends or the program is changed on disk, and ends with the last that runs.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ctypes
+import fcntl
+import gc
+import io
+import marshal
+import os
+import select
+import selectors
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import redirect_stdout, suppress
+from functools import partial
+from importlib import import_module
+from typing import Final, Literal, TextIO
+
+from dds.apps.cli import exits
+from dds.apps.cli import main as program
+from dds.apps.cli.start import (
+    ENDED,
+    GO,
+    MESSAGE_BYTES_MAX,
+    PASSED_ON,
+    READY,
+    SOCKET_NAME,
+    WARM_COMMANDS,
+    circumstances,
+    is_own,
+    socket_path,
+)
+from dds.runtime.ready import READY_FD, announce
+
+LOADED: Final = (  # by commands only when they run
+    "uvloop",
+    "opendht",
+    "encodings.idna",
+    "pyeclib.ec_iface",
+    "dds.apps.cli.bar",
+    "dds.apps.cli.ends_notice",
+    "dds.apps.cli.ledger_text",
+    "dds.client.client",
+    "dds.client.pay.care",
+    "dds.client.pay.content_term",
+    "dds.client.storing",
+    "dds.client.write.held",
+    "dds.storage.keyfile",
+)
+COMMANDS_AT_ONCE_MAX: Final = 64  # further ones run in their own processes
+PR_SET_PDEATHSIG: Final = 1  # prctl(2)
+
+
+def load(commands: Sequence[str]) -> None:
+    """All that these commands would import and build."""
+    for name in LOADED:
+        import_module(name)
+    for name in commands:
+        program.prepared(name)
+    with redirect_stdout(io.StringIO()):
+        program.run(["cid", "--quiet", __file__])
+    gc.freeze()  # so that a command's collector does not copy what all share
+
+
+class Door:
+    """Where callers come in. `lock`: of the home, held while the door is open."""
+
+    def __init__(self, lock: int, daemon: int) -> None:
+        self._lock, self._daemon = lock, daemon
+        self._sources = [str(each.__file__) for name, each in sys.modules.items() if name.partition(".")[0] == "dds"]
+        self._written = self._written_now()
+        self._callers: dict[socket.socket, int] = {}  # and a descriptor of the process that runs the command
+        self._listening = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._remove()
+        self._listening.bind(socket_path(lock))
+        os.chmod(socket_path(lock), 0o600)
+        self._listening.listen()
+        self._selector = selectors.PollSelector()
+        self._selector.register(self._listening, selectors.EVENT_READ, self._let_in)
+        self._selector.register(daemon, selectors.EVENT_READ, self._shut)
+
+    def serve(self) -> socket.socket | None:
+        """Returns in each new process, with its caller; and here, without one, when all is over."""
+        while self._selector.get_map():
+            for key, _ in self._selector.select()[:1]:  # one event may void the next
+                act: Callable[[], socket.socket | None] = key.data
+                if (caller := act()) is not None:
+                    return caller
+        return None
+
+    def _written_now(self) -> list[int]:
+        try:
+            return [os.stat(path).st_mtime_ns for path in self._sources]
+        except OSError:
+            return []
+
+    def _let_in(self) -> socket.socket | None:
+        caller, _ = self._listening.accept()
+        is_current = self._written_now() == self._written
+        if not is_current:
+            self._shut()
+        pid = -1
+        if is_current and is_own(caller) and len(self._callers) < COMMANDS_AT_ONCE_MAX:
+            with suppress(OSError):
+                pid = os.fork()
+        if pid < 0:
+            caller.close()
+        elif pid == 0:
+            for line in (self._listening, *self._callers):
+                line.close()
+            for descriptor in (self._lock, self._daemon, *self._callers.values()):
+                os.close(descriptor)
+            return caller
+        else:
+            self._callers[caller] = os.pidfd_open(pid)
+            self._selector.register(self._callers[caller], selectors.EVENT_READ, partial(self._ended, caller, pid))
+        return None
+
+    def _ended(self, caller: socket.socket, pid: int) -> None:
+        os.close(self._selector.unregister(self._callers.pop(caller)).fd)
+        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        with caller, suppress(OSError):
+            caller.send(b"%s %d" % (ENDED, code))
+
+    def _shut(self) -> None:
+        self._selector.unregister(self._listening)
+        self._selector.unregister(self._daemon)
+        self._remove()
+        self._listening.close()
+        os.close(self._lock)
+
+    def _remove(self) -> None:
+        with suppress(FileNotFoundError):
+            os.unlink(SOCKET_NAME, dir_fd=self._lock)
+
+
+def _become(caller: socket.socket, ours: list[object]) -> bool:
+    """Take the caller's place; False where it is to run the command itself."""
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    request, files, flags, _ = socket.recv_fds(caller, MESSAGE_BYTES_MAX, 4)
+    if flags or not request:  # cut short
+        return False
+    theirs, argv, environment, ignored = marshal.loads(request)  # noqa: S302 - of this user's own process
+    if theirs != ours:
+        return False
+    os.fchdir(files[3])
+    caller.send(b"%s %d" % (READY, os.getpid()))
+    if caller.recv(len(GO)) != GO:
+        return False
+    _die_with(caller)
+    for standard in range(3):
+        os.dup2(files[standard], standard)
+    for descriptor in files:
+        os.close(descriptor)
+    sys.stdin, sys.stdout, sys.stderr = _anew(sys.stdin, "r"), _anew(sys.stdout, "w"), _anew(sys.stderr, "w")
+    os.environ.clear()
+    os.environ.update(environment)
+    time.tzset()
+    sys.argv = ["dds", *argv]
+    for number in PASSED_ON:
+        usual = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
+        signal.signal(number, signal.SIG_IGN if number in ignored else usual)
+    return True
+
+
+def _die_with(caller: socket.socket) -> None:
+    """The caller says nothing more: so whatever happens on its line is its end, and kills this process, be it paused."""
+    fcntl.fcntl(caller, fcntl.F_SETOWN, os.getpid())
+    fcntl.fcntl(caller, fcntl.F_SETSIG, signal.SIGKILL)
+    fcntl.fcntl(caller, fcntl.F_SETFL, os.O_ASYNC)
+    if select.select([caller], [], [], 0)[0]:
+        signal.raise_signal(signal.SIGKILL)
+
+
+def _anew(stream: TextIO, mode: Literal["r", "w"]) -> TextIO:
+    """The old one remembers what kind of file it was opened on."""
+    return open(stream.fileno(), mode, 1, stream.encoding, stream.errors, "\n", closefd=False)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="dds.apps.cli.warm", allow_abbrev=False)
+    parser.add_argument("--home", required=True)
+    parser.add_argument("--with-pid", type=int, required=True, help="the daemon")
+    arguments, ours = parser.parse_args(), circumstances()
+    lock = os.open(arguments.home, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:  # one runs already
+        announce(READY_FD)
+        return
+    daemon = os.pidfd_open(arguments.with_pid)
+    load(WARM_COMMANDS)
+    os.chdir("/")
+    door = Door(lock, daemon)
+    announce(READY_FD)
+    caller = door.serve()
+    try:
+        is_wanted = caller is not None and _become(caller, ours)
+    except OSError:
+        sys.exit(exits.FAILED)
+    if is_wanted:
+        program.main()
+
+
+if __name__ == "__main__":
+    main()
