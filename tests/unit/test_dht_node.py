@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 
+import msgspec
 import psutil
 import pytest
 
@@ -215,3 +216,15 @@ async def test_junk_flood_on_a_key_does_not_hide_the_sealed_record() -> None:
             while not (found := await nodes[6].get(place.key, limit=48, accept=lambda value: bool(unseal(place, value)))):
                 await asyncio.sleep(0.1)
         assert found == [record]
+
+
+@pytest.mark.parametrize("is_guest", [False, True])
+async def test_a_guest_asks_to_be_kept_out_of_routing_tables(is_guest: bool) -> None:
+    node = DHTNode("guests", is_guest=is_guest)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as way_in:
+        way_in.bind(("127.0.0.1", 0))
+        way_in.settimeout(HANG_S)
+        await node.start("127.0.0.1", 0, [way_in.getsockname()])
+        first = await asyncio.to_thread(way_in.recv, 1500)
+        await node.stop()
+    assert msgspec.msgpack.decode(first).get("s", False) is is_guest

@@ -14,6 +14,8 @@ module therefore guarantees:
 - `InfoHash(raw)` silently gives the zero key for 20 raw bytes; only the hexadecimal form names a key.
 - `cancelListen` frees the callback that was registered *last*, whichever is cancelled (a crash later on), and where only
   IPv4 is bound OpenDHT forgets its listeners' tokens, so that nothing can be cancelled: listeners are only ever muted.
+- A node that has left stays in others' routing tables, and each lookup that meets it takes a second longer. `client_mode`
+  keeps it out of them, but the binding cannot set that: `_as_client` goes around it.
 - Values larger than 64 KiB never call back, and operations under way at the end may not: sizes are checked first, every
   wait has a timeout, and `stop` answers whoever still waits.
 """
@@ -180,10 +182,11 @@ class DHTNode:
 
     Args:
         network: the network's name; nodes of different names never talk to each other.
+        is_guest: it leaves soon, so others are to keep it out of their routing tables.
     """
 
-    def __init__(self, network: str) -> None:
-        self.network = network
+    def __init__(self, network: str, *, is_guest: bool = False) -> None:
+        self.network, self._is_guest = network, is_guest
         self._runner: Any = None
         self._listeners: list[Listener] = []
         self._pending: set[_Pending] = set()
@@ -218,6 +221,8 @@ class DHTNode:
         config = dht.DhtConfig()
         config.setNetwork(network_number(self.network))
         config.setPeerDiscovery(False, False)  # it would multicast
+        if self._is_guest:
+            _as_client(dht, config)
         runner = dht.DhtRunner()
         runner.run(port=port, ipv4="" if is_v6 else host, ipv6=host if is_v6 else "", config=config)
         for kind, lifetime in VALUE_LIFETIME.items():
@@ -368,6 +373,21 @@ def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[..., object],
     """From another thread; a loop that has closed has nobody left to tell."""
     with suppress(RuntimeError):
         loop.call_soon_threadsafe(callback, *args)
+
+
+_KNOWN_RELEASE, _CONFIG_BYTES = "4.4.", 464  # the build whose DhtConfig is laid out as below
+_RATE_LIMITS_AT, _CLIENT_MODE_AT = 80, 129  # bytes from the object's start (include/opendht/callbacks.h, dht::Config)
+
+
+def _as_client(dht: ModuleType, config: Any) -> None:
+    """Set `client_mode`. In a build that looks different nothing is set, which costs time only."""
+    if not dht.version().startswith(_KNOWN_RELEASE) or type(config).__basicsize__ != _CONFIG_BYTES:
+        return
+    config.setRateLimit(1, 2)
+    is_known = list((ctypes.c_int64 * 7).from_address(id(config) + _RATE_LIMITS_AT)) == [1, 2, 0, 0, 0, 0, 0]
+    config.setRateLimit(0, 0)  # the defaults
+    if is_known:
+        ctypes.c_bool.from_address(id(config) + _CLIENT_MODE_AT).value = True
 
 
 _CPP_JOIN = "_ZN3dht9DhtRunner4joinEv"  # dht::DhtRunner::join(), Itanium C++ ABI

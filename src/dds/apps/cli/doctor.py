@@ -255,7 +255,7 @@ async def _put_on_dht(config: ClientConfig) -> float | None:
 
     hosts = [parse_host_port(text) for text in config.dht_bootstrap]
     local = all(host.startswith("127.") for host, _ in hosts)
-    node = DHTNode(config.network)
+    node = DHTNode(config.network, is_guest=True)
     started = time.monotonic()
     await node.start("127.0.0.1" if local else "0.0.0.0", 0, hosts)  # noqa: S104 - a client's own UDP socket
     try:

@@ -374,7 +374,7 @@ class Network:
             return self._given_dht
         recent = [parse_address(record.dht) for record in self._recent.values() if record.dht]
         ways_in += [way for way in recent if all_loopback([way]) == all_loopback(ways_in)][:DHT_WAYS_IN_MAX]
-        dht = DHTNode(self.name)
+        dht = DHTNode(self.name, is_guest=True)
         try:
             await dht.start("127.0.0.1" if all_loopback(ways_in) else "0.0.0.0", 0, ways_in)  # noqa: S104 - a DHT client must be reachable
         except DDSError as error:
