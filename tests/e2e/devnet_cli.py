@@ -89,12 +89,15 @@ def running_devnet(home: Path, *options: str) -> Iterator[Program]:
 
 
 def wait_until(condition: Callable[[], bool], *, timeout_s: float = HANG_S) -> None:
-    """Poll what another process does; the test fails when it never comes true."""
-    deadline = time.monotonic() + timeout_s
+    """Poll what another process does; the test fails when it never comes true. A costly look is taken less often, so that
+    it leaves the machine to what is waited for."""
+    looked = time.monotonic()
+    deadline = looked + timeout_s
     while not condition():
         if time.monotonic() > deadline:
             pytest.fail(f"waited {timeout_s:.0f} s in vain")
-        time.sleep(0.01)
+        time.sleep(min(max(3 * (time.monotonic() - looked), 0.01), 1.0))
+        looked = time.monotonic()
 
 
 @dataclass

@@ -14,6 +14,7 @@ from dds.runtime.logs import event
 
 RESTART_DELAY_S_MIN = 0.5
 RESTART_DELAY_S_MAX = 60.0
+TIMER_SLACK_S = 0.002  # a timer may ring so much too early
 STEADY_S = 120.0  # a task that ran this long before it failed starts over with the shortest delay
 
 _log = logging.getLogger("dds.supervisor")
@@ -52,3 +53,8 @@ async def every(interval_s: float, step: Callable[[], Awaitable[object]], *, fir
     while True:
         await step()
         await asyncio.sleep(interval_s)
+
+
+async def next_beat(interval_s: float) -> None:
+    """Sleep for at most `interval_s`, and wake together with all who do so: waking costs an idle node more than looking."""
+    await asyncio.sleep(interval_s - (asyncio.get_running_loop().time() + TIMER_SLACK_S) % interval_s + TIMER_SLACK_S)

@@ -15,18 +15,19 @@ import asyncio
 import re
 import ssl
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from types import TracebackType
 from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 from dds.primitives.errors import FormatError, InputError, PeerProtocolError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.units import KIB
+from dds.primitives.units import KIB, MIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
 from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
-from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
+from dds.transport.limits import ERROR_BODY_BYTES_MAX, JOIN_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.lines import Lines
 from dds.transport.loop_faults import ignore_closed_connections
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
@@ -38,6 +39,7 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
+ONE_LINE_BYTES: Final = 12 * MIB  # from one peer
 _NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
 _HEADER: Final = re.compile(r"[A-Za-z0-9-]+: [ -~]*")
 _PATH: Final = re.compile(r"/[!-~]*")
@@ -219,7 +221,7 @@ class PeerClient:
             async with asyncio.timeout(timeout_s):
                 if self._distance is not None:
                     await asyncio.sleep(self._distance(peer.node_id))
-                async with peer.turns, self._turns:
+                async with peer.in_turn(max_bytes if headers and "Range" in headers else 0), peer.turns, self._turns:
                     answer = await self._ask(peer, head, body, max_bytes, fresh=False)
                     if not answer.has_begun and method != "POST":  # the peer may have closed an idle line just then
                         answer = await self._ask(peer, head, body, max_bytes, fresh=True)
@@ -259,7 +261,7 @@ class PeerClient:
         if peer is None:
             usual = _header_lines({"Host": host_name(node_id), NETWORK_HEADER: self._network, "Accept-Encoding": "identity"})
             turns = asyncio.Semaphore(self._limits.connections_per_peer_max)
-            peer = self._peers[node_id] = _Peer(node_id, id_text(node_id), usual, turns, Traffic())
+            peer = self._peers[node_id] = _Peer(node_id, id_text(node_id), usual, turns, asyncio.Lock(), Traffic())
             if len(self._peers) > self._limits.peers_max:
                 self._forgotten.add(self._peers.pop(next(iter(self._peers))).traffic)
         return peer
@@ -272,7 +274,13 @@ class _Peer(NamedTuple):
     text: str
     headers: str  # of every request
     turns: asyncio.Semaphore
+    first_line: asyncio.Lock
     traffic: Traffic
+
+    def in_turn(self, read_bytes: int) -> AbstractAsyncContextManager[None]:
+        """Large reads follow one another on one connection at first: a handshake costs as much as moving 2 MB."""
+        is_early = self.traffic.received_bytes < ONE_LINE_BYTES
+        return self.first_line if is_early and read_bytes > JOIN_BYTES_MAX else nullcontext()
 
 
 def _head(peer: _Peer, method: str, path: str, headers: Mapping[str, str] | None, body: bytes | memoryview | None) -> bytes:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dds.primitives.errors import ConfigError
-from dds.transport.connections import Connection, ConnectionTable
+from dds.transport.connections import Connection, ConnectionTable, Phase
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S, ServerCounters, ServerLimits
 
 BACKLOG: Final = 256
@@ -38,6 +38,7 @@ class Listener:
         is_pressed: Callable[[], bool],
     ) -> None:
         self.table = ConnectionTable(limits, counters)
+        self.is_busy = asyncio.Event()  # to be set when a connection stops being idle: until then nothing is swept
         self._context = context
         self._limits = limits
         self._counters = counters
@@ -85,6 +86,7 @@ class Listener:
             if not self.table.admit(connection, loop.time()):
                 accepted.close()
                 continue
+            self.is_busy.set()
             task = loop.create_task(self._handshake(accepted, connection))
             connection.abort = _canceller(task)
             self._handshakes.add(task)
@@ -110,6 +112,9 @@ class Listener:
     async def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
+            if all(connection.phase is Phase.IDLE for connection in self.table):
+                self.is_busy.clear()
+                await self.is_busy.wait()
             await asyncio.sleep(SWEEP_S)
             self.table.cut_overdue(loop.time(), pressed=self._is_pressed())
 

@@ -176,6 +176,7 @@ class PeerServer:
         task = asyncio.current_task()
         assert task is not None
         self._requests.add(task)
+        self._listener.is_busy.set()
         self.counters.requests_now = len(self._requests)
         try:
             return await self._answer(request, connection)

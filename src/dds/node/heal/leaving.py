@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from dds.node.part import Job, Part
 from dds.primitives.errors import ConfigError, DDSError
 from dds.runtime.logs import event
+from dds.runtime.supervisor import next_beat
 from dds.storage.clock import wall_clock_ms
 from dds.storage.leaving_notes import NOTES_VERSION, REASONS_MAX, LeavingFiles, LeavingNotes
 
@@ -73,7 +74,7 @@ class Leaving(Part):
                     event(_log, logging.INFO, "staying after all: what is new is taken again")
             elif now() >= again_at:
                 again_at = now() + await self._try_to_go_on()
-            await asyncio.sleep(LOOK_S)
+            await next_beat(LOOK_S)
 
     async def _try_to_go_on(self) -> float:
         """After how many seconds again."""

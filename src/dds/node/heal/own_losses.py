@@ -27,6 +27,7 @@ from dds.primitives.errors import DDSError, LedgerRefused, StorageError
 from dds.primitives.ids import SegmentID, SegmentRoot, id_text
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
+from dds.runtime.supervisor import next_beat
 from dds.storage.lost_word import LostWord, forget_lost_word, read_lost_word
 from dds.storage.reader import HoldKey
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
@@ -94,7 +95,7 @@ class OwnLosses(Part):
                 except DDSError as error:
                     event(_log, logging.INFO, "what this node has lost is not known now", error=error)
                     again_at = now() + FAILED_S
-            await asyncio.sleep(LOOK_S)
+            await next_beat(LOOK_S)
 
     async def look(self, *, is_all: bool = True) -> float:
         """Once through everything, or through what is known to be wrong; how long an epoch lasts.

@@ -26,6 +26,7 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
+from dds.runtime.supervisor import next_beat
 from dds.storage.refused import Refused, RefusedList
 
 SEGMENTS_AT_ONCE: Final = 16
@@ -71,7 +72,7 @@ class Refusing(Part):
                 pause_s = AGAIN_S if listed != before else min(AGAIN_S_MAX, 2 * pause_s)
                 before = listed
                 again_at = now() + (AGAIN_S_MAX if await self.give_away() else pause_s)
-            await asyncio.sleep(LOOK_S)
+            await next_beat(LOOK_S)
 
     async def give_away(self) -> bool:
         """Whether others have all of it now."""

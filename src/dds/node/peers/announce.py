@@ -19,6 +19,7 @@ import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from dds.node.part import Part
@@ -105,6 +106,7 @@ class Announcer(Part):
         self._clock_ms = clock_ms
         self._queue: AnnounceQueue | None = None
         self._unwritten: dict[tuple[int, bytes, str], tuple[Announcement, Turn | None]] = {}  # no turn: withdrawn
+        self._written_s = -inf  # when news were last
         self._renewing_from: int | None = None  # an id: all behind it becomes due, a step at a time
         self._news = asyncio.Event()
         self._idle = asyncio.Event()
@@ -268,7 +270,9 @@ class Announcer(Part):
         if room < BATCH_MAX:
             await asyncio.sleep(BATCH_MAX / self._config.puts_per_s)
         elif batch:
-            await asyncio.sleep(max(0.0, began + len(batch) / self._config.puts_per_s_max - loop.time()))
+            is_quiet = loop.time() - self._written_s >= self._config.first_after_s  # else who stores here comes first
+            rate = self._config.puts_per_s_max if is_quiet else self._config.puts_per_s
+            await asyncio.sleep(max(self._config.first_after_s * GATHER_PART, began + len(batch) / rate - loop.time()))
         elif not found:
             await self._rest(queue)
 
@@ -280,6 +284,9 @@ class Announcer(Part):
 
     async def _write_news(self, queue: AnnounceQueue) -> None:
         news, self._unwritten = self._unwritten, {}
+        if not news:
+            return
+        self._written_s = asyncio.get_running_loop().time()
         try:
             await asyncio.to_thread(_write, queue, list(news.values()))
         except LimitError as error:

@@ -30,6 +30,7 @@ from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
 from dds.runtime.ledger_watch import LedgerPort
+from dds.runtime.supervisor import next_beat
 from dds.storage.reading_book import HeldVoucher, ReadingBook
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
@@ -197,7 +198,7 @@ class PaidMeter(Part):
 
     async def _keep(self) -> None:
         while True:
-            await asyncio.sleep(SAVE_EVERY_S)
+            await next_beat(SAVE_EVERY_S)
             await self.save()
 
     async def save(self) -> None:

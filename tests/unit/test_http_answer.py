@@ -1,0 +1,53 @@
+"""Where an HTTP answer ends, however its bytes are cut, and when its connection may carry another."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dds.transport.answer import Answer
+
+OK = b"HTTP/1.1 200 OK\r\n"
+SIZED = OK + b"Content-Length: 5\r\n\r\nhello"
+CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\nLate: x\r\n\r\n"
+INTERIM = b"HTTP/1.1 100 Continue\r\nLate: x\r\n\r\n"
+
+
+def read(raw, step):
+    answer = Answer(5)
+    for at in range(0, len(raw), step):
+        answer.feed(raw[at : at + step])
+    return answer
+
+
+@pytest.mark.parametrize("raw", [SIZED, CHUNKED, INTERIM + SIZED])
+def test_what_follows_an_answer_is_never_taken_for_the_next(raw):
+    for step in range(1, 2 * len(raw)):
+        for unasked in (b"", b"x", SIZED):
+            answer = read(raw + unasked, step)
+            assert (answer.is_whole, answer.status, answer.body(), answer.may_go_on) == (True, 200, b"hello", not unasked)
+            assert b"late" not in answer.headers
+
+
+@pytest.mark.parametrize("raw", [SIZED, CHUNKED])
+def test_an_answer_that_is_cut_off_is_not_whole(raw):
+    for size in range(len(raw)):
+        answer = read(raw[:size], 7)
+        answer.end()
+        assert answer.is_over and not answer.is_whole and not answer.may_go_on
+
+
+def test_a_connection_that_the_peer_will_close_is_not_used_again():
+    answer = read(SIZED.replace(OK, OK + b"Connection: close\r\n"), 99)
+    assert answer.is_whole and not answer.may_go_on
+
+
+@pytest.mark.parametrize("raw", [INTERIM * 999, OK + b"X: y\r\n" * 9999, CHUNKED[:-4] + b"x" * 99_999], ids=len)
+def test_what_never_ends_is_a_fault(raw):
+    assert "too long" in read(raw, 1000).fault
+
+
+@given(st.sampled_from([SIZED, CHUNKED]), st.integers(0, 80), st.binary(max_size=30), st.integers(0, 5), st.integers(1, 99))
+def test_any_damage_gives_a_verdict(raw, at, put_in, left_out, step):
+    answer = read(raw[:at] + put_in + raw[at + left_out :], step)
+    answer.end()
+    assert not (answer.is_whole and (answer.fault or (answer.is_success and len(answer.body()) > 5)))
