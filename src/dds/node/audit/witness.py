@@ -22,11 +22,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, assert_never
 
-from dds.ledger.facts import Entries, Reader, each, was_audited
+from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
-from dds.ledger.scans import challenge_of
 from dds.node.audit.auditor import spread
+from dds.node.audit.challenges import Challenges
 from dds.node.audit.possession import Possession
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -69,7 +69,6 @@ GRACE_PART: Final = 0.05
 REPORT_UNTIL_PART: Final = 0.8  # of the epoch after: no attempt begins later
 REPORT_PAUSE_PART: Final = 0.02  # before the second attempt; doubled each time
 QUESTIONS_AT_ONCE: Final = 8
-ENTRIES_KEPT_MAX: Final = 1024  # of the ledger, in memory for the next challenge
 
 LookAt = Callable[[Asked, tuple[Target, ...]], Awaitable[tuple[tuple[Target, Held], ...]]]  # recheck.py; never raises
 
@@ -81,10 +80,10 @@ class _Watch:
     """One epoch that we are in the committee of."""
 
     machine: AuditRound
+    challenges: Challenges
     replies: dict[int, asyncio.Future[AuditReply | ScanReply]] = field(default_factory=dict)
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     vote: Vote | None = None
-    known: Entries = field(default_factory=Entries)  # what challenges of this epoch have in common
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)  # effects of one event are performed before those of the next
 
 
@@ -204,7 +203,7 @@ class Witness:
         machine = AuditRound(epoch, record.beacon, nodes, heard_all=heard_all)
         for number, (asked, proven) in (await self._on_disk(self._disk.proven, epoch)).items():
             machine.restore(number, asked, proven)
-        watch = _Watch(machine)
+        watch = _Watch(machine, Challenges(self._ledger, epoch, record.beacon, nodes))
         if self._possession is not None:
             turn, tell = spread(record.beacon, self._key.public), partial(self._happen, watch)
             self._begin(watch, self._possession.watch(self._clock, epoch, turn, machine.scanned, tell))
@@ -260,17 +259,11 @@ class Witness:
         task.add_done_callback(watch.tasks.discard)
 
     async def _derive(self, watch: _Watch, node_id: bytes) -> None:
-        number = next(number for number, known in self._node_ids.items() if known == node_id)
         asked: Asked | None = None
         try:
             async with self._questions:
-                if len(watch.known) > ENTRIES_KEPT_MAX:
-                    watch.known = Entries()
-                asked = await look_up(
-                    self._ledger, lambda reader: challenge_of(reader, number, watch.machine.epoch), watch.known
-                )
+                asked = await watch.challenges.of(node_id)
         except DDSError as error:
-            watch.known = Entries()
             event(_log, logging.WARNING, "a challenge cannot be derived", node=id_text(node_id), error=error)
         await self._happen(watch, Derived(node_id, asked))
 
