@@ -159,4 +159,4 @@ async def test_private_content_is_audited_without_its_key_and_the_audit_says_wha
         said = await dds("audit", link.partition("#")[0])
         assert "every byte is there: 3 of 3" in said and "paid nothing" in said
         read = json.loads(await dds("audit", link, "--read", "--json"))
-        assert read["paid"] == pytest.approx(1_200_000 * POLICY.price // 1024, rel=0.05)
+        assert 1_024 <= read["paid"] // POLICY.price <= 1_200  # KiB; a debt for less than a MiB waits
