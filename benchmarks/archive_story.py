@@ -97,10 +97,12 @@ class Story:
         assert not self.counting(LOST, "witness")
 
     def drop_a_tenth(self) -> str:
-        """Of a node's only share: then it does not rebuild it without its operator's word, and stays silent. Its name."""
+        """Of a node's only share, and of the other copy too, or it would rebuild that before witnesses look. Its name."""
         self.dds("put", "--class", "custom", "-k", 1, "-m", 1, random_file(self.folder / "ten", 10 * MIB))
-        file = min(self.home.root.glob("devnet/nodes/node-*/store/frags/*/*.frag"))
+        file, *others = sorted(self.home.root.glob("devnet/nodes/node-*/store/frags/*/*.frag"))
+        (copy,) = (each for each in others if each.read_bytes() == file.read_bytes())
         file.unlink()
+        copy.unlink()
         return file.parts[-5]
 
 

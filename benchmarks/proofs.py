@@ -28,11 +28,12 @@ from dds.proofs.scan import salted_hashes
 from dds.protocol.audit_round import MessageCame
 from dds.runtime.metrics import Registry
 from dds.storage.fragment_store import FragmentStore, StoreConfig
-from dds.wire.segment import leaf_count_of
-from tests.audit_kit import answer, runs_of
+from dds.wire.segment import ENCODING_TAG, leaf_count_of
+from dds.wire.signed import sign
+from tests.audit_kit import HOLDER, NETWORK, answer, runs_of
 from tests.ledger_storage import Storage
 from tests.scan_kit import ASKED, ONE, holding, scanned, tell, watching
-from tests.store_kit import raw_of, segment_of
+from tests.store_kit import segment_of
 
 FRAGMENTS = 192  # three full shares: 201 MB
 MB = FRAGMENTS * MIB / 1e6
@@ -103,7 +104,8 @@ async def beside_puts(store: FragmentStore) -> Row:
     ledger, share = Storage(rules=5), [os.urandom(MIB // 32) for _ in range(64)]
     ledger.open()
     ledger.store()
-    store.commit(bytes(16), b"owner", encoding := segment_of(share), raw_of(encoding), 0, share)
+    encoding = replace(segment_of(share), index_offset=2 * MIB - 100, index_bytes=100)
+    store.commit(bytes(16), b"owner", encoding, sign(HOLDER, ENCODING_TAG, NETWORK, encoding.encode()), 0, share)
 
     async def find_many(keys: list) -> list:
         return [ledger.state.find(*key) for key in keys]

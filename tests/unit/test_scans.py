@@ -37,6 +37,7 @@ from dds.wire.codec import decode, encode
 from dds.wire.ledger import OpenContract
 from dds.wire.scan import ScanMessage, ScanReply
 from tests.audit_kit import BEACON, EPOCH, HOLDER
+from tests.e2e.test_audits import empty
 from tests.ledger_storage import DEPOSIT, PRICE_MAX
 from tests.scan_kit import ANSWER, ASKED, INDEX, ONE, SHARE, fill, holding, scanned, tell, unsealed, watching
 from tests.unit.test_audit_facts import NODE, assign
@@ -213,6 +214,9 @@ async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
         sealer = Sealer(HOLDER.public, store, SimpleNamespace(find_many=find_many), Registry(), lambda: False)
         entry = changed(ledger.segment(), role=role, seals=seals, segment_root=ONE.encoding.root(), stripes=ONE.facts().stripes)
         sealer.heard({ONE.segment_id: entry, bytes(32): None})
+        await sealer.seal_heard()
+        empty(store)  # its encoding record too
+        sealer.heard({ONE.segment_id: entry})
         await sealer.seal_heard()
         await sealer.stop()
         assert len(unsealed(store)) == left

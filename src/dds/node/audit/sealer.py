@@ -98,7 +98,12 @@ class Sealer(Part):
 
     def _unsealed(self, segment_id: SegmentID, segment_root: bytes, stripes: int) -> list[FragmentRoot]:
         plain = self._store.unsealed(segment_id, segment_root)
-        for raw, _ in self._store.segment(segment_id) if plain else ():
+        try:
+            held = self._store.segment(segment_id) if plain else []
+        except CorruptError as error:  # other segments need not wait
+            event(_log, logging.WARNING, "a segment cannot be sealed", error=error)
+            return []
+        for raw, _ in held:
             if (encoding := own_encoding(raw)).root() == segment_root:
                 wanted = {record.root for stripe, row in enumerate(encoding.records) if stripes >> stripe & 1 for record in row}
                 return [root for root in plain if root in wanted]
