@@ -87,5 +87,5 @@ lock: ## renew the hash-locked requirements (needs pip-tools)
 	cd requirements && for f in runtime build dev; do pip-compile --quiet --upgrade --generate-hashes --strip-extras --allow-unsafe --no-header --no-emit-index-url --no-emit-find-links --no-emit-trusted-host -o $$f.txt $$f.in; done
 
 clean: ## remove the virtual environment and caches
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build src/*.egg-info
+	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build src/*.egg-info src/dds/primitives/*.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -10,6 +10,7 @@ import hashlib
 import random
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import cycle, islice
 
 from benchmarks.rows import Row
@@ -20,12 +21,13 @@ from dds.erasure.reed_solomon import decode, encode
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.erasure.stripes import encode_stripe
 from dds.primitives.cid import cid_of
-from dds.primitives.units import CHUNK_BYTES, MIB
+from dds.primitives.lanes import kernels
+from dds.primitives.units import CHUNK_BYTES, LEAF_BYTES, MIB
 
 STRIPES = 4
 DATA_BYTES = STRIPES * STANDARD.stripe_bytes
 ROUNDS = 7
-TARGET_RATIO = 0.25  # hashing alone allows 0.38: each byte once for its CID, 1.6 times for the fragment trees
+TARGET_RATIO = 0.25  # hashlib alone allows 0.38: each byte once for its CID, 1.6 times for the fragment trees
 
 
 def run() -> list[Row]:
@@ -78,6 +80,7 @@ def _part_rows(noise: bytes) -> list[Row]:
         ("decode 10+6, six data lost", stripe, lambda: decode(*STANDARD, lost6, range(STANDARD.k))),
         ("rebuild one fragment from ten", stripe, lambda: decode(*STANDARD, lost6, [0])),
         ("fragment tree", slots[0], lambda: record_of(0, slots[0])),
+        *((f"leaves by {each.name}", slots[0], partial(each.run, (slots[0],), LEAF_BYTES, b"\x00")) for each in kernels()),
         ("compress probe, incompressible", slots[0], lambda: compress(slots[0])),
     ]
     rows: list[Row] = []

@@ -4,12 +4,15 @@ import hashlib
 import platform
 import random
 import shutil
+import sysconfig
+from pathlib import Path
 
 import pytest
 
 from dds.primitives.lanes import KERNEL, Kernel, first_sound, kernels
 from dds.primitives.merkle import Tree, leaf_hash, node_hash, path_length, verify_path
 
+CAN_BUILD = platform.machine() == "x86_64" and shutil.which("cc") and Path(sysconfig.get_path("include"), "Python.h").exists()
 DATA = random.Random(1).randbytes(1 << 20)
 
 
@@ -24,7 +27,7 @@ def test_rows_of_any_length_and_number_at_any_address(kernel):
     assert kernel.run((), 1, b"") == b""
 
 
-@pytest.mark.skipif(platform.machine() != "x86_64" or not shutil.which("cc"), reason="no kernel is built here")
+@pytest.mark.skipif(not CAN_BUILD, reason="no kernel is built here")
 def test_the_compiled_kernel_is_used_and_refuses_what_it_cannot_hash():
     assert KERNEL.lanes > 1
     for arguments in [((DATA,), 0, b""), ((DATA,), -1, b""), ((DATA,), 1, bytes(64)), ((DATA, "text"), 1, b"")]:

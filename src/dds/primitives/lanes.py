@@ -23,7 +23,7 @@ class Kernel(NamedTuple):
 
 
 def one_by_one(buffers: tuple[Buffer, ...], width: int, prefix: bytes) -> bytes:
-    rows = [view[at : at + width] for view in map(memoryview, buffers) for at in range(0, len(view) - width + 1, width)]
+    rows = [memoryview(each)[at : at + width] for each in buffers for at in range(0, len(each) - width + 1, width)]
     return b"".join([sha256(prefix + row if prefix else row).digest() for row in rows])
 
 

@@ -54,6 +54,7 @@ _INDEXES = (
     "CREATE INDEX IF NOT EXISTS contents_name ON contents(name)",
     "CREATE INDEX IF NOT EXISTS ends_ms ON ends(ends_ms)",
     "CREATE INDEX IF NOT EXISTS aheads_state ON aheads(state)",
+    "CREATE INDEX IF NOT EXISTS keeps_problem ON keeps(problem)",
 )
 _MOVES = "CREATE TABLE IF NOT EXISTS moves(cid BLOB PRIMARY KEY, class TEXT, moved_ms INT) WITHOUT ROWID"
 _TIERS = """

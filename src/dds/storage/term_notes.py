@@ -202,7 +202,7 @@ def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
             rows = db.execute(query + " WHERE ends_ms <= ?", (now_ms + SOON_MS,)).fetchall()
             if "aheads" in tables:  # a grace is told of however long it is
                 rows += db.execute(query + " WHERE state = ? AND +ends_ms > ?", (Ahead.GRACE, now_ms + SOON_MS)).fetchall()
-            failed = db.execute("SELECT count(*) FROM keeps WHERE problem != ''").fetchone()[0] if "keeps" in tables else 0
+            failed = db.execute("SELECT count(*) FROM keeps WHERE problem > ''").fetchone()[0] if "keeps" in tables else 0
         finally:
             db.close()
     except sqlite3.Error:

@@ -29,7 +29,7 @@ class Answer:
         self.size = 0  # of the body so far
         self.is_whole = self.may_go_on = self.has_begun = False
         self.fault = ""
-        self._parser: HttpResponseParser | None = HttpResponseParser(self)  # type: ignore[arg-type]  # callbacks are optional
+        self._parser: HttpResponseParser | None = HttpResponseParser(self)
         self._max_bytes, self._room = max_bytes, HEAD_BYTES_MAX
         self._head = b""
         self._declared: int | None = None

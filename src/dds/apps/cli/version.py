@@ -9,8 +9,9 @@ import typer
 
 from dds import __version__
 from dds.apps.cli.session import Session, command
+from dds.primitives.lanes import KERNEL
 
-LIBRARIES: Final = ("aiohttp", "uvloop", "opendht", "pyeclib", "zstandard", "PyNaCl", "msgspec")
+LIBRARIES: Final = ("aiohttp", "httptools", "uvloop", "opendht", "pyeclib", "zstandard", "PyNaCl", "msgspec")
 
 
 def register(app: typer.Typer) -> None:
@@ -24,7 +25,8 @@ def version(session: Session) -> None:
     lines = [f"dds {__version__}"]
     if session.verbose:
         lines += [f"python {data['python']} on {data['platform']}", *(f"{name} {text}" for name, text in libraries.items())]
-    session.result(data, "\n".join(lines))
+        lines.append(f"fragments are hashed by: {KERNEL.name}")
+    session.result(data | {"hashing": KERNEL.name}, "\n".join(lines))
 
 
 def _installed(name: str) -> str:
