@@ -54,7 +54,7 @@ async def test_a_sessions_put_asks_the_ledger_no_more_often_beside_another(tmp_p
         first, alone = await requests(0), await requests(1)
         await other.begin(2048)
         await other.reserve(4, 2, 4096)
-        assert await requests(2) == alone < first
+        assert await requests(2) <= alone < first
 
 
 async def test_neither_home_nor_node_nor_ledger_goes_through_a_table_for_a_post(tmp_path, monkeypatch):
