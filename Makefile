@@ -11,11 +11,14 @@ RUNS ?=
 MINUTES ?= 10
 COMETBFT := v0.38.25
 COMETBFT_STAMP := .tools/cometbft-$(COMETBFT)
+TAHOE_STAMP := .tools/tahoe/.ready
+KUBO := .tools/bin/ipfs
+ARGS ?=
 DIR ?=
 ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo outages soak test test-fast mutants lint lint-style lint-types lint-layers bench cometbft abci-proto sim lock clean
+.PHONY: help venv demo outages soak test test-fast mutants lint lint-style lint-types lint-layers bench compare tahoe kubo cometbft abci-proto sim lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -69,6 +72,23 @@ mutants: $(STAMP) ## plant mistakes in the ledger's rules: a test must notice ea
 bench: $(STAMP) ## speed and memory as ratios against a baseline of the same run
 	$(BIN)/python -m benchmarks
 
+compare: $(RUNTIME) tahoe kubo ## DDS, Tahoe-LAFS and Kubo on the same work (make compare ARGS="--cases 100MB")
+	$(BIN)/python -m benchmarks.compare $(ARGS)
+
+$(TAHOE_STAMP): requirements/tahoe.txt
+	$(PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r $<
+	@touch $@
+
+tahoe: $(TAHOE_STAMP) ## install the Tahoe-LAFS that `make compare` runs, into .tools/tahoe
+
+$(KUBO): requirements/kubo/go.mod requirements/kubo/go.sum
+	@command -v go >/dev/null || { echo "building Kubo needs Go 1.21 or newer (it fetches the toolchain it wants); on Debian: apt-get install golang-go" >&2; exit 2; }
+	cd requirements/kubo && CGO_ENABLED=0 GOTOOLCHAIN=auto go build -buildvcs=false -o "$(CURDIR)/$@" github.com/ipfs/kubo/cmd/ipfs
+	@touch $@
+
+kubo: $(KUBO) ## build the Kubo that `make compare` runs, into .tools/bin
+
 $(COMETBFT_STAMP):
 	@command -v go >/dev/null || { echo "building CometBFT needs Go 1.21 or newer (it fetches the toolchain it wants); on Debian: apt-get install golang-go" >&2; exit 2; }
 	GOBIN="$(CURDIR)/.tools/bin" GOTOOLCHAIN=auto go install github.com/cometbft/cometbft/cmd/cometbft@$(COMETBFT)
@@ -84,7 +104,7 @@ sim: $(STAMP) ## a content's whole life among faults: SEED=7 replays one with a 
 	$(if $(RUNS),,$(BIN)/pytest -q tests/sim -m seeds --sim-seed $(SEED))
 
 lock: ## renew the hash-locked requirements (needs pip-tools)
-	cd requirements && for f in runtime build dev; do pip-compile --quiet --upgrade --generate-hashes --strip-extras --allow-unsafe --no-header --no-emit-index-url --no-emit-find-links --no-emit-trusted-host -o $$f.txt $$f.in; done
+	cd requirements && for f in runtime build dev tahoe; do pip-compile --quiet --upgrade --generate-hashes --strip-extras --allow-unsafe --no-header --no-emit-index-url --no-emit-find-links --no-emit-trusted-host -o $$f.txt $$f.in; done
 
 clean: ## remove the virtual environment and caches
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build src/*.egg-info src/dds/primitives/*.so

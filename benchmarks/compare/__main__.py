@@ -1,0 +1,92 @@
+"""DDS, Tahoe-LAFS and Kubo on the same work. Ends with 1 where the run broke off or an operation of DDS failed."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+from datetime import date
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from benchmarks.compare import machine, report, work
+from benchmarks.compare.isolation import isolate
+from benchmarks.compare.results import Failed, Invalid, Run
+from benchmarks.compare.runner import SYSTEMS, Runner
+from benchmarks.compare.system_dds import DEVNET_EPOCH_S
+from benchmarks.compare.system_tahoe import PROTOCOLS
+from benchmarks.compare.tables import tables
+
+ENDING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.compare", description=__doc__)
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, metavar="SYSTEM", help="some of %(choices)s")
+    parser.add_argument("--cases", nargs="+", choices=work.CASES, metavar="CASE", help="some of %(choices)s")
+    parser.add_argument("--quick", action="store_true", help="small amounts; 100MB and 1GB only where --cases names them")
+    parser.add_argument("--epoch", type=int, metavar="SECONDS", help=f"of DDS, except when idle (default: {DEVNET_EPOCH_S})")
+    parser.add_argument("--tahoe-protocol", choices=PROTOCOLS, help=f"to the storage nodes (default: {PROTOCOLS[0]})")
+    parser.add_argument("--out", type=Path, default=Path(".bench/compare"), help="for JSON and plots (default: %(default)s)")
+    parser.add_argument("--docs", action="store_true", help="rewrite the results in docs/benchmarks.md")
+    parser.add_argument("--load", type=Path, metavar="JSON", help="measure nothing: show this earlier run")
+    return parser.parse_args()
+
+
+def command_of(options: argparse.Namespace) -> str:
+    """What repeats this run."""
+    words = ["--quick"] if options.quick else []
+    words += ["--systems", *options.systems] if options.systems else []
+    words += ["--cases", *options.cases] if options.cases else []
+    words += ["--epoch", str(options.epoch)] if options.epoch else []
+    words += ["--tahoe-protocol", options.tahoe_protocol] if options.tahoe_protocol else []
+    return f'make compare ARGS="{" ".join(words)}"' if words else "make compare"
+
+
+def interrupt(*_: object) -> None:
+    for number in ENDING_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)  # a second one must not cut the taking down short
+    raise KeyboardInterrupt
+
+
+def measure(options: argparse.Namespace) -> Run:
+    systems = options.systems or list(SYSTEMS)
+    cases = options.cases or [case for case in work.CASES if not (options.quick and case in ("100MB", "1GB"))]
+    for name in systems:
+        if not SYSTEMS[name].program.exists():
+            raise Invalid(f"{SYSTEMS[name].program} is missing: 'make compare' installs it")
+    isolate()
+    for number in ENDING_SIGNALS:
+        signal.signal(number, interrupt)
+    run = Run(date=date.today().isoformat(), hardware=machine.hardware(), command=command_of(options))
+    amounts = work.QUICK if options.quick else work.Amounts()
+    try:
+        Runner(run, amounts, options.tahoe_protocol or PROTOCOLS[0], options.epoch or DEVNET_EPOCH_S).play(systems, cases)
+    finally:
+        if run.figures:
+            report.write(run, options.out)
+            print(f"JSON and plots are in {options.out}", file=sys.stderr)
+    return run
+
+
+def main() -> int:
+    options = parse()
+    try:
+        run = msgspec.json.decode(options.load.read_bytes(), type=Run) if options.load else measure(options)
+        if not run.figures:
+            raise Invalid("none of these cases is for these systems")
+        print(tables(run), end="")
+        if options.docs:
+            report.rewrite_page(run)
+    except (Failed, Invalid, OSError, msgspec.DecodeError) as error:
+        print(f"compare: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 128 + signal.SIGINT
+    return int(any(found["dds"].problem for found in run.figures.values() if "dds" in found))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,54 @@
+"""What a run has measured, as it stands in its JSON. Seconds and bytes are those of one operation."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+TITLES: Final = {"dds": "DDS", "tahoe": "Tahoe-LAFS", "kubo": "Kubo"}
+
+
+class Failed(Exception):
+    """An operation did not succeed. That is a result, and the run goes on."""
+
+
+class Invalid(Exception):
+    """Figures would mean nothing: the run ends."""
+
+
+class Figures(msgspec.Struct, kw_only=True):
+    count: int = 0  # operations that were measured together
+    payload_bytes: int = 0  # when idle: what is stored
+    wall_s: float = 0.0
+    cpu_s: dict[str, float] = {}  # by role: client, nodes, ledger
+    peak_bytes: dict[str, int] = {}  # by role
+    wire_bytes: float = 0.0
+    disk_bytes: float | None = None  # of puts by command
+    problem: str = ""  # why there are no figures
+
+    @property
+    def all_cpu_s(self) -> float:
+        return sum(self.cpu_s.values())
+
+    @property
+    def cores(self) -> float:
+        return self.all_cpu_s / self.wall_s
+
+
+class Run(msgspec.Struct, kw_only=True):
+    date: str
+    hardware: str
+    command: str
+    seconds: float = 0.0
+    sha256_s_per_byte: float = 0.0
+    versions: dict[str, str] = {}
+    figures: dict[str, dict[str, Figures]] = {}  # by work, such as "put 100MB", then by system
+
+    def of(self, work: str, system: str) -> Figures | None:
+        """None where it was not measured, or has failed."""
+        found = self.figures.get(work, {}).get(system)
+        return None if found is None or found.problem else found
+
+    def times_sha256(self, figures: Figures) -> float:
+        return figures.all_cpu_s / (figures.payload_bytes * self.sha256_s_per_byte)

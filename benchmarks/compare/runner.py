@@ -1,0 +1,75 @@
+"""Plays the chosen cases on one network after the other. Only one is up at a time."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Collection
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from benchmarks.compare import machine, work
+from benchmarks.compare.cases import Cases
+from benchmarks.compare.results import Figures, Run
+from benchmarks.compare.system import System
+from benchmarks.compare.system_dds import DEVNET_EPOCH_S, HOUR_S, Dds
+from benchmarks.compare.system_kubo import Kubo
+from benchmarks.compare.system_tahoe import Tahoe
+
+SYSTEMS: Final[dict[str, type[System]]] = {"dds": Dds, "tahoe": Tahoe, "kubo": Kubo}
+IDLE_EPOCHS_S: Final = {"idle": DEVNET_EPOCH_S, "idle-hour": HOUR_S}
+
+
+class Runner:
+    """Fills `run` as it goes: what was measured before an interruption is there."""
+
+    def __init__(self, run: Run, amounts: work.Amounts, tahoe_protocol: str, epoch_s: int) -> None:
+        self._run, self._amounts, self._tahoe_protocol = run, amounts, tahoe_protocol
+        self._epoch_s = epoch_s
+        self._sha256_samples: list[float] = []
+        self._began = time.monotonic()
+
+    def play(self, systems: Collection[str], cases: Collection[str]) -> None:
+        for stage in work.STAGES:
+            for name, kind in SYSTEMS.items():
+                by_epoch: dict[int, list[str]] = {}  # a devnet keeps the epoch that it was made with
+                for case in stage:
+                    if name in systems and case in cases and case not in kind.left_out:
+                        epoch_s = IDLE_EPOCHS_S.get(case, self._epoch_s) if kind is Dds else 0
+                        by_epoch.setdefault(epoch_s, []).append(case)
+                for epoch_s, chosen in by_epoch.items():
+                    self._play_network(name, chosen, epoch_s)
+
+    def _play_network(self, name: str, chosen: list[str], epoch_s: int) -> None:
+        self._say(name, "starting a network")
+        with TemporaryDirectory(prefix="dds-compare-") as scratch, ExitStack() as stack:
+            root = Path(scratch, name).resolve()
+            root.mkdir()
+            system = self._make(name, root, stack, epoch_s)
+            system.start()
+            if name not in self._run.versions:
+                self._run.versions[name] = system.version()
+            cases = Cases(system, root.parent, self._amounts, partial(self._record, name))
+            cases.warm()
+            for case in chosen:
+                cases.play(case)
+
+    def _make(self, name: str, root: Path, stack: ExitStack, epoch_s: int) -> System:
+        if name == "dds":
+            return Dds(root, stack, epoch_s)
+        return Tahoe(root, stack, self._tahoe_protocol) if name == "tahoe" else Kubo(root, stack)
+
+    def _record(self, system: str, name: str, figures: Figures) -> None:
+        self._sha256_samples.append(machine.sha256_s_per_byte())
+        self._run.sha256_s_per_byte = median(self._sha256_samples)
+        self._run.seconds = time.monotonic() - self._began
+        self._run.figures.setdefault(name, {})[system] = figures
+        cpu = ", ".join(f"{role} {seconds:.3f}" for role, seconds in figures.cpu_s.items())
+        self._say(system, f"{name}: {figures.problem or f'{figures.wall_s:.3f} s; CPU s: {cpu}'}")
+
+    def _say(self, system: str, text: str) -> None:
+        print(f"{time.monotonic() - self._began:4.0f} s  {system:<5}  {text}", file=sys.stderr)

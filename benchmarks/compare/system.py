@@ -1,0 +1,83 @@
+"""What the comparison asks of a system."""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
+from pathlib import Path
+from typing import ClassVar, Final, Protocol
+
+import psutil
+
+from benchmarks.compare.programs import Programs
+
+CLIENT, NODES_ROLE, LEDGER = "client", "nodes", "ledger"
+INHERITED: Final = ("PATH", "PYTHONPATH", "LANG")  # no proxies, no addresses of exporters
+IDLE_WINDOW_S: Final = 5.0
+
+
+class Session(Protocol):
+    """A program's way in, with connections that stay."""
+
+    async def put(self, data: bytes) -> str: ...
+
+    def read(self, name: str) -> AsyncIterator[bytes]: ...
+
+
+class System(ABC):
+    """One network below `root`. It is down when `stack` closes."""
+
+    name: ClassVar[str]
+    program: ClassVar[Path]
+    left_out: ClassVar[tuple[str, ...]] = ()  # cases
+    has_local_daemon: ClassVar[bool] = True  # the user's bytes cross loopback once on the user's own machine
+    idle_window_s = IDLE_WINDOW_S
+    idle_wait_s = 0.0  # after a put, until it does what it will go on doing
+
+    def __init__(self, root: Path, stack: ExitStack) -> None:
+        self.root, self.stack = root, stack
+        inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
+        self.programs = Programs(stack, {**inherited, "HOME": str(root), "TMPDIR": str(root)})
+
+    @abstractmethod
+    def start(self) -> None: ...
+
+    @abstractmethod
+    def version(self) -> str: ...
+
+    @abstractmethod
+    def put(self, source: Path) -> str:
+        """Store a file or directory by command; returns what it is read by."""
+
+    @abstractmethod
+    def get(self, name: str, out: Path) -> None: ...
+
+    @abstractmethod
+    def session(self) -> AbstractAsyncContextManager[Session]: ...
+
+    @abstractmethod
+    def roles(self) -> dict[int, str]:
+        """The daemons by pid."""
+
+    def processes(self) -> dict[int, str]:
+        """The daemons and all that they have started."""
+        found = self.roles()
+        for process in psutil.process_iter():
+            with suppress(psutil.NoSuchProcess):
+                if process.ppid() in found:
+                    found.setdefault(process.pid, found[process.ppid()])
+        return found
+
+
+class Spread(System):
+    """One that survives the loss of nodes."""
+
+    @abstractmethod
+    def data_holders(self, name: str) -> list[int]:
+        """Pids of the nodes that have its data fragments, those with most first. Without them it is decoded."""
+
+    @abstractmethod
+    def wait_for_nodes(self) -> None:
+        """Until all nodes can be used."""

@@ -1,0 +1,110 @@
+"""DDS: the devnet as `dds devnet up` makes it. One home puts and pays; another one, which only knows the network, reads."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from benchmarks.compare import work
+from benchmarks.compare.results import Failed
+from benchmarks.compare.system import CLIENT, LEDGER, NODES_ROLE, Session, Spread
+from dds.api.client import Client
+from dds.client.client import open_client
+from dds.client.links import parse_link
+from dds.devnet.devnet import Devnet
+from dds.devnet.guard import guard
+from dds.devnet.shape import EPOCH_MS
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import id_text
+from dds.runtime import processes
+from dds.storage.home import Home, write_client_config
+from dds.storage.keyfile import load_or_create_key
+
+DEVNET_EPOCH_S: Final = EPOCH_MS // 1000
+HOUR_S: Final = 3600
+ANNOUNCING_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class DdsSession:
+    writer: Client
+    reader: Client
+
+    async def put(self, data: bytes) -> str:
+        return (await self.writer.put(data)).content
+
+    async def read(self, name: str) -> AsyncIterator[bytes]:
+        async with self.reader.open(name) as file:
+            async for piece in file:
+                yield piece
+
+
+class Dds(Spread):
+    name = "dds"
+    program = Path(sys.executable).with_name("dds")
+    has_local_daemon = False
+
+    def __init__(self, root: Path, stack: ExitStack, epoch_s: int) -> None:
+        super().__init__(root, stack)
+        self._writer, self._reader = Home.open(root / "writer"), Home.open(root / "reader")
+        self._devnet, self._epoch_s = Devnet(self._writer), epoch_s
+        self.idle_wait_s = ANNOUNCING_S
+        if epoch_s == DEVNET_EPOCH_S:  # a content is audited from the next epoch on; then one whole round is seen
+            self.idle_wait_s = self.idle_window_s = epoch_s
+
+    def start(self) -> None:
+        self.stack.enter_context(guard(self._writer.root))
+        self._dds(self._writer, "devnet", "up", "--nodes", str(work.NODES), "--epoch", str(self._epoch_s))
+        write_client_config(self._reader.config_file, self._writer.client_config())
+        load_or_create_key(self._reader.identity_file)  # the anonymous may not read 1 GB
+
+    def version(self) -> str:
+        return f"{self.programs.run(self.program, 'version').splitlines()[0]}, epochs of {self._epoch_s:,} s"
+
+    def put(self, source: Path) -> str:
+        return self._dds(self._writer, "put", "--quiet", source)
+
+    def get(self, name: str, out: Path) -> None:
+        self._dds(self._reader, "get", name, "--out", out)
+
+    @asynccontextmanager
+    async def session(self) -> AsyncIterator[Session]:
+        try:
+            async with Client(self._writer.root) as writer, Client(self._reader.root) as reader:
+                yield DdsSession(writer, reader)
+        except DDSError as error:
+            raise Failed(f"failed: {error.message}") from error
+
+    def roles(self) -> dict[int, str]:
+        ledger = self._devnet.ledger_status()
+        assert ledger is not None
+        daemons = processes.find(home.root / "node" for home in (self._writer, self._reader))
+        return (
+            {node.pid: NODES_ROLE for node in self._devnet.status() if node.pid}
+            | {part.pid: LEDGER for part in ledger.processes if part.pid}
+            | {daemon.pid: CLIENT for daemon in daemons.values()}
+        )
+
+    def data_holders(self, name: str) -> list[int]:
+        pids = {node.id: node.pid for node in self._devnet.status() if node.pid}
+        return [pids[node] for node, _ in asyncio.run(self._data_held(name)).most_common()]
+
+    def wait_for_nodes(self) -> None:
+        self.programs.wait_until("all nodes", lambda: not self._devnet.out())
+
+    async def _data_held(self, name: str) -> Counter[str]:
+        held: Counter[str] = Counter()
+        async with open_client(self._writer) as client:
+            for segment in (await client.stat(parse_link(name).cid)).segments:
+                if (segment.k, segment.n) == (work.NEEDED, work.TOTAL):
+                    held.update({id_text(one.node): segment.encoded_bytes for one in segment.holders if one.index < segment.k})
+        return held
+
+    def _dds(self, home: Home, *argv: str | Path) -> str:
+        return self.programs.run(self.program, *argv, "--home", home.root)

@@ -1,0 +1,91 @@
+"""A run as Markdown that can be read in a terminal too."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from benchmarks.compare import work
+from benchmarks.compare.goals import goals
+from benchmarks.compare.results import TITLES, Figures, Run
+from benchmarks.compare.system import CLIENT
+
+MB: Final = 10**6
+COMMAND_COLUMNS: Final = ("wall s", "CPU s", "CPU / SHA-256", "client MB", "all MB", "wire / size", "disk / size")
+
+
+def number(value: float) -> str:
+    """Three digits, and no exponent."""
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{round(value, 4):.3g}"
+
+
+def short_problem(figures: Figures) -> str:
+    return figures.problem.partition(":")[0]
+
+
+def by_command(run: Run) -> list[str]:
+    return [name for name in run.figures if name.startswith(("put ", "get "))]
+
+
+def tables(run: Run) -> str:
+    parts = [
+        f"`{run.command}`, {run.date}, {run.seconds / 60:.1f} minutes.\n"
+        f"{run.hardware}. SHA-256: {number(1 / run.sha256_s_per_byte / MB)} MB/s a core.\n"
+        f"{'; '.join(run.versions.values())}.",
+        _table(("goal", "DDS", "limit", "stretch", "ratio", "verdict"), list(_goal_rows(run))),
+        _table(("by command", "system", *COMMAND_COLUMNS), list(_command_rows(run))),
+        _table(("in a session, and idle", *TITLES.values()), list(_other_rows(run))),
+    ]
+    return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def _goal_rows(run: Run) -> Iterator[list[str]]:
+    for goal in goals(run):
+        value, ratio = ("", "") if goal.value is None else (number(goal.value), number(goal.ratio(goal.bar)))
+        limit = f"{'≥' if goal.at_least else '≤'} {number(goal.bar)}"
+        yield [goal.name, value, limit, number(goal.stretch) if goal.stretch else "", ratio, goal.verdict]
+
+
+def _command_rows(run: Run) -> Iterator[list[str]]:
+    for name in by_command(run):
+        for at, (system, one) in enumerate(run.figures[name].items()):
+            yield ["" if at else name, TITLES[system], *_command_cells(run, one)]
+
+
+def _command_cells(run: Run, one: Figures) -> list[str]:
+    if one.problem:
+        return [short_problem(one), *[""] * (len(COMMAND_COLUMNS) - 1)]
+    values = (
+        one.wall_s,
+        one.all_cpu_s,
+        run.times_sha256(one) if one.payload_bytes >= MB else None,
+        one.peak_bytes.get(CLIENT, 0) / MB,
+        sum(one.peak_bytes.values()) / MB,
+        round(one.wire_bytes / one.payload_bytes, 2),
+        None if one.disk_bytes is None else one.disk_bytes / one.payload_bytes,
+    )
+    return ["" if value is None else number(value) for value in values]
+
+
+def _other_rows(run: Run) -> Iterator[list[str]]:
+    for name, found in run.figures.items():
+        if name not in by_command(run):
+            yield [name, *(_other_cell(name, found[system]) if system in found else "" for system in TITLES)]
+
+
+def _other_cell(name: str, one: Figures) -> str:
+    if one.problem:
+        return short_problem(one)
+    if name == work.FIRST_BYTE:
+        return f"{number(one.wall_s * 1000)} ms"
+    if name in (work.IDLE, work.IDLE_HOUR):
+        return f"{number(one.cores)} cores, {number(sum(one.peak_bytes.values()) / MB)} MB"
+    return f"{number(1 / one.wall_s)}/s, {number(one.all_cpu_s * 1000)} ms CPU each"
+
+
+def _table(head: Sequence[str], rows: list[list[str]]) -> str:
+    if not rows:
+        return ""
+    widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]
+    lines = (head, ["-" * width for width in widths], *rows)
+    return "\n".join("| " + " | ".join(map(str.ljust, line, widths)) + " |" for line in lines)
