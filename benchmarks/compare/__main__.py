@@ -28,6 +28,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--cases", nargs="+", choices=work.CASES, metavar="CASE", help="some of %(choices)s")
     parser.add_argument("--quick", action="store_true", help="small amounts; 100MB and 1GB only where --cases names them")
     parser.add_argument("--epoch", type=int, metavar="SECONDS", help=f"of DDS, except when idle (default: {DEVNET_EPOCH_S})")
+    parser.add_argument("--cold", action="store_true", help="DDS's homes without 'dds daemon start'")
     parser.add_argument("--tahoe-protocol", choices=PROTOCOLS, help=f"to the storage nodes (default: {PROTOCOLS[0]})")
     parser.add_argument("--out", type=Path, default=Path(".bench/compare"), help="for JSON and plots (default: %(default)s)")
     parser.add_argument("--docs", action="store_true", help="rewrite the results in docs/benchmarks.md")
@@ -41,6 +42,7 @@ def command_of(options: argparse.Namespace) -> str:
     words += ["--systems", *options.systems] if options.systems else []
     words += ["--cases", *options.cases] if options.cases else []
     words += ["--epoch", str(options.epoch)] if options.epoch else []
+    words += ["--cold"] if options.cold else []
     words += ["--tahoe-protocol", options.tahoe_protocol] if options.tahoe_protocol else []
     return f'make compare ARGS="{" ".join(words)}"' if words else "make compare"
 
@@ -62,8 +64,9 @@ def measure(options: argparse.Namespace) -> Run:
         signal.signal(number, interrupt)
     run = Run(date=date.today().isoformat(), hardware=machine.hardware(), command=command_of(options))
     amounts = work.QUICK if options.quick else work.Amounts()
+    protocol, epoch_s = options.tahoe_protocol or PROTOCOLS[0], options.epoch or DEVNET_EPOCH_S
     try:
-        Runner(run, amounts, options.tahoe_protocol or PROTOCOLS[0], options.epoch or DEVNET_EPOCH_S).play(systems, cases)
+        Runner(run, amounts, protocol, epoch_s, daemons=not options.cold).play(systems, cases)
     finally:
         if run.figures:
             report.write(run, options.out)

@@ -28,6 +28,7 @@ class Programs:
         self.environment = environment
         self.timeout_s = COMMAND_TIMEOUT_S
         self.peak_bytes = 0  # of the largest command. Polled: what wait4 says includes this process, from before the exec
+        self.delegates: list[int] = []  # pids of daemons whose children do the work of commands
         self.daemons: dict[Path, subprocess.Popen[bytes]] = {}
         self._stack = stack
 
@@ -39,7 +40,8 @@ class Programs:
             stack.callback(os.close, ended)
             deadline = time.monotonic() + self.timeout_s
             while not select.select([ended], [], [], MEMORY_POLL_S)[0]:
-                self.peak_bytes = max(self.peak_bytes, usage.resident_peak_bytes(process.pid))
+                pids = [process.pid, *(child for pid in self.delegates for child in usage.children(pid))]
+                self.peak_bytes = max(self.peak_bytes, sum(map(usage.resident_peak_bytes, pids)))
                 if time.monotonic() > deadline:
                     raise Failed(f"over {self.timeout_s:.0f} s")
             if process.wait():

@@ -27,9 +27,9 @@ IDLE_EPOCHS_S: Final = {"idle": DEVNET_EPOCH_S, "idle-hour": HOUR_S}
 class Runner:
     """Fills `run` as it goes: what was measured before an interruption is there."""
 
-    def __init__(self, run: Run, amounts: work.Amounts, tahoe_protocol: str, epoch_s: int) -> None:
+    def __init__(self, run: Run, amounts: work.Amounts, tahoe_protocol: str, epoch_s: int, *, daemons: bool) -> None:
         self._run, self._amounts, self._tahoe_protocol = run, amounts, tahoe_protocol
-        self._epoch_s = epoch_s
+        self._epoch_s, self._daemons = epoch_s, daemons
         self._sha256_samples: list[float] = []
         self._began = time.monotonic()
 
@@ -60,7 +60,7 @@ class Runner:
 
     def _make(self, name: str, root: Path, stack: ExitStack, epoch_s: int) -> System:
         if name == "dds":
-            return Dds(root, stack, epoch_s)
+            return Dds(root, stack, epoch_s, daemons=self._daemons)
         return Tahoe(root, stack, self._tahoe_protocol) if name == "tahoe" else Kubo(root, stack)
 
     def _record(self, system: str, name: str, figures: Figures) -> None:

@@ -8,8 +8,11 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from benchmarks.compare import work
 from benchmarks.compare.results import Failed
@@ -50,10 +53,10 @@ class Dds(Spread):
     program = Path(sys.executable).with_name("dds")
     has_local_daemon = False
 
-    def __init__(self, root: Path, stack: ExitStack, epoch_s: int) -> None:
+    def __init__(self, root: Path, stack: ExitStack, epoch_s: int, *, daemons: bool) -> None:
         super().__init__(root, stack)
         self._writer, self._reader = Home.open(root / "writer"), Home.open(root / "reader")
-        self._devnet, self._epoch_s = Devnet(self._writer), epoch_s
+        self._devnet, self._epoch_s, self._daemons = Devnet(self._writer), epoch_s, daemons
         self.idle_wait_s = ANNOUNCING_S
         if epoch_s == DEVNET_EPOCH_S:  # a content is audited from the next epoch on; then one whole round is seen
             self.idle_wait_s = self.idle_window_s = epoch_s
@@ -63,6 +66,11 @@ class Dds(Spread):
         self._dds(self._writer, "devnet", "up", "--nodes", str(work.NODES), "--epoch", str(self._epoch_s))
         write_client_config(self._reader.config_file, self._writer.client_config())
         load_or_create_key(self._reader.identity_file)  # the anonymous may not read 1 GB
+        self.stack.callback(lambda: processes.kill(self._home_daemons()))
+        if self._daemons:
+            for home in (self._writer, self._reader):
+                self._dds(home, "daemon", "start")
+            self.programs.delegates = [daemon.pid for daemon in self._home_daemons()]
 
     def version(self) -> str:
         return f"{self.programs.run(self.program, 'version').splitlines()[0]}, epochs of {self._epoch_s:,} s"
@@ -84,11 +92,10 @@ class Dds(Spread):
     def roles(self) -> dict[int, str]:
         ledger = self._devnet.ledger_status()
         assert ledger is not None
-        daemons = processes.find(home.root / "node" for home in (self._writer, self._reader))
         return (
             {node.pid: NODES_ROLE for node in self._devnet.status() if node.pid}
             | {part.pid: LEDGER for part in ledger.processes if part.pid}
-            | {daemon.pid: CLIENT for daemon in daemons.values()}
+            | {daemon.pid: CLIENT for daemon in self._home_daemons()}
         )
 
     def data_holders(self, name: str) -> list[int]:
@@ -97,6 +104,11 @@ class Dds(Spread):
 
     def wait_for_nodes(self) -> None:
         self.programs.wait_until("all nodes", lambda: not self._devnet.out())
+
+    def _home_daemons(self) -> list[psutil.Process]:
+        """What `dds daemon start` has left: each home's node, and the process that runs its commands."""
+        marks = {("--home", str(root)) for home in (self._writer, self._reader) for root in (home.root, home.node.root)}
+        return [one for one in psutil.process_iter(["cmdline"]) if marks.intersection(pairwise(one.info["cmdline"] or ()))]
 
     async def _data_held(self, name: str) -> Counter[str]:
         held: Counter[str] = Counter()

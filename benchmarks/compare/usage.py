@@ -29,6 +29,13 @@ def commands_cpu_s() -> float:
     return used.ru_utime + used.ru_stime
 
 
+def children(pid: int) -> list[int]:
+    """Of its main thread."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
+    return []
+
+
 def reset_peak(pid: int) -> None:
     with suppress(FileNotFoundError, ProcessLookupError):
         Path(f"/proc/{pid}/clear_refs").write_text(RESET_PEAK)
