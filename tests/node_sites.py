@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from dds.client.find.network import Network
+from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Put, Source
@@ -154,6 +155,7 @@ async def put(
         room = inline_bytes or INLINE_BODY_BYTES_MAX
         spool = directory / "spool"
         one = Put(network, catalog, spool, options, lambda progress: None, desk=desk, inline_body_bytes_max=room, serve=False)
+        one.mend = mend_for_put
         return await one.run(source)
 
 

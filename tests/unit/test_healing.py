@@ -8,7 +8,7 @@ from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.healing import Levels, Urgency, is_worth_it, levels, risk, urgency
 from dds.protocol.lacking import Member, judge
-from dds.protocol.neighbours import NOBODY, Row
+from dds.protocol.neighbours import NOBODY, Neighbours, Row
 from dds.protocol.repair_queue import RETRY_MS_MAX, RETRY_MS_MIN, RepairQueue
 
 HOUR_MS = 3_600_000
@@ -152,3 +152,11 @@ def test_nobody_whose_operator_lost_a_fragment_has_a_turn():
     assert (found[0].there, found[0].width, found[0].urgency) == (3, 5, Urgency.AT_ONCE)
     all_lost = members_of(("anna", True), ("anna", False), ("bert", True), ("bert", False))
     assert judge(Row(SegmentID(b"s" * 32), 2, (0, 1, 2, 3)), all_lost, 7, TURN).repairer is None
+
+
+def test_the_operator_of_a_holder_that_was_let_go_has_a_turn_only_where_nobody_else_is_left() -> None:
+    members, kept = members_of(("anna", False), ("anna", False), ("bert", False)), Neighbours()
+    rows = [Row(SegmentID(b"s" * 32), 1, (NOBODY, 1, 2), (0,)), Row(SegmentID(b"s" * 31 + b"t"), 1, (NOBODY, 1), (0,))]
+    kept.replace(b"", b"t", {row.segment_id: row for row in rows})
+    turns = [{judge(row, members, epoch, TURN).repairer for epoch in range(2 * TURN)} for row in kept.rows()]
+    assert turns == [{members[2].node_id}, {members[1].node_id}]

@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from dds.client.mend.explaining import explain
 from dds.client.mend.segment_mend import mend
 from dds.client.results import PutOptions
 from dds.ledger.records import SEGMENTS, Holding, receipt_contract
 from dds.primitives.cid import CID
 from dds.primitives.errors import NotFoundError, PaymentRequired, UnavailableError
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import TxDone
 from dds.transport.routes import Request, Response
@@ -52,6 +53,8 @@ async def test_who_is_away_for_long_is_replaced_by_whom_the_ledger_draws(tmp_pat
         gone = [node for node in paid.nodes if node not in left]
         early = await mend(paid.network, paid.ledger, segment)
         assert (early.there, early.made) == (2, {}) and "still counts on 2" in early.problem
+        told = await explain(paid.network, paid.ledger, segment)
+        assert all(f"{id_text(node.node_id)[:8]} does not answer" in told.why for node in gone)
         await paid.pass_epochs(AWAY + 2, without=gone)
         made, written = {}, 0
         while not (result := await mend(paid.network, paid.ledger, segment)).is_whole or result.made:
@@ -156,3 +159,22 @@ async def test_a_repairs_ticket_opens_one_door_for_one_share(tmp_path: Path) -> 
         paid.desk.pass_epochs(3)
         with pytest.raises(PaymentRequired, match="too old"):
             await door.show(writer, segment, ticket)
+
+
+async def test_a_put_replaces_a_holder_that_missed_its_last_audit_and_none_that_passes(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 7) as paid:
+        content, segment = await stored(paid)
+        first = [paid.nodes[each.node] for each in paid.segment(segment).assignments]
+        await first[1].stop()
+        await paid.pass_epochs(3, without=first[:2])  # far fewer than `down_epochs`; the other of the two answers
+        again = await paid.put(tmp_path / "file", OPTIONS)
+        assert (again.content, again.sent_bytes, again.payment.segments) == (content, 0, 0)
+        assert any("1 of its 4 fragments were rebuilt" in note for note in again.notes)
+        now = [paid.nodes[each.node] for each in paid.segment(segment).assignments]
+        assert [old is new for old, new in zip(first, now, strict=True)] == [True, False, True, True]
+        assert now[1].store.holding([segment]) == [[1]]
+
+        await first[2].stop()
+        anew = await paid.put(tmp_path / "file", OPTIONS)
+        assert anew.payment.segments == 1 and any("sent anew" in note for note in anew.notes)
+        assert paid.segment(segment).assignments[2].node == first[2].number and not paid.segment(segment).successors

@@ -128,6 +128,26 @@ async def test_one_of_the_holders_repairs_what_others_have_lost(tmp_path: Path) 
             assert await read(paid.network, content, tmp_path / "out") == (tmp_path / "file").read_bytes()
 
 
+async def test_under_a_slow_ledger_a_node_learns_who_is_gone_and_looks_once_a_turn_at_who_only_seems_so(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4, down_epochs=AWAY) as paid:
+        await stored(paid)
+        away, *left = paid.nodes
+        async with healing(paid, left) as parts:
+            assert not await look(paid, parts)
+            await paid.pass_epochs(AWAY + 2, without=[away])
+            late = parts[left[0]].absence
+            for _ in range(AWAY):
+                assert not await late.look()
+                await late.hear(late.heard_epoch + 1)  # long over
+            assert await late.look() == {away.number}
+
+            (site,) = await look(paid, parts)
+            found = await parts[site].repair(parts[site].queue.take(paid.desk.now_ms[0]))
+            assert found.is_whole and not found.made and not await look(paid, parts)
+            await paid.pass_epochs(late.params.repair_turn_epochs * len(left), without=[away])
+            assert await look(paid, parts) == [site]
+
+
 async def test_two_that_repair_the_same_at_once_harm_nothing(tmp_path: Path) -> None:
     async with paid_network(tmp_path, 9, down_epochs=AWAY, reservation_epochs=EXPIRES) as paid:
         _, segment = await stored(paid)

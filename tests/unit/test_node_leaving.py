@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +15,7 @@ import pytest
 
 from dds.client.mend import new_share
 from dds.ledger.records import NODES, Holding, Node, NodeStatus, number_key
+from dds.node.heal import own_losses
 from dds.node.heal.handing_over import TOO_FEW
 from dds.node.heal.leaving_free import LeavingFree
 from dds.node.heal.leaving_ledger import LeavingLedger
@@ -20,18 +23,22 @@ from dds.node.heal.own_client import HealParts, OwnClient
 from dds.node.heal.own_losses import OwnLosses, is_sure
 from dds.node.heal.refusing import Refusing
 from dds.primitives.cid import cid_text
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.metrics import Registry
 from dds.storage.home import NodeConfig
+from dds.storage.image import HEAD_BYTES, layout_of
 from dds.storage.leaving_notes import LeavingFiles
 from dds.storage.lost_word import LostWord, read_lost_word, say_lost
 from dds.storage.refused import RefusedList
+from dds.storage.upkeep import Upkeep
 from dds.transport.bandwidth import Bandwidth
 from dds.wire.ledger import RetireNode, Settle
 from tests.ledger_desk import NETWORK
 from tests.node_sites import Site, reader, sites
 from tests.paid_network import PaidNetwork, paid_network
+from tests.patience import HANG_S
 from tests.unit.test_mend import holders, read, record_of
 from tests.unit.test_mend import stored as stored_free
 from tests.unit.test_node_healing import OPTIONS, Killed, stored
@@ -298,17 +305,13 @@ async def test_few_lost_shares_come_back_and_all_at_once_wait_for_a_word(tmp_pat
             assert on_ledger(paid, site).assignments == 2
 
 
-async def test_a_damaged_share_stays_as_long_as_it_cannot_be_rebuilt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_damaged_share_stays_as_long_as_it_cannot_be_rebuilt(tmp_path: Path) -> None:
     """Its other fragments may be the ones that readers need."""
-
-    async def nothing(row: object) -> None:
-        return None
-
     async with paid_network(tmp_path, 5) as paid:
         _, segment = await stored(paid)
         site, *others = [found[0] for _, found in sorted(holders(paid.nodes, segment).items())]
         async with paid_parts(paid, site) as (parts, ledger):
-            monkeypatch.setattr(parts.client, "at_hand", nothing)
+            flip(max(site.store.home.frags.rglob("*.frag")), -1)
             losses = OwnLosses(parts.heal, parts.client, ledger, parts.root, lambda segment: False)
             for each in others:
                 await each.stop()
@@ -322,24 +325,61 @@ async def test_a_damaged_share_stays_as_long_as_it_cannot_be_rebuilt(tmp_path: P
             assert not losses.health() and len(site.store.shares_after(b"", 9)[0]) == 1
 
 
-async def test_a_damaged_share_that_comes_back_from_the_trash_is_not_taken_for_rebuilt(tmp_path: Path, monkeypatch) -> None:
-    async with paid_network(tmp_path, 5) as paid:
-        _, segment = await stored(paid, 1_000_000)
-        site = first_holder(paid, segment)
-        _, fragment = record_of(paid.nodes, segment).fragments_of(0)[0]
-        begins = (tmp_path / "file").read_bytes()[1000:1032]  # in fragment 0 alone
-        (file,) = (each for each in tmp_path.rglob("*.frag") if begins in each.read_bytes())
-        file.write_bytes(file.read_bytes().replace(begins, bytes(32)))
+def flip(file: Path, offset: int) -> None:
+    image = bytearray(file.read_bytes())
+    image[offset] ^= 1
+    file.write_bytes(image)
+
+
+async def test_a_flipped_bit_anywhere_in_an_unread_parity_fragment_is_found_and_put_right(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid:
+        _, segment = await stored(paid)
+        (site,) = holders(paid.nodes, segment)[3]
+        ((_, fragment),) = record_of(paid.nodes, segment).fragments_of(3)
+        where, upkeep, (hold,) = layout_of(fragment.size), Upkeep(site.store), site.store.holds([segment])
         async with paid_parts(paid, site) as (parts, ledger):
             losses = OwnLosses(parts.heal, parts.client, ledger, parts.root, lambda segment: False)
-            losses.damaged([(segment, 0)])
-            with monkeypatch.context() as patch:
-                patch.setattr(site.store, "release", lambda *share: None)  # as if it were restored at once
-                await losses.look()
-            assert losses.health()["missing"]
-            await losses.look()
-            assert not losses.health()
-            site.store.check(fragment.root)
+            for offset in (0, HEAD_BYTES, where.leaves_at, where.data_at):
+                flip(max(site.store.home.frags.rglob("*.frag")), offset)
+                (problem,) = upkeep.scrub_step()
+                losses.damaged((each, index) for each, _, index in problem.users)
+                looking = asyncio.create_task(losses.look())
+                while not looking.done():
+                    await asyncio.to_thread(site.store.restore, hold)  # as letting go does with all that the ledger counts on
+                await looking
+                assert not losses.health(), offset
+                site.store.check(fragment.root, deep=True)
+
+
+async def test_damage_that_is_found_while_the_ledger_is_silent_is_put_right_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(own_losses, "LOOK_S", 0.01)
+    monkeypatch.setattr(own_losses, "FAILED_S", 0.0)
+    async with paid_network(tmp_path, 4) as paid:
+        _, segment = await stored(paid)
+        site = first_holder(paid, segment)
+        async with paid_parts(paid, site) as (parts, ledger):
+            losses = OwnLosses(parts.heal, parts.client, ledger, parts.root, lambda segment: False)
+            look, turns = losses.look, itertools.count()
+
+            async def thrice(*, is_all: bool) -> float:
+                """At the start all is well; then the ledger is silent once."""
+                turn = next(turns)
+                if turn == 1:
+                    raise UnavailableError("the ledger does not answer")
+                epoch_s = await look(is_all=is_all)
+                if turn:
+                    raise Killed
+                flip(max(site.store.home.frags.rglob("*.frag")), -1)
+                losses.damaged([(segment, 0)])
+                return epoch_s
+
+            monkeypatch.setattr(losses, "look", thrice)
+            with pytest.raises(Killed):
+                async with asyncio.timeout(HANG_S):
+                    await losses.run()
+        assert not Upkeep(site.store).scrub_step()
 
 
 async def test_a_node_that_was_taken_for_gone_has_its_place_again(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from typing import BinaryIO
 from dds.client.class_choice import Choice, Explanation, choose_class, explain_put
 from dds.client.find.network import Network
 from dds.client.links import link_text
+from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
@@ -85,7 +86,7 @@ class Storing:
         desk = self._desk(options, confirm)
         packed_bytes = None if desk is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
-            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk)
+            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=mend_for_put)
             result = await put.run(source, total_bytes, packed_bytes)
         else:
             if desk is not None and not confirm(await desk.offer(packed_bytes)):

@@ -63,6 +63,8 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
     left = [each for each in holders if not each.is_gone]
     losers = {each.operator for each in holders if each.is_gone}
     able = [each.node_id for each in left if each.operator not in losers]
+    unpaid = losers | {members[number].operator for number in row.losers}
+    paid = [each.node_id for each in left if each.operator not in unpaid]  # as ledger/turns.py has them
     places = [place for each in left for place in ((0, each.region), (1, each.operator), (2, each.subnet))]
     return Lack(
         segment_id=row.segment_id,
@@ -71,6 +73,6 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
         there=len(left),
         urgency=urgency(row.k, len(row.holders) - row.k, len(left)),
         risk=risk(row.k, len(left), places),
-        repairer=whose_turn(row.segment_id, 0, able, epoch, turn_epochs),
+        repairer=whose_turn(row.segment_id, 0, paid or able, epoch, turn_epochs),
         until_epoch=(epoch // turn_epochs + 1) * turn_epochs,
     )

@@ -1,7 +1,7 @@
 """Who else holds the segments that a node holds, as the ledger said when it was asked last: small enough for millions of them.
 
 A node is told once an epoch which nodes are gone, not which segments that harms. So it remembers the holders of each of its own
-segments, by the ledger's node numbers, and finds here what it has to look at. Memory: 34 bytes a segment and 4 for each holder,
+segments, by the ledger's node numbers, and finds here what it has to look at. Memory: 35 bytes a segment and 4 for each holder,
 about 100 MB for a million segments of 16 fragments.
 
 Decides nothing. Does not decide when the ledger is asked: rows are replaced a range of segments at a time, in whatever order.
@@ -16,11 +16,12 @@ from typing import Final, NamedTuple
 
 from dds.ledger import rent
 from dds.ledger.records import Holding, Segment
+from dds.ledger.turns import losers
 from dds.primitives.ids import ID_BYTES, SegmentID
 
 NOBODY: Final = 0xFFFF_FFFF  # in the place of a holder
 PREFIX_BITS: Final = 12  # of a segment's id: so many buckets, of 250 segments each where there are a million
-_HEAD_BYTES: Final = ID_BYTES + 2
+_HEAD_BYTES: Final = ID_BYTES + 3
 
 
 class Row(NamedTuple):
@@ -29,6 +30,11 @@ class Row(NamedTuple):
     segment_id: SegmentID
     k: int
     holders: tuple[int, ...]
+    losers: tuple[int, ...] = ()  # lost an index or hand one over: the ledger pays no node of their operators for a repair
+
+    @property
+    def named(self) -> set[int]:
+        return {*self.holders, *self.losers} - {NOBODY}
 
 
 def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
@@ -40,7 +46,7 @@ def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
         for index, each in enumerate(entry.assignments)
         if rent.stripes_bytes(entry.stripes, index, entry.released) > 0
     )
-    return Row(segment_id, max(run.k for run in entry.stripes), holders) if holders else None
+    return Row(segment_id, max(run.k for run in entry.stripes), holders, tuple(sorted(losers(entry)))) if holders else None
 
 
 class Neighbours:
@@ -105,13 +111,14 @@ def _bucket_of(segment_id: bytes) -> int:
 
 
 def _pack(row: Row) -> bytes:
-    return struct.pack(f">{ID_BYTES}sBB{len(row.holders)}I", row.segment_id, row.k, len(row.holders), *row.holders)
+    numbers = (*row.holders, *row.losers)
+    return struct.pack(f">{ID_BYTES}sBBB{len(numbers)}I", row.segment_id, row.k, len(row.holders), len(row.losers), *numbers)
 
 
 def _unpack(packed: bytes) -> Iterator[Row]:
     at = 0
     while at < len(packed):
-        k, width = packed[at + ID_BYTES], packed[at + ID_BYTES + 1]
-        holders = struct.unpack_from(f">{width}I", packed, at + _HEAD_BYTES)
-        yield Row(SegmentID(packed[at : at + ID_BYTES]), k, holders)
-        at += _HEAD_BYTES + 4 * width
+        k, width, lost = packed[at + ID_BYTES : at + _HEAD_BYTES]
+        numbers = struct.unpack_from(f">{width + lost}I", packed, at + _HEAD_BYTES)
+        yield Row(SegmentID(packed[at : at + ID_BYTES]), k, numbers[:width], numbers[width:])
+        at += _HEAD_BYTES + 4 * len(numbers)

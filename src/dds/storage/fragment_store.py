@@ -237,6 +237,7 @@ class FragmentStore(FragmentReader):
         if place.size < len(image.data):
             return False
         try:
+            self.check(image.root)  # its leaf hashes too, which no read touches
             return self._read_at(image.root, place, 0, place.size, fresh=False) == image.data.ljust(place.size, b"\0")
         except (CorruptError, OSError):
             return False

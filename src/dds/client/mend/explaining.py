@@ -18,7 +18,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.healing import Urgency, is_worth_it, levels
 from dds.protocol.lacking import Lack, is_eager, judge, member_of
-from dds.protocol.neighbours import NOBODY, row_of
+from dds.protocol.neighbours import row_of
 from dds.runtime.ledger_client import LedgerClient
 
 BY_HOME: Final = "nobody is paid for it: the daemon of the home that put it repairs it, and so does dds repair"
@@ -38,7 +38,7 @@ async def explain(
         why = BY_HOME if found.there < found.width else "nothing is missing"
         return ExplainedSegment(segment_id, health, found.there, found.k, found.width, why)
     lack, until_ms, is_open = turn
-    why = _why(found, lack, eager=is_open)
+    why = _why(found, lack, eager=is_open) + (f" ({'; '.join(found.failing)})" if found.failing else "")
     has_turn = Urgency.WHOLE < lack.urgency < Urgency.HOPELESS
     return ExplainedSegment(
         segment_id,
@@ -58,7 +58,7 @@ async def _turn(ledger: LedgerClient, segment_id: SegmentID) -> tuple[Lack, int,
     row = row_of(segment_id, entry)
     if row is None or chain is None or params is None:
         return None
-    numbers = sorted(set(row.holders) - {NOBODY})
+    numbers = sorted(row.named)
     nodes: list[Key] = [(NODES, number_key(number)) for number in numbers]
     standings: list[Key] = [(STANDINGS, number_key(number)) for number in numbers]
     found = await ledger.find_many([*nodes, *standings]) if numbers else []

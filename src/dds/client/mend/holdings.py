@@ -62,6 +62,7 @@ class Holdings:
     holders: dict[int, list[NodeID]] = field(default_factory=dict)  # by fragment index
     silent: set[NodeID] = field(default_factory=set)  # did not answer
     asked: int = 0  # nodes
+    unproven: set[NodeID] = field(default_factory=set)  # said that they have it, and gave no leaf of it
 
     @property
     def there(self) -> set[int]:
@@ -73,6 +74,10 @@ class Holdings:
 
     def has(self, index: int, node: NodeID) -> bool:
         return node in self.holders.get(index, ())
+
+    def lack_of(self, node: NodeID) -> str:
+        """In words, why a node does not count as a holder."""
+        return "does not answer" if node in self.silent else "proves no leaf of it" if node in self.unproven else "has it not"
 
     def drop(self, index: int, node: NodeID) -> None:
         """It has not got the fragment after all."""
@@ -164,6 +169,7 @@ async def keep_proven(network: Network, holdings: Holdings, claims: Mapping[int,
     proven = await gather_all([_has_proven(network, holdings.record, index, node) for index, node in said])
     for (index, node), holds in zip(said, proven, strict=True):
         if not holds:
+            holdings.unproven.add(node)
             holdings.drop(index, node)
 
 

@@ -34,7 +34,7 @@ from dds.protocol.healing import Urgency
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FOR_REPAIR
-from dds.wire.ledger import AddReceipts
+from dds.wire.ledger import AddReceipts, HandOver
 from dds.wire.segment import FragmentRecord, StripeShape
 
 FETCH_TIMEOUT_S: Final = 20.0
@@ -66,6 +66,7 @@ class Mended:
     holders: tuple[NodeID | None, ...] = ()  # by index, as they are now
     encoding: bytes = field(default=b"", repr=False)  # signed
     problem: str = ""  # why it is not whole
+    failing: tuple[str, ...] = ()  # in words, who of the ledger's holders does not count, and why
 
     @property
     def is_whole(self) -> bool:
@@ -87,6 +88,7 @@ async def mend(
     at_hand: AtHand | None = None,
     count: Callable[[int], None] = lambda sent: None,
     stripes: asyncio.Semaphore | None = None,
+    damaged: int | None = None,
 ) -> Mended:
     """Look at a segment and repair what it lacks, whatever that is.
 
@@ -98,13 +100,27 @@ async def mend(
         at_hand: gives fragments that need not be read from others.
         count: hears how many bytes went out, each time some did.
         stripes: a `stripe_room` that it shares with others.
+        damaged: an index that whoever mends holds itself, and is to be given anew.
 
     Raises:
         NotFoundError: nobody has its encoding record. UnavailableError: nobody pays for it.
         RemoteError: the ledger does not answer.
     """
     one = _SegmentMend(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
-    return await one.run()
+    await one.look(damaged)
+    return await one.repair()
+
+
+async def mend_for_put(network: Network, ledger: LedgerClient, segment_id: SegmentID) -> int:
+    """As a sponsor that cannot wait: silent holders are replaced as soon as they have missed an audit. How many fragments were
+    rebuilt; none where the ledger lets one of the silent stay, for the put has to store the blocks anew then.
+
+    Raises:
+        DDSError: as of `mend`.
+    """
+    one = _SegmentMend(network, ledger, segment_id, (), b"", None, None, lambda sent: None, stripe_room())
+    await one.look()
+    return len((await one.repair()).made) if await one.replace_silent() else 0
 
 
 def stripe_room() -> asyncio.Semaphore:
@@ -142,8 +158,8 @@ class _SegmentMend:
     _written: dict[NodeID, int] = field(default_factory=dict)
     _problem: str = ""
 
-    async def run(self) -> Mended:
-        await self.look()
+    async def repair(self) -> Mended:
+        """What `look` has found missing."""
         for _ in range(ROUNDS_MAX):
             missing = self._missing()
             if not missing or self._found.urgency == Urgency.HOPELESS:
@@ -161,7 +177,7 @@ class _SegmentMend:
                 self._problem = "; ".join(sorted({share.problem for share in shares if share.problem})) or self._problem
         return self.result()
 
-    async def look(self) -> None:
+    async def look(self, damaged: int | None = None) -> None:
         named = list(self.named)
         if self.ledger is not None:
             known = self._assigned = await assigned(self.ledger, self.segment_id)
@@ -170,6 +186,8 @@ class _SegmentMend:
         self._holdings = await look_at(
             self.network, self.segment_id, named, encoding_hash=payload, known=self.encoding, wide=True
         )
+        if damaged is not None:
+            self._holdings.drop(damaged, NodeID(self.network.key.public))
         if self._assigned is not None:  # who proves nothing to the witnesses is not believed without a proof here
             await keep_proven(self.network, self._holdings, self._assigned.away)
         self._found = worst_stripe(self._holdings.record, self._holdings.there)
@@ -202,7 +220,13 @@ class _SegmentMend:
             holders=tuple(self._holder(index) for index in range(record.width)),
             encoding=self._holdings.encoding,
             problem=problem if missing else "",
+            failing=self._failing(missing),
         )
+
+    def _failing(self, missing: Sequence[int]) -> tuple[str, ...]:
+        held = {} if self._assigned is None else self._assigned.active | self._assigned.away
+        lost = [(index, held[index]) for index in missing if index in held and not self._holdings.has(index, held[index])]
+        return tuple(f"fragment {index}: {id_text(node)[:8]} {self._holdings.lack_of(node)}" for index, node in lost)
 
     def _holder(self, index: int) -> NodeID | None:
         if index in self._made:
@@ -215,6 +239,21 @@ class _SegmentMend:
         return holders[0] if holders else None
 
     # -- who takes it -----------------------------------------------------------------------------------------------------
+
+    async def replace_silent(self) -> bool:
+        """Have successors drawn for silent holders that the ledger still counts on; whether it agrees for all of them."""
+        ledger, known = self.ledger, self._assigned
+        if ledger is None or known is None or self._found.urgency == Urgency.HOPELESS:
+            return False
+        silent = {index for index, node in known.active.items() if node in self._holdings.silent}
+        if wanted := sorted(silent - known.pending.keys()):
+            try:
+                await ledger.submit(self.network.key, HandOver(self.segment_id, wanted))
+            except LedgerRefused as refusal:
+                log.info("silent holders of %s stay: %s", id_text(self.segment_id), refusal.message)
+                return False
+            self._assigned = await assigned(ledger, self.segment_id)
+        return True
 
     async def _open(self, missing: Sequence[int]) -> list[NewShare]:
         """New holders that answer, for as many of the missing indices as there are."""

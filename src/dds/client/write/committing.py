@@ -9,7 +9,8 @@ import logging
 from typing import Final
 
 from dds.client.find.network import Network
-from dds.primitives.errors import DDSError, IntegrityError
+from dds.client.find.patience import may_pass
+from dds.primitives.errors import DDSError, IntegrityError, PeerRefused
 from dds.primitives.ids import NodeID, SegmentRoot, id_text
 from dds.wire.api import FULL_ANSWER, CommitAnswer, CommitRequest, ManifestReply, ManifestRequest, PaidCommitRequest
 from dds.wire.receipts import open_receipt
@@ -58,8 +59,9 @@ def _check_receipt(
         raise IntegrityError("a receipt for another contract than the upload's, or that is over already")
 
 
-async def takes_manifest(network: Network, node: NodeID, raw: bytes) -> bool:
-    """Offer a signed manifest to a holder of a segment that it names; whether the node holds this very one now."""
+async def takes_manifest(network: Network, node: NodeID, raw: bytes, silent: set[NodeID] | None = None) -> bool:
+    """Offer a signed manifest to a holder of a segment that it names; whether the node holds this very one now. One that
+    says neither yes nor no is added to `silent`."""
     try:
         reply = await network.client.call(
             node,
@@ -71,5 +73,7 @@ async def takes_manifest(network: Network, node: NodeID, raw: bytes) -> bool:
         )
     except DDSError as error:
         log.info("manifest not taken by %s: %s", id_text(node), error)
+        if silent is not None and (may_pass(error) or not isinstance(error, PeerRefused)):
+            silent.add(node)
         return False
     return reply.kept

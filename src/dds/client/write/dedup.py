@@ -371,6 +371,10 @@ class Reuse:
         if cached is None or segment is None:
             return None
         stored = await self._stored.look(segment_id, cached.holders)
+        is_fit = self._is_strong(segment.record) and _is_present_encoding(stored, segment.record)
+        if is_fit and not stored.is_whole and not stored.unpaid and (made := await self._stored.repair(segment.record)):
+            self._notes.append(f"an earlier segment had lost holders: {made} of its {stored.width} fragments were rebuilt")
+            stored = await self._stored.look(segment_id, cached.holders)
         ended = None
         if stored.is_ended:
             ended = await look_for_ended(self._network, segment.record, cached.holders)

@@ -33,7 +33,7 @@ from dds.client.write.put_origin import PutOrigin
 from dds.client.write.put_segments import NewSegments
 from dds.client.write.reuse_paid import pay_for_reused
 from dds.client.write.stoppable_input import StoppableInput
-from dds.client.write.stored_segments import StoredSegments
+from dds.client.write.stored_segments import Mend, StoredSegments
 from dds.content.block import Block
 from dds.content.builder import Sink
 from dds.erasure.geometry import Geometry, class_geometry
@@ -108,6 +108,7 @@ class Put:
     desk: ContractDesk | None = None  # where the network is paid
     packed: Packed = Packed()  # by `run_pack`, a moment ago: relied on without asking holders or ledger
     manifest_holders: list[NodeID] = field(default_factory=list)  # after `run`
+    mend: Mend | None = None  # of earlier paid segments that lack holders; without it their blocks are sent anew
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     _ahead: LookAhead | None = None
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
@@ -159,7 +160,7 @@ class Put:
             uploads = await asyncio.to_thread(self.catalog.open_uploads, source_key)
             await self.desk.begin(block_bytes, [upload.nodes for upload in uploads])
         packer = self._packer = Packer(geometry, self.options.class_name, self)
-        stored = StoredSegments(self.network, self.desk, self.packed.segments)
+        stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
         self._segments = self._new_segments(source_key, block_bytes, stored)
         reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored)
         self._segments.ended = reuse.ended

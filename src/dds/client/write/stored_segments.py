@@ -2,7 +2,7 @@
 
 A put that says "done" promises that every fragment lies with a live holder, whatever was there before. So a stored segment
 counts only when n nodes say now that they hold its n fragments; where the network is paid, these are the nodes that the ledger
-has receipts of, and this put can join in paying for them. What falls short is stored anew, beside the old one.
+has receipts of, and this put can join in paying for them. What falls short is repaired, or else stored anew.
 
 Decides that from the ledger's entry and the nodes' answers. Does not decide which segments a put looks at (dedup.py, put.py),
 nor pays (contract_desk.py). Source: docs/spec/deduplication.md, "What is relied on".
@@ -10,7 +10,8 @@ nor pays (contract_desk.py). Source: docs/spec/deduplication.md, "What is relied
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -32,11 +33,20 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.records import Segment as LedgerSegment
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.units import MIB
+from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord
 
 ASKED_TIMES_MAX: Final = 2  # a node that does not answer at once may be busy: sending anew costs more than asking again
+MENDED_BYTES_FREE: Final = 16 * MIB  # that any put reads to repair a segment,
+MENDED_TIMES_MAX: Final = 2  # and so many times its own size: a small put does not wait for a large segment
+
+Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/mend)
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +78,8 @@ class StoredSegments:
     network: Network
     desk: ContractDesk | None = None
     fresh: Collection[SegmentID] = ()
+    mend: Mend | None = None
+    put_bytes: int = 0  # as far as that is known
     _node_ids: dict[int, NodeID] = field(default_factory=dict)
 
     async def look(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> Stored:
@@ -101,6 +113,17 @@ class StoredSegments:
         if unpaid or len(nodes) < width:
             return Stored(nodes, width, len(nodes), unpaid, entry)
         return Stored(nodes, width, await self._live(segment_id, nodes), "", entry)
+
+    async def repair(self, record: EncodingRecord) -> int:
+        """Of a paid segment that lacks holders; how many fragments were rebuilt. Only a new look says whether it is whole."""
+        read_bytes = sum(shape.k * shape.slot_bytes for shape in record.stripes)
+        if self.desk is None or self.mend is None or read_bytes > MENDED_BYTES_FREE + MENDED_TIMES_MAX * self.put_bytes:
+            return 0
+        try:
+            return await self.mend(self.network, self.desk.ledger, record.segment_id)
+        except DDSError as error:
+            log.info("an earlier segment is not repaired: %s", error.message)
+            return 0
 
     async def twin(self, record: EncodingRecord) -> tuple[Twin, tuple[NodeID, ...]]:
         """What the ledger has under the id of a new segment, and who holds it by index, where that is as good as storing it."""

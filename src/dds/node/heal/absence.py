@@ -3,6 +3,7 @@
     late in epoch e      the record of e - 1 says who had something to prove, and how many witnesses saw each prove it
     once e + 1 is there  the standings of those of them who hold something beside this node: who missed so many epochs that
                          others may take its place
+    `down_epochs` unheard the standings of all who hold something beside it, once: a busy node comes late again and again
 
 So a quiet epoch costs one request, however many segments and nodes there are. Decides whom to ask about. Does not decide who is
 gone (the ledger's rules), nor what follows for a segment (protocol/lacking.py).
@@ -38,6 +39,7 @@ class Absence:
     silent_ppm: int = 0  # of the nodes that had something to prove in the last epoch that was heard of
     heard_epoch: int = -1  # the last one in which it asked
     missed: dict[int, int] = field(default_factory=dict)  # of those that are gone: epochs in a row
+    _deaf_epochs: int = 0  # in a row, whose votes it came too late for or that had none
     _suspects: set[int] = field(default_factory=set)
     _members: dict[int, Member] = field(default_factory=dict)
 
@@ -51,10 +53,13 @@ class Absence:
             return
         chain, params, record = await self.ledger.find_many([(CHAIN, b""), (PARAMS, b""), (EPOCHS, number_key(epoch - 1))])
         self.heard_epoch = epoch
-        if chain is None or chain.epoch > epoch or record is None:
-            return  # too late: the votes of a closed epoch are not kept
-        if record.reported.bit_count() < quorum(params, len(record.committee)):
-            return  # nobody knows how that epoch was
+        is_late = chain is None or chain.epoch > epoch or record is None  # the votes of a closed epoch are not kept
+        if is_late or record.reported.bit_count() < quorum(params, len(record.committee)):
+            self._deaf_epochs += 1
+            if chain is not None and self._deaf_epochs % max(1, params.down_epochs) == 0:  # anybody may be gone by now
+                self._suspects = await asyncio.to_thread(self.neighbours.among, range(chain.nodes))
+            return
+        self._deaf_epochs = 0
         needed = quorum(params, len(record.committee))
         audited = {number for number in range(record.node_count) if was_audited(record, number)}
         passed = set(_passed(record, needed))
@@ -75,8 +80,11 @@ class Absence:
         self.missed = {}
         for number, node, standing in zip(numbers, found[: len(numbers)], found[len(numbers) :], strict=True):
             self._members[number] = member = member_of(node, standing, params)
+            missed = 0 if standing is None else standing.missed_in_row
             if member.is_gone:
-                self.missed[number] = 0 if standing is None else standing.missed_in_row
+                self.missed[number] = missed
+            elif self._deaf_epochs and not missed:
+                self._suspects.discard(number)
         for number, member in self._members.items():  # who passes again is a suspect no longer
             if member.is_gone and number not in self.missed:
                 self._members[number] = member._replace(is_gone=False)

@@ -22,13 +22,16 @@ CONTENTS_PER_STEP: Final = 32
 MANIFESTS_PER_CONTENT: Final = 8
 
 
-async def hand_on(network: Network, store: FragmentStore, newcomers: Mapping[SegmentID, Sequence[NodeID]]) -> int:
-    """Give each new holder the manifests kept here that name its segment; how many were taken."""
-    taken, after = 0, CID(b"")
+async def hand_on(
+    network: Network, store: FragmentStore, newcomers: Mapping[SegmentID, Sequence[NodeID]], silent: set[NodeID] | None = None
+) -> int:
+    """Give each new holder the manifests kept here that name its segment; how many were taken. Who does not answer is added to
+    `silent`, and not waited for a second time."""
+    taken, after, silent = 0, CID(b""), set() if silent is None else silent
     while contents := await asyncio.to_thread(store.contents_after, after, CONTENTS_PER_STEP):
         after = contents[-1]
         for raw, nodes in await asyncio.to_thread(lambda: list(_wanted(store, contents, newcomers))):
-            taken += sum([await takes_manifest(network, node, raw) for node in nodes])
+            taken += sum([await takes_manifest(network, node, raw, silent) for node in nodes if node not in silent])
     return taken
 
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,11 +23,10 @@ from dds.node.heal.assigned_here import assigned_here, own_entry
 from dds.node.heal.own_client import HealParts, OwnClient
 from dds.node.part import Job, Part
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
-from dds.primitives.ids import SegmentID, SegmentRoot, id_text
+from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.storage.lost_word import LostWord, forget_lost_word, read_lost_word
-from dds.storage.reader import HoldKey
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
 FEW: Final = 16  # shares that may be missing without anybody's word, also where they are more than a tenth
@@ -85,7 +83,7 @@ class OwnLosses(Part):
         all_at, again_at, word = now(), now(), read_lost_word(self._root)
         while True:
             is_said = read_lost_word(self._root) != word
-            is_due = now() >= again_at and (self.missing or self._given_up or now() >= all_at)
+            is_due = now() >= again_at and (self.missing or self._damaged or self._given_up or now() >= all_at)
             if is_said or self._is_urgent or is_due:
                 word, self._is_urgent, is_all = read_lost_word(self._root), False, now() >= all_at
                 try:
@@ -218,41 +216,28 @@ class OwnLosses(Part):
         there = sorted({*await self._not_here(sorted(shares)), *self._damaged})
         entries = await self._ledger.find_many([(SEGMENTS, segment_id) for segment_id, _ in there]) if there else []
         found = {share for share, entry in zip(there, entries, strict=True) if _holds(entry, share[1], node.number)}
-        self._damaged &= found
+        self._damaged -= set(there) - found  # more may have been found meanwhile
         return found
 
     async def _rebuilt(self, share: Share) -> bool:
-        """Have it from other nodes, as anybody would bring it."""
+        """Have it from other nodes, as anybody would bring it. A damaged share stays in its place meanwhile: all but a
+        fragment of it may be whole, and readers and witnesses ask for that."""
         segment_id, index = share
-        if share in self._damaged:  # so that it counts as missing, also for others; what is whole of it stays at hand
-            await asyncio.to_thread(self._node.store.release, segment_id, index)
-            self._damaged.discard(share)
+        damaged = index if share in self._damaged else None
         try:
             network = await self._client.network()
-            why = (await mend(network, self._ledger, segment_id, at_hand=self._client.at_hand)).problem
+            why = (await mend(network, self._ledger, segment_id, at_hand=self._client.at_hand, damaged=damaged)).problem
         except DDSError as error:
             why = error.message
-        if await self._not_here([share]):
+        if not await asyncio.to_thread(self._is_whole, *share):
             event(_log, logging.WARNING, "a lost share could not be rebuilt", segment=id_text(segment_id), why=why)
-            await self._keep_the_rest(share)
+            if not await self._not_here([share]):
+                self._damaged.add(share)
             return False
-        if not await asyncio.to_thread(self._is_whole, *share):  # keep/let_go.py fetches from the trash what is counted on
-            event(_log, logging.WARNING, "a damaged share is damaged still", segment=id_text(segment_id))
-            self._damaged.add(share)
-            return False
+        self._damaged.discard(share)
         self.missing.discard(share)
         event(_log, logging.INFO, "a lost share is here again", segment=id_text(segment_id))
         return True
-
-    async def _keep_the_rest(self, share: Share) -> None:
-        """What was put aside comes back: of a damaged share all but a fragment may be whole, and others may need it."""
-        segment_id, index = share
-        with suppress(DDSError):  # the trash keeps it until the next attempt
-            entry = await self._ledger.find(SEGMENTS, segment_id)
-            if entry is None:
-                return
-            if await asyncio.to_thread(self._node.store.restore, HoldKey(segment_id, SegmentRoot(entry.segment_root), index)):
-                self._damaged.add(share)
 
     async def _report(self, shares: Sequence[Share]) -> None:
         if not shares:

@@ -29,7 +29,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.healing import Urgency, is_worth_it
 from dds.protocol.lacking import Lack, is_eager, judge
-from dds.protocol.neighbours import NOBODY, Neighbours, row_of
+from dds.protocol.neighbours import Neighbours, Row, row_of
 from dds.protocol.repair_queue import Entry, RepairQueue
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.ledger_watch import EpochClock
@@ -41,6 +41,7 @@ HEARD_PART: Final = 0.85  # of an epoch: the last witnesses have reported on the
 HOURS_BUCKETS: Final = tuple(float(seconds) for seconds in (10, 30, 60, 300, 900, 3600, 14_400, 43_200, 86_400, 259_200))
 
 _log: Final = logging.getLogger("dds.heal")
+Occasion = tuple[Row, set[int], int]  # of a repair: the holders, who of them is gone, and the epoch in which the turn ends
 
 
 class Healing(Part):
@@ -55,8 +56,11 @@ class Healing(Part):
         self._newcomers: dict[SegmentID, set[int]] = {}  # holders that have yet to get the manifests
         self._supplied: dict[SegmentID, list[NodeID]] = {}  # the same, of repairs by this node
         self._alarmed: set[SegmentID] = set()  # hopeless ones that were told of
+        self._occasions: dict[SegmentID, Occasion] = {}  # of what is this node's turn
+        self._found_whole: dict[SegmentID, Occasion] = {}  # though the ledger has some of their holders for gone
         self.client = OwnClient(node)
         self._more = asyncio.Event()  # something was put into the queue
+        self._looked = asyncio.Event()  # it is known who is gone in this epoch
         self._add_metrics()
 
     def _add_metrics(self) -> None:
@@ -78,7 +82,7 @@ class Healing(Part):
         return {"repairs": {"queued": queued, "hopeless": hopeless}} if queued or hopeless else {}
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"heal-look": self.watch, "heal-mend": self.work}
+        return {"heal-look": self.watch, "heal-mend": self.work, "heal-manifests": self.hand_on_each_epoch}
 
     async def stop(self) -> None:
         await self.client.stop()
@@ -101,7 +105,7 @@ class Healing(Part):
         while True:
             try:
                 await self.look(epoch, wall_clock_ms())
-                await self.hand_on_manifests()
+                self._looked.set()
                 await self._clock.until(epoch, HEARD_PART)
                 await self.absence.hear(epoch)
             except DDSError as error:
@@ -116,7 +120,7 @@ class Healing(Part):
         """
         gone = await self.absence.look()
         rows = await asyncio.to_thread(lambda: list(self.neighbours.lacking(gone)))
-        members = await self.absence.members({number for row in rows for number in row.holders if number != NOBODY})
+        members = await self.absence.members({number for row in rows for number in row.named})
         turn_epochs = self.absence.params.repair_turn_epochs
         lacks = await asyncio.to_thread(lambda: [judge(row, members, epoch, turn_epochs) for row in rows])
         self._count(lacks)
@@ -128,6 +132,8 @@ class Healing(Part):
             if lack.urgency == Urgency.HOPELESS
             or (lack.repairer == own and is_worth_it(lack.urgency, silent_ppm, eager=is_open))
         }
+        for segment_id in self._needless(rows, ours, gone):
+            del ours[segment_id]
         for segment_id in set(self.queue.entries) - ours.keys():
             self.queue.see(segment_id, Urgency.WHOLE, (0, 0), now_ms)
         missed = {row.segment_id: max((self.absence.missed.get(n, 0) for n in row.holders), default=0) for row in rows}
@@ -138,6 +144,17 @@ class Healing(Part):
         self._alarm()
         await asyncio.to_thread(self.book.save, self.queue, now_ms)
         self._more.set()
+
+    def _needless(self, rows: Iterable[Row], ours: Mapping[SegmentID, Lack], gone: set[int]) -> list[SegmentID]:
+        """Found whole in this turn, and nothing has changed since. Where holders miss audits because the ledger is overloaded,
+        a look at each of their segments in each epoch would keep it so."""
+        self._occasions = {
+            row.segment_id: (row, gone.intersection(row.holders), ours[row.segment_id].until_epoch)
+            for row in rows
+            if row.segment_id in ours
+        }
+        self._found_whole = {each: was for each, was in self._found_whole.items() if self._occasions.get(each) == was}
+        return list(self._found_whole)
 
     def _count(self, lacks: Iterable[Lack]) -> None:
         found = Counter(lack.urgency.text for lack in lacks)
@@ -155,13 +172,31 @@ class Healing(Part):
         self._alarmed = hopeless
 
     async def hand_on_manifests(self) -> None:
-        """The manifests, to new holders of what this node holds too."""
-        if not self._newcomers:
+        """The manifests, to new holders of what this node holds too. Who is away gets them when it is back, unless it was
+        replaced by then."""
+        for segment_id, numbers in list(self._newcomers.items()):
+            row = self.neighbours.get(segment_id)
+            numbers.intersection_update(() if row is None else row.holders)
+            if not numbers:
+                del self._newcomers[segment_id]
+        due = {each: there for each, numbers in self._newcomers.items() if (there := numbers - self.absence.missed.keys())}
+        if not due:
             return
-        newcomers, self._newcomers = self._newcomers, {}
-        members = await self.absence.members({number for numbers in newcomers.values() for number in numbers})
-        nodes = {each: [members[number].node_id for number in numbers] for each, numbers in newcomers.items()}
-        await hand_on(await self.network(), self.node.store, nodes)
+        members, silent = await self.absence.members({n for numbers in due.values() for n in numbers}), set[NodeID]()
+        nodes = {each: [members[number].node_id for number in numbers] for each, numbers in due.items()}
+        await hand_on(await self.network(), self.node.store, nodes, silent)
+        for segment_id, numbers in due.items():
+            self._newcomers[segment_id] -= {number for number in numbers if members[number].node_id not in silent}
+
+    async def hand_on_each_epoch(self) -> None:
+        """Beside `watch`, which must not miss its time in an epoch for a new holder that hangs."""
+        while True:
+            await self._looked.wait()
+            self._looked.clear()
+            try:
+                await self.hand_on_manifests()
+            except DDSError as error:
+                event(_log, logging.WARNING, "manifests could not be handed on", error=error)
 
     async def hand_on_supplied(self) -> None:
         """At once after the repairs: until then a fragment's new holder does not help readers who come without the manifest."""
@@ -190,6 +225,7 @@ class Healing(Part):
     async def repair(self, entry: Entry) -> Mended | None:
         """None: it could not even be looked at."""
         began_ms, found, problem = wall_clock_ms(), None, "broken off"
+        occasion = self._occasions.get(entry.segment_id)
         try:
             found = await self._mend(entry.segment_id)
             problem = found.problem or ("" if found.is_whole else "some fragments are still missing")
@@ -201,6 +237,8 @@ class Healing(Part):
                 self.queue.failed(entry.segment_id, problem, now_ms)
             else:
                 self.queue.done(entry.segment_id)
+        if occasion is not None and not problem:
+            self._found_whole[entry.segment_id] = occasion
         moved = (0, 0, 0) if found is None else (len(found.made), found.read_bytes, found.written_bytes)
         if found is not None and found.made:
             self._supplied.setdefault(entry.segment_id, []).extend(found.made.values())

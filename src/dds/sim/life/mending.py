@@ -20,7 +20,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.healing import Urgency, is_worth_it, ppm, risk, urgency
 from dds.protocol.lacking import Lack, Member, judge, member_of
-from dds.protocol.neighbours import NOBODY, Row, row_of
+from dds.protocol.neighbours import Row, row_of
 from dds.protocol.repair_queue import RepairQueue
 from dds.sim.life.contents import Content, Encoding
 from dds.sim.life.envelope import DAY_EPOCHS, EPOCH_S, HOUR_S
@@ -253,7 +253,7 @@ class Menders:
 
     def _judged(self, row: Row) -> Lack:
         books = self.world.books
-        members = {number: self._member(number) for number in row.holders if number != NOBODY}
+        members = {number: self._member(number) for number in row.named}
         return judge(row, members, books.epoch, books.params.repair_turn_epochs)
 
     def _member(self, number: int) -> Member:
