@@ -183,6 +183,11 @@ MISTAKES: Final = (
         {f"{RULES}.losses.ANSWERED_AFTER": always(0), f"{RULES}.losses.passes_in": always(lambda *_: (1, 0))},
     ),
     Mistake(
+        "a repair is paid twice",
+        "is more than was forfeited",
+        {f"{RULES}.losses.end_loss": lambda right: lambda *given: right(*given) and right(*given)},
+    ),
+    Mistake(
         "who is away for good is never replaced",
         "fragments are missing still",
         {f"{RULES}.holding.is_away": always(lambda *_: False), f"{LIFE}.books.is_away": always(lambda *_: False)},

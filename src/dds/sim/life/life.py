@@ -29,6 +29,7 @@ from dds.sim.life.keeping import Keepers, Witnesses, epochs_turn
 from dds.sim.life.mending import Menders
 from dds.sim.life.promises import Broken, Promises
 from dds.sim.life.publishing import Publisher
+from dds.sim.life.repair_pay import RepairPay
 from dds.sim.life.sites import Site
 from dds.sim.life.weather import Weather
 from dds.sim.life.world import Steps, World
@@ -68,6 +69,8 @@ class Life:
         self.world = world = World(rng, envelope, Books(_genesis(sites, witnesses, homes)), sites)
         self.promises = Promises(world)
         world.listeners.append(self.promises.events)
+        self.repair_pay = RepairPay(world, self.done)
+        world.listeners.append(self.repair_pay.events)
         self.witnesses = Witnesses(world, witnesses, self.promises)
         self.keepers, self.menders = Keepers(world, self.promises, self.done), Menders(world, self.promises, homes.items())
         self.weather = Weather(world, self.witnesses)
@@ -143,6 +146,7 @@ class Life:
         yield from self._until_left()
         for content in world.contents.values():
             yield from self._read(content)
+        self.repair_pay.check_balance()
         self._is_over = True
 
     def _until_left(self) -> Steps:
