@@ -1,18 +1,24 @@
 """What a soak decides without a network: which faults happen, what may be lost, how repairs are timed."""
 
+import asyncio
 from random import Random
 
 import pytest
 
+from dds.apps.soak.__main__ import keep_logs
 from dds.apps.soak.health import Health, Held
-from dds.apps.soak.plan import AT_FAULT_MAX, plan, under_way
+from dds.apps.soak.plan import AT_FAULT_MAX, CABLED_MAX, ever_cut, plan, under_way
 from dds.apps.soak.record import Record, quantile
+from dds.devnet.cable import Cable
 from dds.devnet.devnet import Devnet
 from dds.devnet.faults import Kind, flip_bit
 from dds.devnet.losses import choose_losses, witnesses_to_spare
 from dds.devnet.shape import Member, Shape, places
-from dds.storage.home import Home
+from dds.primitives.errors import PeerTimeout, PeerUnreachable
+from dds.storage.home import Home, parse_host_port
 from dds.storage.repair_notes import Outcome
+from tests.node_sites import reader, sites
+from tests.patience import HANG_S
 from tests.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of
 
 MEMBERS = [
@@ -26,7 +32,7 @@ HOLDERS = tuple(f"node-{number:02}" for number in range(16))
 @pytest.mark.parametrize("seed", range(20))
 def test_never_more_nodes_are_at_fault_than_a_segment_may_lose(seed: int) -> None:
     faults = plan(seed, 600, MEMBERS)
-    assert {fault.kind for fault in faults} == set(Kind)
+    assert {fault.kind for fault in faults} == set(Kind) and len(ever_cut(faults)) <= CABLED_MAX
     for fault in faults:
         assert fault.at_s + fault.lasts_s <= 600
         together = [each.node for each in under_way(faults, fault.at_s)]
@@ -104,3 +110,38 @@ def test_a_flipped_bit_is_open_until_it_is_put_right_or_let_go(tmp_path) -> None
         assert again is not None and again.is_open
         store.release(what.segment_id, 0)
         assert not again.is_open
+
+
+async def test_a_cut_ends_what_is_under_way_and_lets_nothing_through_until_it_is_over(tmp_path) -> None:
+    async with sites(tmp_path, 1) as (site,), reader([]) as network, Cable() as cable:
+        network.client.learn(site.node_id, [("127.0.0.1", await cable.lay(0, parse_host_port(site.address)))])
+        asked = asyncio.Event()
+
+        async def ask(timeout_s: float = HANG_S) -> bytes:
+            return await network.client.get(site.node_id, "/healthz", max_bytes=1000, timeout_s=timeout_s)
+
+        async def hang(request: object) -> None:
+            asked.set()
+            await asyncio.Event().wait()
+
+        site.lies["GET", "/healthz"] = hang
+        under_way = asyncio.create_task(ask())
+        await asked.wait()
+        site.lies.clear()
+        with cable.cut(), pytest.raises((PeerTimeout, PeerUnreachable)):
+            await ask(0.2)
+        with pytest.raises(PeerUnreachable):
+            await under_way
+        assert b"ready" in await ask()
+
+
+def test_a_soak_that_fails_keeps_the_logs_and_no_keys(tmp_path) -> None:
+    devnet = Devnet(Home(tmp_path / "home"))
+    node = devnet.node_home("node-00")
+    node.root.mkdir(parents=True)
+    for file in (node.log_file, node.key_file):
+        file.write_text(file.name)
+    told = keep_logs(devnet, tmp_path)
+    (kept,) = tmp_path.glob("dds-soak-logs-*")
+    assert str(kept) in told and [file.read_text() for file in kept.rglob("*") if file.is_file()] == ["node.log"]
+    assert "could not be kept" in keep_logs(devnet, tmp_path / "nowhere")

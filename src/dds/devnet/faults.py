@@ -2,7 +2,8 @@
 
     kill    SIGKILL, and started again at the end
     stop    SIGTERM, likewise
-    pause   SIGSTOP: it keeps its connections and says nothing, like a node whose link is cut
+    pause   SIGSTOP: it keeps its connections and says nothing
+    cut     it runs on, but nobody reaches it and it reaches no ledger (cable.py)
     full    its quota is what it stores already, so that it takes nothing more; it is started anew for that
     flip    one bit of one fragment's file is turned, while the node runs; nobody undoes that but the network
 
@@ -35,6 +36,7 @@ class Kind(StrEnum):
     PAUSE = "pause"
     FULL = "full"
     FLIP = "flip"
+    CUT = "cut"
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +119,8 @@ def begin(devnet: Devnet, kind: Kind, name: str) -> None:
             _restart_with(devnet, name, used + FULL_ROOM_BYTES)
         case Kind.FLIP:
             raise ValueError("a bit is turned by flip_bit")
+        case Kind.CUT:
+            raise ValueError("a link is cut at its Cable")
 
 
 def end(devnet: Devnet, kind: Kind, name: str, capacity_bytes: int) -> None:

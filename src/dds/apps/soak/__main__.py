@@ -1,4 +1,4 @@
-"""`make soak MINUTES=10 [SEED=n]`, or `python -m dds.apps.soak --minutes 10 --seed 1 [--json]`.
+"""`make soak MINUTES=10 [SEED=n]`, or `python -m dds.apps.soak --minutes 10 --seed 1 [--json] [--logs DIR]`.
 
 Ends with 1 if anything was lost or wrong, or is not whole at the end. Whatever stops it, Ctrl-C and SIGKILL included, the
 network that it started is taken down. Source: docs/manual/devnet.md, "A soak".
@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import shutil
 import signal
 import sys
 import tempfile
@@ -36,6 +37,7 @@ from dds.storage.home import Home, write_client_config
 MINUTES_MAX: Final = 7 * 24 * 60
 CAPACITY_BYTES: Final = GIB  # of each node
 SHAPE: Final = Shape(nodes=24, regions=6, operators=12, epoch_ms=5_000)
+KEPT_FILES: Final = ("devnet.json", "*/*/*.log*", "ledger/*/ledger.sqlite*", "nodes/*/store/index.db*")
 LINE_EVERY_S: Final = 10.0  # where there is no terminal
 
 
@@ -44,15 +46,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--minutes", type=float, default=10.0, help="how long faults happen [10]")
     parser.add_argument("--seed", type=int, default=1, help="the same seed plans the same faults [1]")
     parser.add_argument("--json", action="store_true", help="print the result as one JSON object; progress goes to stderr")
+    parser.add_argument("--logs", type=Path, metavar="DIR", help="where a failed soak leaves its logs [the temporary folder]")
     arguments = parser.parse_args(argv)
     if not 0 < arguments.minutes <= MINUTES_MAX:
         parser.error(f"--minutes is more than 0 and at most {MINUTES_MAX}, not {arguments.minutes:g}")
+    if arguments.logs is not None and not arguments.logs.is_dir():
+        parser.error(f"--logs: no such directory: {arguments.logs}")
     end_like_ctrl_c()  # so that it cleans up
     show_log(verbose=False)
     record = Record(arguments.seed)
     try:
         with tempfile.TemporaryDirectory(prefix="dds-soak-") as work, guard(Path(work) / "home", Path(work)):
-            soak(Path(work), record, 60 * arguments.minutes)
+            soak(Path(work), record, 60 * arguments.minutes, arguments.logs)
     except KeyboardInterrupt:
         print("interrupted; everything was taken down", file=sys.stderr)
         return exits.INTERRUPTED
@@ -62,13 +67,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     return exits.FAILED if record.problems else exits.OK
 
 
-def soak(work: Path, record: Record, seconds: float) -> None:
-    """
+def soak(work: Path, record: Record, seconds: float, logs: Path | None = None) -> None:
+    """Where it fails, the logs are kept in a new folder in `logs`.
+
     Raises:
         DDSError: the network did not start, or its ledger is gone.
     """
     home, reader = Home.open(work / "home"), Home.open(work / "reader")
     devnet, tell = Devnet(home), progress()
+    has_failed = False
     tell(f"starting {SHAPE.described()}")
     try:
         devnet.up(SHAPE, capacity_bytes=CAPACITY_BYTES)
@@ -77,10 +84,30 @@ def soak(work: Path, record: Record, seconds: float) -> None:
         run = Soak(devnet, Work(home, reader, record), record, CAPACITY_BYTES, tell)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(run.run(faults, seconds))
+    except Exception:
+        has_failed = True
+        raise
     finally:
         tell("")
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # an impatient second Ctrl-C must not leave processes behind
+        if has_failed or record.problems:
+            devnet.down()
+            print(keep_logs(devnet, logs), file=sys.stderr)
         devnet.down(purge=True)
+
+
+def keep_logs(devnet: Devnet, within: Path | None) -> str:
+    """Copy the logs, the ledger's state and each store's index, but no key and no fragment; what to tell of that."""
+    root = devnet.home.devnet_dir
+    try:
+        kept = Path(tempfile.mkdtemp(prefix="dds-soak-logs-", dir=within))
+        for file in (file for pattern in KEPT_FILES for file in root.glob(pattern)):
+            copy = kept / file.relative_to(root)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(file, copy)
+    except OSError as error:
+        return f"the logs could not be kept: {error}"
+    return f"the logs are kept in {kept}"
 
 
 def progress() -> Callable[[str], None]:

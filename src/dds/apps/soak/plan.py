@@ -17,6 +17,7 @@ from dds.devnet.losses import WITNESS, witnesses_to_spare
 from dds.devnet.shape import Member
 
 AT_FAULT_MAX: Final = 6  # nodes: what a segment of 10+6 may lose
+CABLED_MAX: Final = 4  # nodes whose links are ever cut: all that they are asked passes through the soak's own process
 GAP_S: Final = (2.0, 12.0)  # between the beginnings of two faults
 RECOVERY_S: Final = 20.0  # after its fault a node counts as at fault for so much longer: it starts, and others hear of it
 
@@ -36,6 +37,8 @@ FAULTS: Final[tuple[tuple[int, Kind, Length], ...]] = (  # how often, among all
     (3, Kind.PAUSE, SHORT),
     (2, Kind.PAUSE, LONG),
     (2, Kind.FULL, LONG),
+    (2, Kind.CUT, SHORT),
+    (2, Kind.CUT, LONG),
     (3, Kind.FLIP, Length(0, 0)),
 )
 
@@ -64,9 +67,15 @@ def plan(seed: int, seconds: float, members: Sequence[Member]) -> list[Fault]:
         busy = {fault.node for fault in under_way(made, at_s)}
         full = len(judging & busy) >= spare
         free = [member.name for member in members if member.name not in busy and not (full and member.name in judging)]
+        if kind == Kind.CUT and len(cabled := ever_cut(made)) == CABLED_MAX:
+            free = [name for name in free if name in cabled]
         if free and len(busy) < AT_FAULT_MAX:
             made.append(Fault(at_s, kind, chance.choice(free), lasts_s))
     return made
+
+
+def ever_cut(faults: Iterable[Fault]) -> list[str]:
+    return sorted({fault.node for fault in faults if fault.kind == Kind.CUT})
 
 
 def leaver(seed: int, members: Sequence[Member]) -> str:

@@ -19,10 +19,11 @@ from random import Random
 from typing import Final
 
 from dds.apps.soak.health import Health, Held
-from dds.apps.soak.plan import Fault, leaver
+from dds.apps.soak.plan import Fault, ever_cut, leaver
 from dds.apps.soak.record import Record
 from dds.apps.soak.work import Work
 from dds.client.client import Client, open_client
+from dds.devnet.cable import Cable, cables
 from dds.devnet.devnet import STOPPED, Devnet
 from dds.devnet.faults import Flip, Kind, begin, end, flip_bit
 from dds.ledger.records import SEGMENTS, Assignment, Holding
@@ -54,6 +55,7 @@ class Soak:
     _at_fault: dict[str, float] = field(default_factory=dict)  # since when, seconds since 1970
     _doing: dict[str, Kind] = field(default_factory=dict)
     _flips: list[Flip] = field(default_factory=list)
+    _cables: Mapping[str, Cable] = field(default_factory=dict)
     _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # the devnet starts nodes for one at a time
     _ended: set[str] = field(default_factory=set)  # nodes that did so by themselves
     _phase: str = ""
@@ -67,7 +69,8 @@ class Soak:
             DDSError: the ledger does not answer, or nobody lets the home in.
         """
         config = self.devnet.home.client_config()
-        async with open_ledger(config.ledger, network=config.network) as ledger:
+        async with open_ledger(config.ledger, network=config.network) as ledger, cables(self.devnet, ever_cut(faults)) as laid:
+            self._cables = laid
             looking = asyncio.create_task(self._look_on(ledger, time.monotonic()))
             try:
                 await self._live(faults, seconds)
@@ -110,15 +113,23 @@ class Soak:
         self.record.faults[fault.kind] += 1
         self._at_fault[name], self._doing[name] = time.time(), fault.kind
         try:
-            async with self._one:
-                await finished(asyncio.to_thread(begin, self.devnet, fault.kind, name))
-            await asyncio.sleep(fault.lasts_s)
-            async with self._one:
-                await finished(asyncio.to_thread(end, self.devnet, fault.kind, name, self.capacity_bytes))
+            await self._last(fault)
         except DDSError as error:
             self.record.problems.append(f"{name} did not come back after '{fault.kind}': {error.message}")
             return
         del self._at_fault[name], self._doing[name]
+
+    async def _last(self, fault: Fault) -> None:
+        """From its beginning to its end."""
+        if fault.kind == Kind.CUT:
+            with self._cables[fault.node].cut():
+                await asyncio.sleep(fault.lasts_s)
+            return
+        async with self._one:
+            await finished(asyncio.to_thread(begin, self.devnet, fault.kind, fault.node))
+        await asyncio.sleep(fault.lasts_s)
+        async with self._one:
+            await finished(asyncio.to_thread(end, self.devnet, fault.kind, fault.node, self.capacity_bytes))
 
     # -- looking ----------------------------------------------------------------------------------------------------------
 
