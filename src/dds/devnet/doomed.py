@@ -1,0 +1,71 @@
+"""A node that dies in a chosen phase of a repair or of leaving: a test aid, started by `Devnet.start(module=...)`.
+
+It is the real daemon. `doom` leaves a file for each phase in the devnet's directory; the first node that comes to the phase
+takes the file away and sends itself SIGKILL. From outside nobody could hit a phase that lasts a millisecond.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from dds.client.mend.new_share import NewShare
+from dds.client.mend.segment_mend import _SegmentMend
+from dds.node import daemon
+from dds.node.heal.handing_over import HandingOver
+
+MODULE: Final = "dds.devnet.doomed"
+PHASES: Final = ("drawn", "read", "staged", "committed", "told")
+DEVNET: Final = Path("../..")  # a node works in its own directory
+
+
+def doom(devnet_dir: Path, name: str = "") -> None:
+    """One death in each phase: of that node, or of whichever comes there."""
+    for phase in PHASES:
+        _file(devnet_dir, phase).write_text(name)
+
+
+def phases_left(devnet_dir: Path) -> list[str]:
+    return [phase for phase in PHASES if _file(devnet_dir, phase).exists()]
+
+
+def _file(devnet_dir: Path, phase: str) -> Path:
+    return devnet_dir / f"doom-{phase}"
+
+
+def _reach(phase: str) -> None:
+    with suppress(FileNotFoundError):
+        if _file(DEVNET, phase).read_text() in ("", Path.cwd().name):
+            _file(DEVNET, phase).unlink()
+            os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _watch(owner: type, name: str, *, before: str = "", after: str = "") -> None:
+    step = getattr(owner, name)
+
+    async def watched(*arguments: Any) -> Any:
+        if before:
+            _reach(before)
+        done = await step(*arguments)
+        if after and (done is None or done):  # not where it failed, or had nothing to do
+            _reach(after)
+        return done
+
+    setattr(owner, name, watched)
+
+
+def main() -> int:
+    _watch(NewShare, "begin", before="drawn")
+    _watch(NewShare, "add", before="read", after="staged")
+    _watch(NewShare, "commit", after="committed")
+    _watch(_SegmentMend, "_tell", after="told")
+    _watch(HandingOver, "_tell", after="told")
+    return daemon.main()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
