@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from dds.devnet.devnet import Devnet, Shape
+from dds.primitives.units import GIB
+from dds.storage.home import Home
 from dds.storage.repair_notes import RepairNotes, load_repair_notes
 from tests.e2e.devnet_cli import Program, running_devnet, wait_until, write_random
 
 pytestmark = pytest.mark.e2e
 
-SHAPE = ("--nodes", "9", "--regions", "3", "--operators", "9", "--ledger", "embedded", "--epoch", "5", "--capacity", "1GiB")
+SHAPE = Shape(nodes=6, regions=3, operators=6, epoch_ms=3000)  # four witnesses judge while two are dead
+
+
+@pytest.fixture
+def dds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
+    """Its ledger lets others take a node's place after the fewest epochs, and not only after 20 s."""
+    monkeypatch.setattr("dds.ledger.params.DEVNET_AWAY_MS", 0)
+    Devnet(Home.open(tmp_path / "home"))._lay_out(SHAPE, GIB)
+    with running_devnet(tmp_path / "home", laid_out=True) as program:
+        yield program
 
 
 def notes(dds: Program) -> dict[str, RepairNotes]:
@@ -31,25 +44,24 @@ def health(dds: Program, content: str) -> str:
     return str(told["health"])
 
 
-def test_nodes_make_whole_again_what_a_killed_node_held(tmp_path: Path) -> None:
-    with running_devnet(tmp_path / "home", *SHAPE) as dds:
-        file = write_random(tmp_path / "file", 8_000_000, seed=7)
-        content = dds.json("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", file)["content"]
-        first = holders(dds, content)
-        dds.run("devnet", "kill", first[0])
+def test_nodes_make_whole_again_what_a_killed_node_held(dds: Program, tmp_path: Path) -> None:
+    file = write_random(tmp_path / "file", 8_000_000, seed=7)
+    content = dds.json("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", file)["content"]
+    first = holders(dds, content)
+    dds.run("devnet", "kill", first[0])
 
-        def at_work() -> list[str]:
-            return [name for name, each in notes(dds).items() if each.queued and name != first[0]]
+    def at_work() -> list[str]:
+        return [name for name, each in notes(dds).items() if each.queued and name != first[0]]
 
-        wait_until(lambda: bool(at_work()))
-        repairer = at_work()[0]
-        dds.run("devnet", "kill", repairer)
-        dds.run("devnet", "start", repairer)
+    wait_until(lambda: bool(at_work()))
+    repairer = at_work()[0]
+    dds.run("devnet", "kill", repairer)
+    dds.run("devnet", "start", repairer)
 
-        # Whoever did it: the node that was killed may have been done but for its note.
-        wait_until(lambda: first[0] not in holders(dds, content) and health(dds, content) == "whole")
-        (row,) = dds.json("repair", "run", content)["contents"]
-        assert (row["state"], row["live"], row["fragments"]) == ("whole", 4, 4)
-        dds.run("devnet", "kill", *first[1:3])  # two of the first holders are left out of three: the new one is needed
-        dds.run("get", content, "-o", tmp_path / "out")
-        assert (tmp_path / "out").read_bytes() == file.read_bytes()
+    # Whoever did it: the node that was killed may have been done but for its note.
+    wait_until(lambda: first[0] not in holders(dds, content) and health(dds, content) == "whole")
+    (row,) = dds.json("repair", "run", content)["contents"]
+    assert (row["state"], row["live"], row["fragments"]) == ("whole", 4, 4)
+    dds.run("devnet", "kill", *first[1:3])  # two of the first holders are left out of three: the new one is needed
+    dds.run("get", content, "-o", tmp_path / "out")
+    assert (tmp_path / "out").read_bytes() == file.read_bytes()

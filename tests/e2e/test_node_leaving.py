@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -10,17 +11,15 @@ from tests.e2e.devnet_cli import Program, running_devnet, wait_until, write_rand
 
 pytestmark = pytest.mark.e2e
 
-SHAPE = ("--nodes", "5", "--regions", "5", "--operators", "5", "--ledger", "embedded", "--epoch", "5", "--capacity", "1GiB")
+SHAPE = ("--nodes", "5", "--regions", "5", "--operators", "5", "--ledger", "embedded", "--epoch", "3", "--capacity", "1GiB")
 
 
 def test_a_killed_node_goes_on_leaving_and_its_stake_is_free(tmp_path: Path) -> None:
-    with running_devnet(tmp_path / "home", *SHAPE) as dds:
+    with running_devnet(tmp_path / "home", *SHAPE) as dds, ThreadPoolExecutor(4) as pool:
         file = write_random(tmp_path / "file", 6_000_000, seed=5)
-        contents = [dds.json("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", file)["content"]]
-        for number in range(3):
-            small = write_random(tmp_path / f"small-{number}", 300_000, seed=number)
-            contents.append(dds.json("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", small)["content"])
-        (segment,) = dds.json("stat", contents[0])["segments"]
+        files = [file, *(write_random(tmp_path / f"small-{number}", 300_000, seed=number) for number in range(3))]
+        contents = [dds.json("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", each)["content"] for each in files]
+        (segment,) = dds.json("stat", file.name)["segments"]
         name = next(row["name"] for row in dds.nodes() if row["id"] == segment["holders"][0]["node"])
         node = Program(dds.home / "devnet" / "nodes" / name)
 
@@ -40,6 +39,6 @@ def test_a_killed_node_goes_on_leaving_and_its_stake_is_free(tmp_path: Path) -> 
         assert drained["amount"] == found["stake"]["collateral_free"] > 0
         assert dds.json("stake", "unbond", "all", wallet)["amount"] == found["stake"]["bond"]
         dds.run("devnet", "kill", name)
-        for content in contents:
-            (segment,) = dds.json("stat", content)["segments"]
+        for told in pool.map(lambda content: dds.json("stat", content), contents):  # each waits for the dead node in the DHT
+            (segment,) = told["segments"]
             assert segment["live"] == 4 and all(holder["live"] for holder in segment["holders"])

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.get import split_content
+from dds.apps.cli.own_contents import own_contents
 from dds.apps.cli.session import Session, command, command_hint, progress_on, with_client
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.units import human_bytes
@@ -25,14 +26,14 @@ def register(app: typer.Typer) -> None:
 def stat(
     session: Session,
     content: Annotated[
-        str, typer.Argument(metavar="[CONTENTID]", help="What was stored; left out: this home as a whole.")
+        str, typer.Argument(metavar="[CONTENTID|NAME]", help="What was stored; left out: this home as a whole.")
     ] = "",
 ) -> None:
     """Show how CONTENTID is kept, what it takes and how many more nodes may be lost; without it, what this home takes."""
     if not content:
         _home(session)
         return
-    root, path = split_content(content)
+    root, path = _content_and_path(session, content)
     if path:
         raise InputError("stat takes a ContentID without a path", hint=f"dds ls {cid_text(root)} shows what is inside")
 
@@ -43,6 +44,16 @@ def stat(
     session.result(result, describe(result, verbose=session.verbose))
     if result.losses_survived >= 0 and any(segment.live < segment.n for segment in result.segments):
         session.say(f"{command_hint(f'repair {cid_text(root)}', session)} rebuilds what is missing")
+
+
+def _content_and_path(session: Session, text: str) -> tuple[CID, str]:
+    """By ContentID anybody's, by name this home's."""
+    try:
+        return split_content(text)
+    except InputError:
+        if "/" in text.rstrip("/"):  # no content is called so: it was meant as a link
+            raise
+    return own_contents(session, [text])[0], ""
 
 
 def _home(session: Session) -> None:
