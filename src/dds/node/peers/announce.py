@@ -19,6 +19,7 @@ import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from dds.node.part import Part
@@ -53,6 +54,7 @@ log = logging.getLogger("dds.announce")
 
 BATCH_MAX: Final = 20  # taken from the queue, put side by side and rescheduled together
 UNWRITTEN_MAX: Final = 20_000  # news that wait for the queue; beyond it the store offers them at the next start
+GATHER_PART: Final = 0.1  # of `first_after_s`: what comes or falls due within it is written and said together
 REST_S_MAX: Final = 3600.0
 AFTER_DISK_ERROR_S: Final = 30.0
 LOOKED_UP: Final = 8  # announcements each time it is looked whether the DHT still has them
@@ -104,6 +106,7 @@ class Announcer(Part):
         self._clock_ms = clock_ms
         self._queue: AnnounceQueue | None = None
         self._unwritten: dict[tuple[int, bytes, str], tuple[Announcement, Turn | None]] = {}  # no turn: withdrawn
+        self._written_s = -inf  # when news were last
         self._renewing_from: int | None = None  # an id: all behind it becomes due, a step at a time
         self._news = asyncio.Event()
         self._idle = asyncio.Event()
@@ -267,7 +270,9 @@ class Announcer(Part):
         if room < BATCH_MAX:
             await asyncio.sleep(BATCH_MAX / self._config.puts_per_s)
         elif batch:
-            await asyncio.sleep(max(0.0, began + len(batch) / self._config.puts_per_s_max - loop.time()))
+            is_quiet = loop.time() - self._written_s >= self._config.first_after_s  # else who stores here comes first
+            rate = self._config.puts_per_s_max if is_quiet else self._config.puts_per_s
+            await asyncio.sleep(max(self._config.first_after_s * GATHER_PART, began + len(batch) / rate - loop.time()))
         elif not found:
             await self._rest(queue)
 
@@ -279,6 +284,9 @@ class Announcer(Part):
 
     async def _write_news(self, queue: AnnounceQueue) -> None:
         news, self._unwritten = self._unwritten, {}
+        if not news:
+            return
+        self._written_s = asyncio.get_running_loop().time()
         try:
             await asyncio.to_thread(_write, queue, list(news.values()))
         except LimitError as error:
@@ -317,6 +325,7 @@ class Announcer(Part):
             async with asyncio.timeout(pause_s):
                 await self._news.wait()
         self._idle.clear()
+        await asyncio.sleep(self._config.first_after_s * GATHER_PART)
 
     async def _put(self, queued: Queued, count: int) -> bool:
         lifetime_ms = self._schedule.lifetime_ms(queued.turn.lane, count)
