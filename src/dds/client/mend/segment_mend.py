@@ -3,9 +3,9 @@
     look -> what is missing -> places for it -> per stripe: read k good fragments, rebuild the missing ones, stage them
          -> commit -> receipts to the ledger, where it pays -> look at what is still missing, a few times
 
-Anybody may do this who can read the segment, for every byte proves itself: what is read is checked against its fragment's root,
-and so is what was rebuilt. Where a missing fragment still lies with somebody who is not counted on for it, it is copied and not
-computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
+Anybody may do this who can read the segment, for every byte proves itself: what is sent is checked against its fragment's root;
+where that fails, what was read. Where a missing fragment still lies with somebody who is not counted on for it, it is copied and
+not computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
 
 Memory: STRIPES_AT_ONCE stripes. Does not decide whether it is worth it (protocol/healing.py), nor when.
 Source: docs/spec/healing.md, "Mending".
@@ -337,15 +337,34 @@ class _SegmentMend:
         await gather_all([move(number) for number in range(len(self._holdings.record.stripes))])
 
     async def _rebuilt(self, number: int, wanted: Sequence[int]) -> dict[int, bytes]:
+        """One wrong source spoils all that is made of it: so the k sources are hashed only where the result is wrong."""
         shape, rows = self._holdings.record.stripes[number], self._holdings.record.records[number]
         have: dict[int, bytes] = {}
         if self.at_hand is not None:
             own = await gather_all([self._own(row) for row in rows])
             have = {index: data for index, data in enumerate(own) if data is not None}
-        while batch := self._to_read(shape, wanted, have):
-            got = await gather_all([self._fetch(rows[index]) for index in batch])
-            have |= {index: data for index, data in zip(batch, got, strict=True) if data is not None}
-        return await asyncio.to_thread(_rebuild, shape, rows, wanted, have)
+        unchecked: dict[int, NodeID] = {}  # who sent them
+        while True:
+            while batch := self._to_read(shape, wanted, have):
+                for index, got in zip(batch, await gather_all([self._fetch(rows[index]) for index in batch]), strict=True):
+                    if got is not None:
+                        unchecked[index], have[index] = got
+            try:
+                return await asyncio.to_thread(_rebuild, shape, rows, wanted, have)
+            except IntegrityError:
+                wrong = await asyncio.to_thread(lambda: [i for i in unchecked if not matches_record(rows[i], have[i])])
+                if not wrong:
+                    raise
+            for index in wrong:
+                self._lied(unchecked[index], rows[index])
+                del have[index]
+            unchecked.clear()
+
+    def _lied(self, node: NodeID, row: FragmentRecord) -> None:
+        log.warning("node %s sent wrong bytes of fragment %s", id_text(node), row.root.hex()[:16])
+        self.network.lied(node)
+        self._avoid.add(node)
+        self._holdings.drop(row.index, node)
 
     async def _own(self, row: FragmentRecord) -> bytes | None:
         data = None if self.at_hand is None else await self.at_hand(row)
@@ -371,13 +390,13 @@ class _SegmentMend:
     def _expected_s(self, index: int) -> float:
         return min(map(self.network.ranking.expected_s, self._holdings.holders[index]))
 
-    async def _fetch(self, row: FragmentRecord) -> bytes | None:
-        """A good fragment from one of its holders. Who does not give it counts as one that has it not."""
+    async def _fetch(self, row: FragmentRecord) -> tuple[NodeID, bytes] | None:
+        """One of its holders, and what it sent for the fragment. Who does not give it counts as one that has it not."""
         ranking = self.network.ranking
         for node in sorted(self._holdings.holders.get(row.index, []), key=ranking.expected_s):
             data = await self._fetch_from(node, row)
             if data is not None:
-                return data
+                return node, data
             self._holdings.drop(row.index, node)
         return None
 
@@ -394,10 +413,8 @@ class _SegmentMend:
                 self._holdings.silent.add(node)
             return None
         self._read_bytes += len(data)
-        if not await asyncio.to_thread(matches_record, row, data):
-            log.warning("node %s sent wrong bytes of fragment %s", id_text(node), row.root.hex()[:16])
-            self.network.lied(node)
-            self._avoid.add(node)
+        if len(data) != row.size:
+            self._lied(node, row)
             return None
         self.network.ranking.succeeded(node, now() - started)
         return data
@@ -449,10 +466,10 @@ def _rebuild(
 ) -> dict[int, bytes]:
     """
     Raises:
-        IntegrityError: sound fragments give one that is not what the record says.
+        IntegrityError: the fragments give one that is not what the record says.
     """
     made = decode(shape.k, shape.m, have, wanted)
-    wrong = [index for index in made if index not in have and not matches_record(rows[index], made[index])]
+    wrong = [index for index in made if not matches_record(rows[index], made[index])]
     if wrong:
         raise IntegrityError(f"fragment {wrong[0]} cannot be rebuilt: its encoder is to blame, not the nodes", index=wrong[0])
     return made
