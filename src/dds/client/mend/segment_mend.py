@@ -4,8 +4,8 @@
          -> commit -> receipts to the ledger, where it pays -> look at what is still missing, a few times
 
 Anybody may do this who can read the segment, for every byte proves itself: what is sent is checked against its fragment's root;
-where that fails, what was read. Where a missing fragment still lies with somebody who is not counted on for it, it is copied and
-not computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
+where that fails, what was read. Where a missing fragment still lies with somebody who is not counted on for it, it is copied
+and not computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
 
 Memory: STRIPES_AT_ONCE stripes. Does not decide whether it is worth it (protocol/healing.py), nor when.
 Source: docs/spec/healing.md, "Mending".
