@@ -15,7 +15,7 @@ from benchmarks.compare.programs import Programs
 
 CLIENT, NODES_ROLE, LEDGER = "client", "nodes", "ledger"
 INHERITED: Final = ("PATH", "PYTHONPATH", "LANG")  # no proxies, no addresses of exporters
-IDLE_WINDOW_S: Final = 5.0
+IDLE_WINDOW_S: Final = 15.0
 
 
 class Session(Protocol):

@@ -167,14 +167,15 @@ def test_entries_that_were_kept_are_not_mixed_with_those_of_a_later_epoch(ledger
         asyncio.run(look_up(Port(ledger), lambda reader: asked_of(reader, NODE, 1), known))
 
 
-def test_entries_of_two_epochs_are_never_mixed(ledger: Ledger) -> None:
+@pytest.mark.parametrize("moves_at", [2, 3])
+def test_entries_of_two_epochs_are_never_mixed(ledger: Ledger, moves_at: int) -> None:
     assign(ledger, b"one", 3)
     ledger.to_epoch(1)
     still = Port(ledger)
     asyncio.run(look_up(still, lambda reader: asked_of(reader, NODE, 1)))
-    assert still.calls == 2  # so there is one moment between them
+    assert still.calls == 3  # so these are all moments between them
     with pytest.raises(UnavailableError):
-        asyncio.run(look_up(Port(ledger, moves_at=2), lambda reader: asked_of(reader, NODE, 1)))
+        asyncio.run(look_up(Port(ledger, moves_at=moves_at), lambda reader: asked_of(reader, NODE, 1)))
 
 
 def test_entries_that_are_absent_are_known_to_be(ledger: Ledger) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256
+from importlib import import_module
 from typing import Final, NamedTuple
 
 from dds.primitives.hashing import Buffer
@@ -31,11 +32,11 @@ def kernels() -> list[Kernel]:
     """All that this installation and processor have, the fastest first."""
     plain = Kernel("hashlib", 1, one_by_one)
     try:
-        from dds.primitives._lanes import hash_rows as run
-        from dds.primitives._lanes import kernels as compiled
+        compiled = import_module("dds.primitives._lanes")
     except ImportError:
         return [plain]
-    return [*(Kernel(name, lanes, partial(run, number)) for number, (name, lanes) in enumerate(compiled())), plain]
+    found = [Kernel(name, lanes, partial(compiled.hash_rows, at)) for at, (name, lanes) in enumerate(compiled.kernels())]
+    return [*found, plain]
 
 
 def first_sound(found: Sequence[Kernel]) -> Kernel:
