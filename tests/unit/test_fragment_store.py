@@ -552,6 +552,11 @@ def test_scrubbing_finds_rot_in_encoding_records_and_manifests(tmp_path: Path) -
         with pytest.raises(CorruptError):
             store.manifests(manifest_of(1).cid)
     assert {finding.kind for finding in fsck(path).problems} == {"encoding", "manifest"}
+    with open_store(path) as store:  # the same again takes their place
+        commit(store, [content_of(1)])
+        store.put_manifest(manifest_of(1))
+        assert store.segment(segment) and store.manifests(manifest_of(1).cid) == [manifest_of(1).raw]
+    assert not fsck(path).problems
 
 
 def flip(file: Path, at: int) -> None:

@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 
 from dds.client.find.network import Network
+from dds.client.mend.contents import Repair
 from dds.client.pay.contract_desk import open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import accept
+from dds.client.results import PutOptions
 from dds.client.write import dedup
 from dds.client.write.put import KeptPack, KeptSource, Put
 from dds.primitives.cid import CID
@@ -23,7 +25,7 @@ from dds.storage.home import ClientConfig
 from dds.storage.source import SourceOptions, build_dag
 from tests.dht_network import dht_network
 from tests.ledger_desk import CREATOR, NETWORK
-from tests.node_sites import Site, holders_of, reader
+from tests.node_sites import Site, holders_of, put, reader, sites
 from tests.paid_network import PaidNetwork, paid_network
 from tests.patience import HANG_S
 from tests.unit.test_mend import read
@@ -101,3 +103,17 @@ async def test_a_hook_leads_to_its_segment_when_all_whom_it_names_are_gone(
         again = await paid.put(tmp_path / "file", OPTIONS)
         await paid.network.stop()
         assert again.reused_bytes >= 2 * MIB and (again.encoded_bytes, again.sent_bytes) == (0, 0)
+
+
+@pytest.mark.parametrize("mode", ["network", "home", "off"])
+async def test_a_repair_announces_hooks_only_where_the_put_did(tmp_path, mode) -> None:
+    (tmp_path / "file").write_bytes(random.Random(1).randbytes(2 * MIB))
+    async with sites(tmp_path, 5) as nodes, reader(nodes) as network:
+        content = (
+            await put(network, tmp_path, tmp_path / "file", PutOptions(class_name="custom", k=2, m=2, dedup=mode))
+        ).content
+        await holders_of(nodes, content)[0].stop()
+        with Catalog(tmp_path / "catalog.sqlite") as catalog:
+            repair = Repair(network, catalog, None)
+            assert (await repair.run([content])).contents[0].made == 1
+        assert bool(repair._hooks) == (mode == "network")

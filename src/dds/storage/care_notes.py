@@ -31,6 +31,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS manifests(cid BLOB PRIMARY KEY, raw BLOB)",
     "CREATE TABLE IF NOT EXISTS privates(cid BLOB PRIMARY KEY, salt BLOB, kind TEXT, size INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS guarded(name BLOB PRIMARY KEY) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS hooked(segment BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS lacks(segment BLOB PRIMARY KEY, since_ms INT) WITHOUT ROWID",
 )
 
@@ -152,6 +153,16 @@ class CareNotes:
     def is_guarded(self, name: str) -> bool:
         query = "SELECT 1 FROM guarded WHERE name = ?"
         return bool(self._run("looking up a private name", lambda: self._db.execute(query, (os.fsencode(name),)).fetchone()))
+
+    # Segments whose hooks a put has announced: of no others may a repair do so
+
+    def note_hooked(self, segments: Iterable[SegmentID]) -> None:
+        rows = [(segment,) for segment in segments]
+        self._run("noting hooks", lambda: self._db.executemany("REPLACE INTO hooked VALUES (?)", rows))
+
+    def is_hooked(self, segment: SegmentID) -> bool:
+        query = "SELECT 1 FROM hooked WHERE segment = ?"
+        return bool(self._run("looking up hooks", lambda: self._db.execute(query, (segment,)).fetchone()))
 
     # Segments that are not whole
 

@@ -267,6 +267,7 @@ class Catalog:
         def forget() -> None:
             for (at,) in self._db.execute("DELETE FROM segments WHERE segment = ? RETURNING id", (segment_id,)).fetchall():
                 self._db.execute("DELETE FROM chunks WHERE segment = ?", (at,))
+            self._db.execute("DELETE FROM hooked WHERE segment = ?", (segment_id,))
 
         self._do("forgetting a segment", lambda: in_transaction(self._db, forget))
 

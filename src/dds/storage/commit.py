@@ -6,6 +6,7 @@ is there whole or not at all. The encoding record and the manifest are the calle
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -16,7 +17,7 @@ from dds.primitives.units import KIB, MIB
 from dds.storage import manifest_index
 from dds.storage.checksum import crc32
 from dds.storage.image import Image
-from dds.storage.index import Index
+from dds.storage.index import Blob, Index
 from dds.storage.journal import Encoding, Hold, Manifest
 from dds.storage.manifest_index import Rank
 from dds.storage.writer import Draft
@@ -24,6 +25,7 @@ from dds.wire.api import ENCODINGS_PER_SEGMENT_MAX, MANIFESTS_PER_CONTENT_MAX
 from dds.wire.segment import FragmentRecord
 
 T = TypeVar("T")
+IsSound = Callable[[Blob], bool]  # whether a record that the index knows reads back; one that does not is written anew
 INLINE_IMAGES_BYTES_MAX = 16 * MIB
 
 # Room for manifests that came without a segment, of all publishers together and of one. That of small content has some 600
@@ -98,6 +100,7 @@ class CommitPlan:
     carried: Wanted
     encoding_raw: bytes
     manifest: ManifestNote | None
+    is_sound: IsSound
 
     def prepare(self, rows: Index) -> Draft[Prepared | None]:
         """Check that every fragment is there, then say what to write: nothing at all where everything is held already.
@@ -110,13 +113,17 @@ class CommitPlan:
         draft: Draft[Prepared | None] = Draft(Prepared(None))
         if self.manifest is not None:
             is_own_word = self.owner == self.manifest.publisher
-            draft.result = Prepared(manifest_ops(rows, self.manifest, draft, Rank.STORED, is_own_word=is_own_word))
+            draft.result = Prepared(
+                manifest_ops(rows, self.manifest, draft, Rank.STORED, self.is_sound, is_own_word=is_own_word)
+            )
         hold = rows.hold_of(self.segment, self.segment_root, self.index)
         fresh = self.carried.fresh
-        has_news = hold is None or hold[2] is not None or fresh or rows.staged(self.upload, self.owner)
+        encoding = rows.encoding_of(self.segment, self.segment_root)
+        lacks_encoding = encoding is None or not self.is_sound(encoding)
+        has_news = lacks_encoding or hold is None or hold[2] is not None or fresh or rows.staged(self.upload, self.owner)
         if has_news or draft.operations:  # a hold in its record says that a manifest came with a segment
             draft.add_images(fresh)
-            if rows.encoding_of(self.segment, self.segment_root) is None:
+            if lacks_encoding:
                 self._add_encoding(rows, draft)
             packed = b"".join(dict.fromkeys(record.root for record in self.records))
             draft.operations.append(Hold(self.segment, self.segment_root, self.index, packed, self.upload, self.owner))
@@ -154,7 +161,9 @@ class CommitPlan:
         draft.operations.append(Encoding(self.segment, self.segment_root, at, len(self.encoding_raw), crc))
 
 
-def manifest_ops(index: Index, manifest: ManifestNote, draft: Draft[T], rank: Rank, *, is_own_word: bool = False) -> bool:
+def manifest_ops(
+    index: Index, manifest: ManifestNote, draft: Draft[T], rank: Rank, is_sound: IsSound, *, is_own_word: bool = False
+) -> bool:
     """Add what keeps a manifest, if it is to be kept; whether this very one is held afterwards.
 
     Whoever stores a segment with it, or has stored one that it names, always has a place. All others share a few places for
@@ -172,21 +181,21 @@ def manifest_ops(index: Index, manifest: ManifestNote, draft: Draft[T], rank: Ra
         return False
     if rank == Rank.OWNED:
         draft.noted |= manifest_index.raise_rank(index.db, manifest.cid, manifest.publisher, rank)
-    if not is_same or before < rank == Rank.STORED:
+    if not is_same or before < rank == Rank.STORED or (held is not None and not is_sound(held[1])):
         at = draft.add_blob(manifest.raw)
         op = Manifest(manifest.cid, manifest.publisher, manifest.created_ms, at, len(manifest.raw), crc)
         draft.operations.append(op)
     return True
 
 
-def draft_manifest(index: Index, manifest: ManifestNote, rank: Rank, capacity_bytes: int) -> Draft[bool]:
+def draft_manifest(index: Index, manifest: ManifestNote, rank: Rank, capacity_bytes: int, is_sound: IsSound) -> Draft[bool]:
     """What keeps a manifest that comes without a segment; the result says whether it is held afterwards.
 
     Raises:
         LimitError: there is no room for more of these.
     """
     draft: Draft[bool] = Draft(False)
-    draft.result = manifest_ops(index, manifest, draft, rank)
+    draft.result = manifest_ops(index, manifest, draft, rank, is_sound)
     if draft.operations and manifest_index.rank_of(index.db, manifest.cid, manifest.publisher) < Rank.STORED:
         _check_manifest_room(index, manifest, rank, capacity_bytes)
     return draft

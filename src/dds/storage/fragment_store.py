@@ -324,7 +324,9 @@ class FragmentStore(FragmentReader):
         key = (encoding.segment_id, encoding.root(), index)
         with disk_errors("committing a segment"), self._reserving(carried, extra):
             while True:
-                plan = CommitPlan(upload_id, owner, *key, records, self._compare(carried), encoding_raw, manifest)
+                plan = CommitPlan(
+                    upload_id, owner, *key, records, self._compare(carried), encoding_raw, manifest, self._is_sound
+                )
                 if (done := self.writer.submit(plan.prepare)) is not None:
                     break
         sums = sum(record.size for record in records), sum(record.leaf_count for record in records)
@@ -399,7 +401,7 @@ class FragmentStore(FragmentReader):
         """
         capacity_bytes = self.config.capacity_bytes
         with disk_errors("keeping a manifest"), self._reserving([], len(manifest.raw)):
-            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes))
+            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self._is_sound))
 
     def drop_manifests(self, cid: CID, publisher: PublisherID | None = None) -> int:
         """Forget a content's manifests, of one publisher or all; returns how many."""

@@ -287,6 +287,13 @@ class FragmentReader:
 
         return _again_when_moved(take)
 
+    def _is_sound(self, blob: Blob) -> bool:
+        try:
+            self._blob(blob, "a record")
+        except (CorruptError, OSError):
+            return False
+        return True
+
     def _blob(self, blob: Blob, what: str) -> bytes:
         raw = self.log.read(blob.pack, blob.length, blob.at)
         if len(raw) != blob.length or crc32(raw) != blob.crc:

@@ -20,6 +20,7 @@ import signal
 import sys
 
 SOCKET_NAME = "commands.sock"
+WARM_VARIABLE = "DDS_WARM"
 WARM_COMMANDS = ("put", "get", "ls", "stat", "list", "cid", "version")  # they start no process and open no terminal
 READY, GO, ENDED = b"ready", b"go", b"ended"
 READY_WITHIN_S = 1.0
@@ -95,7 +96,7 @@ def _home_of(argv: list[str]) -> str | None:
         elif not word.startswith("-"):
             words.append(word)
     is_bound = any(mark in word for word in argv for mark in ("/dev/fd", "/dev/tty", "/proc/"))  # to this very process
-    if is_bound or not words or words[0] not in WARM_COMMANDS or os.environ.get("DDS_WARM") == "0":
+    if is_bound or not words or words[0] not in WARM_COMMANDS or os.environ.get(WARM_VARIABLE) == "0":
         return None
     return os.path.expanduser(home)
 

@@ -282,6 +282,8 @@ class Repair:
             await asyncio.to_thread(
                 self.catalog.add_segment, found.segment_id, holders, found.encoding, cached.index_raw, only=()
             )
+        if not await asyncio.to_thread(self.catalog.care.is_hooked, found.segment_id):
+            return
         blocks = [(entry.cid, entry.raw_bytes) for entry in decode_index(cached.index_raw)]
         self._hooks += [NewHook(block, found.segment_id, holders) for block in hooks_of(blocks)]
 

@@ -131,8 +131,8 @@ class Put:
         """
         manifest = await self._store(source, total_bytes, block_bytes, self._publish)
         await self.network.announce(manifest.content, self.manifest_holders)
-        self._announce_hooks()
         await asyncio.to_thread(self._remember, source, manifest)
+        await self._announce_hooks()
         return self._result(manifest)
 
     async def run_pack(self, pack: KeptPack, block_bytes: int) -> Packed:
@@ -143,7 +143,7 @@ class Put:
             CorruptError: a copy is damaged. Else as `run`.
         """
         packed = await self._store(pack, None, block_bytes, self._finish_pack)
-        self._announce_hooks()
+        await self._announce_hooks()
         return packed
 
     async def _store(
@@ -210,9 +210,10 @@ class Put:
         until_ms = None if self.desk is None else self.desk.terms.until_ms
         return Packed(frozenset(sent | self._rows.keys()), frozenset(sent), until_ms)
 
-    def _announce_hooks(self) -> None:
-        if self.options.dedup == NETWORK:
+    async def _announce_hooks(self) -> None:
+        if self.options.dedup == NETWORK and self._segments.hooks:
             Hooks(self.network).announce(self._segments.hooks)
+            await asyncio.to_thread(self.catalog.care.note_hooked, {hook.segment_id for hook in self._segments.hooks})
 
     def _new_publishing(self) -> Publishing:
         return Publishing(
