@@ -3,9 +3,9 @@
     look -> what is missing -> places for it -> per stripe: read k good fragments, rebuild the missing ones, stage them
          -> commit -> receipts to the ledger, where it pays -> look at what is still missing, a few times
 
-Anybody may do this who can read the segment, for every byte proves itself: what is read is checked against its fragment's root,
-and so is what was rebuilt. Where a missing fragment still lies with somebody who is not counted on for it, it is copied and not
-computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
+Anybody may do this who can read the segment, for every byte proves itself: what is sent is checked against its fragment's root;
+where that fails, what was read. Where a missing fragment still lies with somebody who is not counted on for it, it is copied
+and not computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
 
 Memory: STRIPES_AT_ONCE stripes. Does not decide whether it is worth it (protocol/healing.py), nor when.
 Source: docs/spec/healing.md, "Mending".
@@ -34,7 +34,7 @@ from dds.protocol.healing import Urgency
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FOR_REPAIR
-from dds.wire.ledger import AddReceipts
+from dds.wire.ledger import AddReceipts, HandOver
 from dds.wire.segment import FragmentRecord, StripeShape
 
 FETCH_TIMEOUT_S: Final = 20.0
@@ -66,6 +66,7 @@ class Mended:
     holders: tuple[NodeID | None, ...] = ()  # by index, as they are now
     encoding: bytes = field(default=b"", repr=False)  # signed
     problem: str = ""  # why it is not whole
+    failing: tuple[str, ...] = ()  # in words, who of the ledger's holders does not count, and why
 
     @property
     def is_whole(self) -> bool:
@@ -87,6 +88,7 @@ async def mend(
     at_hand: AtHand | None = None,
     count: Callable[[int], None] = lambda sent: None,
     stripes: asyncio.Semaphore | None = None,
+    damaged: int | None = None,
 ) -> Mended:
     """Look at a segment and repair what it lacks, whatever that is.
 
@@ -98,13 +100,27 @@ async def mend(
         at_hand: gives fragments that need not be read from others.
         count: hears how many bytes went out, each time some did.
         stripes: a `stripe_room` that it shares with others.
+        damaged: an index that whoever mends holds itself, and is to be given anew.
 
     Raises:
         NotFoundError: nobody has its encoding record. UnavailableError: nobody pays for it.
         RemoteError: the ledger does not answer.
     """
     one = _SegmentMend(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
-    return await one.run()
+    await one.look(damaged)
+    return await one.repair()
+
+
+async def mend_for_put(network: Network, ledger: LedgerClient, segment_id: SegmentID) -> int:
+    """As a sponsor that cannot wait: silent holders are replaced as soon as they have missed an audit. How many fragments were
+    rebuilt; none where the ledger lets one of the silent stay, for the put has to store the blocks anew then.
+
+    Raises:
+        DDSError: as of `mend`.
+    """
+    one = _SegmentMend(network, ledger, segment_id, (), b"", None, None, lambda sent: None, stripe_room())
+    await one.look()
+    return len((await one.repair()).made) if await one.replace_silent() else 0
 
 
 def stripe_room() -> asyncio.Semaphore:
@@ -142,8 +158,8 @@ class _SegmentMend:
     _written: dict[NodeID, int] = field(default_factory=dict)
     _problem: str = ""
 
-    async def run(self) -> Mended:
-        await self.look()
+    async def repair(self) -> Mended:
+        """What `look` has found missing."""
         for _ in range(ROUNDS_MAX):
             missing = self._missing()
             if not missing or self._found.urgency == Urgency.HOPELESS:
@@ -161,7 +177,7 @@ class _SegmentMend:
                 self._problem = "; ".join(sorted({share.problem for share in shares if share.problem})) or self._problem
         return self.result()
 
-    async def look(self) -> None:
+    async def look(self, damaged: int | None = None) -> None:
         named = list(self.named)
         if self.ledger is not None:
             known = self._assigned = await assigned(self.ledger, self.segment_id)
@@ -170,6 +186,8 @@ class _SegmentMend:
         self._holdings = await look_at(
             self.network, self.segment_id, named, encoding_hash=payload, known=self.encoding, wide=True
         )
+        if damaged is not None:
+            self._holdings.drop(damaged, NodeID(self.network.key.public))
         if self._assigned is not None:  # who proves nothing to the witnesses is not believed without a proof here
             await keep_proven(self.network, self._holdings, self._assigned.away)
         self._found = worst_stripe(self._holdings.record, self._holdings.there)
@@ -202,7 +220,13 @@ class _SegmentMend:
             holders=tuple(self._holder(index) for index in range(record.width)),
             encoding=self._holdings.encoding,
             problem=problem if missing else "",
+            failing=self._failing(missing),
         )
+
+    def _failing(self, missing: Sequence[int]) -> tuple[str, ...]:
+        held = {} if self._assigned is None else self._assigned.active | self._assigned.away
+        lost = [(index, held[index]) for index in missing if index in held and not self._holdings.has(index, held[index])]
+        return tuple(f"fragment {index}: {id_text(node)[:8]} {self._holdings.lack_of(node)}" for index, node in lost)
 
     def _holder(self, index: int) -> NodeID | None:
         if index in self._made:
@@ -215,6 +239,21 @@ class _SegmentMend:
         return holders[0] if holders else None
 
     # -- who takes it -----------------------------------------------------------------------------------------------------
+
+    async def replace_silent(self) -> bool:
+        """Have successors drawn for silent holders that the ledger still counts on; whether it agrees for all of them."""
+        ledger, known = self.ledger, self._assigned
+        if ledger is None or known is None or self._found.urgency == Urgency.HOPELESS:
+            return False
+        silent = {index for index, node in known.active.items() if node in self._holdings.silent}
+        if wanted := sorted(silent - known.pending.keys()):
+            try:
+                await ledger.submit(self.network.key, HandOver(self.segment_id, wanted))
+            except LedgerRefused as refusal:
+                log.info("silent holders of %s stay: %s", id_text(self.segment_id), refusal.message)
+                return False
+            self._assigned = await assigned(ledger, self.segment_id)
+        return True
 
     async def _open(self, missing: Sequence[int]) -> list[NewShare]:
         """New holders that answer, for as many of the missing indices as there are."""
@@ -298,15 +337,34 @@ class _SegmentMend:
         await gather_all([move(number) for number in range(len(self._holdings.record.stripes))])
 
     async def _rebuilt(self, number: int, wanted: Sequence[int]) -> dict[int, bytes]:
+        """One wrong source spoils all that is made of it: so the k sources are hashed only where the result is wrong."""
         shape, rows = self._holdings.record.stripes[number], self._holdings.record.records[number]
         have: dict[int, bytes] = {}
         if self.at_hand is not None:
             own = await gather_all([self._own(row) for row in rows])
             have = {index: data for index, data in enumerate(own) if data is not None}
-        while batch := self._to_read(shape, wanted, have):
-            got = await gather_all([self._fetch(rows[index]) for index in batch])
-            have |= {index: data for index, data in zip(batch, got, strict=True) if data is not None}
-        return await asyncio.to_thread(_rebuild, shape, rows, wanted, have)
+        unchecked: dict[int, NodeID] = {}  # who sent them
+        while True:
+            while batch := self._to_read(shape, wanted, have):
+                for index, got in zip(batch, await gather_all([self._fetch(rows[index]) for index in batch]), strict=True):
+                    if got is not None:
+                        unchecked[index], have[index] = got
+            try:
+                return await asyncio.to_thread(_rebuild, shape, rows, wanted, have)
+            except IntegrityError:
+                wrong = await asyncio.to_thread(lambda: [i for i in unchecked if not matches_record(rows[i], have[i])])
+                if not wrong:
+                    raise
+            for index in wrong:
+                self._lied(unchecked[index], rows[index])
+                del have[index]
+            unchecked.clear()
+
+    def _lied(self, node: NodeID, row: FragmentRecord) -> None:
+        log.warning("node %s sent wrong bytes of fragment %s", id_text(node), row.root.hex()[:16])
+        self.network.lied(node)
+        self._avoid.add(node)
+        self._holdings.drop(row.index, node)
 
     async def _own(self, row: FragmentRecord) -> bytes | None:
         data = None if self.at_hand is None else await self.at_hand(row)
@@ -332,13 +390,13 @@ class _SegmentMend:
     def _expected_s(self, index: int) -> float:
         return min(map(self.network.ranking.expected_s, self._holdings.holders[index]))
 
-    async def _fetch(self, row: FragmentRecord) -> bytes | None:
-        """A good fragment from one of its holders. Who does not give it counts as one that has it not."""
+    async def _fetch(self, row: FragmentRecord) -> tuple[NodeID, bytes] | None:
+        """One of its holders, and what it sent for the fragment. Who does not give it counts as one that has it not."""
         ranking = self.network.ranking
         for node in sorted(self._holdings.holders.get(row.index, []), key=ranking.expected_s):
             data = await self._fetch_from(node, row)
             if data is not None:
-                return data
+                return node, data
             self._holdings.drop(row.index, node)
         return None
 
@@ -355,10 +413,8 @@ class _SegmentMend:
                 self._holdings.silent.add(node)
             return None
         self._read_bytes += len(data)
-        if not await asyncio.to_thread(matches_record, row, data):
-            log.warning("node %s sent wrong bytes of fragment %s", id_text(node), row.root.hex()[:16])
-            self.network.lied(node)
-            self._avoid.add(node)
+        if len(data) != row.size:
+            self._lied(node, row)
             return None
         self.network.ranking.succeeded(node, now() - started)
         return data
@@ -410,10 +466,10 @@ def _rebuild(
 ) -> dict[int, bytes]:
     """
     Raises:
-        IntegrityError: sound fragments give one that is not what the record says.
+        IntegrityError: the fragments give one that is not what the record says.
     """
     made = decode(shape.k, shape.m, have, wanted)
-    wrong = [index for index in made if index not in have and not matches_record(rows[index], made[index])]
+    wrong = [index for index in made if not matches_record(rows[index], made[index])]
     if wrong:
         raise IntegrityError(f"fragment {wrong[0]} cannot be rebuilt: its encoder is to blame, not the nodes", index=wrong[0])
     return made
