@@ -39,6 +39,9 @@ async def test_a_small_network_gives_a_post_in_one_answer_without_the_dht(tmp_pa
         assert await read(stranger, content, tmp_path / "out") == post(tmp_path, 1).read_bytes()
         traffic = stranger.client.total()
         assert traffic.requests - traffic.failures == 1 and stranger._dht is None
+        for _ in range(50):
+            await read(stranger, content, tmp_path / "out")
+        assert sum(each.requests > each.failures for each in stranger.client.counters.values()) == 3  # all of its copies
 
 
 async def test_a_sessions_put_asks_the_ledger_no_more_often_beside_another(tmp_path):

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from dds.ledger.facts import Key
+from dds.node.audit.challenges import Challenges
 from dds.node.audit.witness import Witness, _Watch
 from dds.primitives.keys import SigningKey
 from dds.proofs.audit import Asked
@@ -44,7 +45,7 @@ async def test_a_node_is_answered_although_the_witness_cannot_write_it_down(tmp_
     (tmp_path / "log").rmdir()  # the disk is gone
     with ThreadPoolExecutor(1) as pool:
         witness = Witness(SigningKey(bytes(32)), "desk", NoLedger(), log, pool, looks_at_nothing, Registry())
-        watch = _Watch(HeardOne(1, bytes(32), {}))
+        watch = _Watch(HeardOne(1, bytes(32), {}), Challenges(NoLedger(), 1, bytes(32), {}))
         reply = watch.replies[1] = asyncio.get_running_loop().create_future()
         await witness._happen(watch, LookAgain())
         assert (await reply).passed == 8

@@ -1,11 +1,11 @@
 """From a ContentID to manifests, from a segment id to its encoding record and holders.
 
 Asks in the order of cost, side by side where that saves waiting: what this home remembers, the holders that announcements in
-the DHT name, and, while the DHT is still being asked, a few known nodes directly; in a small network these at once, for
-asking them costs less than one lookup. Whatever answers is checked: a manifest by
-its signature and the ContentID in it, an encoding record by its signature and segment id. Neither is bound by the ContentID,
-so the reader falls back to the next when what one says cannot be had: manifests come one by one, and a record that `refuse`
-was told of is not given again, nor asked of the node that gave it.
+the DHT name, and, while the DHT is still being asked, a few known nodes directly; in a small network these at once, for asking
+them costs less than one lookup. Whatever answers is checked: a manifest by its signature and the ContentID in it, an encoding
+record by its signature and segment id. Neither is bound by the ContentID, so the reader falls back to the next when what one
+says cannot be had: manifests come one by one, and a record that `refuse` was told of is not given again, nor asked of the node
+that gave it.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -23,7 +24,7 @@ from dds.client.find.network import ContentProviders, Network
 from dds.client.find.segments import Segment, read_segment
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotFoundError, PeerRefused, UnavailableError, UnsupportedVersion
-from dds.primitives.hashing import sha256, tagged_hash
+from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
 from dds.storage.catalog import ContentNote
 from dds.wire.api import (
@@ -60,7 +61,7 @@ class Found:
 
 class Resolver:
     def __init__(self, network: Network) -> None:
-        self._network = network
+        self._network, self._order = network, os.urandom(16)
         self._lookups: dict[CID, asyncio.Task[ContentProviders]] = {}
         self._loading: set[asyncio.Task[Segment]] = set()
         self._refused: set[bytes] = set()  # hashes of encoding records that did not serve
@@ -140,15 +141,17 @@ class Resolver:
                     fresh.append((raw, manifest))
         return fresh
 
-    def _whom(self, content: CID, hints: Sequence[NodeID], announced: Sequence[NodeID], *, directly: bool) -> Iterator[NodeID]:
-        """Nodes to ask, best first: hints, announced holders, and with `directly` known nodes."""
-        expected_s = self._network.ranking.expected_s
-        yield from sorted(hints, key=expected_s)
+    def _whom(self, hints: Sequence[NodeID], announced: Sequence[NodeID], *, directly: bool) -> Iterator[NodeID]:
+        """Nodes to ask, best first: hints, announced holders, and with `directly` known nodes. Among equals each read has its
+        own order: one answer is a whole post, and its holders are to share its reads and so their count."""
+
+        def nearest(node: NodeID) -> tuple[float, bytes]:
+            return round(self._network.ranking.expected_s(node), 2), sha256(self._order + node)
+
+        yield from sorted(hints, key=nearest)
         yield from announced[:ANNOUNCED_FIRST]
         if directly:
-            known = self._network.known_nodes()  # nearest first; among equals every reader begins with the same
-            known.sort(key=lambda node: (round(expected_s(node), 2), tagged_hash(b"dds/ask-order/v1", content, node)))
-            yield from known[:DIRECT_ASKS_MAX]
+            yield from sorted(self._network.known_nodes(), key=nearest)[:DIRECT_ASKS_MAX]
         yield from announced
 
     async def _race(
@@ -165,7 +168,7 @@ class Resolver:
             while True:
                 announced = None if lookup is None else _holders_by_now(lookup)
                 directly = is_small or announced is not None or now() >= look_up_at + DIRECT_PATIENCE_S
-                unasked = (node for node in self._whom(content, hints, announced or (), directly=directly) if node not in asked)
+                unasked = (node for node in self._whom(hints, announced or (), directly=directly) if node not in asked)
                 for node in islice(unasked, room - len(running)):
                     asked.add(node)
                     running[asyncio.create_task(self._ask_content(content, node))] = node

@@ -199,7 +199,7 @@ class Fetcher:
         shape = segment.record.stripes[number]
         ranking, now = self.network.ranking, asyncio.get_running_loop().time()
         width = shape.k + shape.m
-        holders = {index: segment.holders_of(index) for index in range(width)}
+        holders = {i: sorted(segment.holders_of(i), key=lambda node: ranking.avoided(node, now)) for i in range(width)}
         doubtful = frozenset(i for i, nodes in holders.items() if not nodes or ranking.avoided(nodes[0], now))
         speed = {i: ranking.expected_s(nodes[0]) if nodes else 0.0 for i, nodes in holders.items()}
         preference = sorted(range(shape.k, width), key=speed.__getitem__) if shape.k > 1 else self._copies(width, speed)
