@@ -26,7 +26,7 @@ IDLE, IDLE_HOUR = "idle", "idle, epochs of an hour"
 @dataclass(frozen=True, slots=True)
 class Amounts:
     files: int = 1000
-    posts: int = 48  # of each measurement in a session
+    posts: int = 128  # of each measurement in a session
     outage_size: str = "100MB"
     idle_size: str = "1GB"
 

@@ -57,9 +57,9 @@ class Program:
         made: dict[str, Any] = json.loads(self.run("--json", *argv, code=code).stderr.splitlines()[-1])["error"]
         return made
 
-    def start(self, *argv: object) -> subprocess.Popen[bytes]:
+    def start(self, *argv: object, **how: Any) -> subprocess.Popen[bytes]:
         command = [*COMMAND, *map(str, argv)]
-        return subprocess.Popen(command, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        return subprocess.Popen(command, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **how)
 
     def nodes(self) -> list[dict[str, Any]]:
         rows: list[dict[str, Any]] = self.json("devnet", "status")["nodes"]
@@ -123,7 +123,7 @@ class Daemon:
 def running_origin(dds: Program) -> Iterator[Daemon]:
     state = dds.home / "node" / "state.json"
     state.unlink(missing_ok=True)
-    with dds.start("node", "run") as process:
+    with dds.start("node", "run", start_new_session=True) as process:  # Linux shares the cores by session; nodes have theirs
         try:
             wait_until(state.exists)
             yield Daemon(dds, process)

@@ -125,3 +125,7 @@ def test_after_an_upgrade_the_new_program_runs(tmp_path):
         assert not warm.run("version")[3]
         first.write_text(first.read_text().replace(dds.__version__, "99.0"))
         assert b"99.0" in warm.run("version")[1]
+    with warm_in(tmp_path, PYTHONPATH=str(tmp_path / "lib")):
+        first.write_text(first.read_text().replace("99.0", "100.0"))
+        with warm_in(tmp_path, PYTHONPATH=str(tmp_path / "lib")) as newer:
+            assert newer.run("version") == (0, b"dds 100.0\n", [], False)

@@ -30,7 +30,7 @@ from dds.client.read.opened import OpenedContent, open_content
 from dds.client.read.paths import check_kept
 from dds.client.read.private import Key, PlainContents, find_envelope
 from dds.client.read.single_blocks import SingleBlocks
-from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult
+from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult, on_network
 from dds.content.block import Ref
 from dds.content.private import Envelope, Keys
 from dds.erasure.geometry import class_geometry
@@ -352,7 +352,6 @@ class Client:
         """
         from dds.client.move.tiering import Move, Target
         from dds.client.pay.contract_desk import ContractDesk
-        from dds.client.storing import on_network
 
         self._catalog.check_writable()
         await self.network.keep_current()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
+from dds.storage.home import ClientConfig
 from dds.wire.origin import Payment as Payment
 
 
@@ -26,6 +28,14 @@ class PutOptions:
     private: bool | None = field(default=None, repr=False)  # encrypted here; None: public, but refused if its name was private
     key_of: CID | None = field(default=None, repr=False)  # private, with the key of that content of this home
     sealed: bool = field(default=False, repr=False)  # each holder keeps a copy of its own and proves that; it costs more
+
+
+def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
+    """With the geometry that class archive has on this network: whoever goes on with the put need not know the network's."""
+    if options.class_name != ARCHIVE_CLASS or options.k is not None:
+        return options
+    k, m = ARCHIVES[config.archive]
+    return replace(options, k=k, m=m)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
-from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import OriginClient
 from dds.client.write.private import PrivateSource, name_of
@@ -30,7 +30,7 @@ from dds.primitives.errors import InputError
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.care_notes import Private
 from dds.storage.catalog import Catalog
-from dds.storage.home import ClientConfig, Home
+from dds.storage.home import Home
 from dds.storage.policy_file import load_policy
 from dds.storage.source import SourceOptions, measure_dag
 from dds.storage.standing_terms import StandingTerms
@@ -140,14 +140,6 @@ class Storing:
         if not address:
             return None
         return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
-
-
-def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
-    """With the geometry that class archive has on this network: whoever goes on with the put need not know the network's."""
-    if options.class_name != ARCHIVE_CLASS or options.k is not None:
-        return options
-    k, m = ARCHIVES[config.archive]
-    return replace(options, k=k, m=m)
 
 
 async def dag_bytes(source: Source, options: PutOptions) -> int | None:

@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout, suppress
 from functools import partial
 from importlib import import_module
-from typing import Final, Literal, TextIO
+from typing import Any, Final, Literal, TextIO
 
 from dds.apps.cli import exits
 from dds.apps.cli import main as program
@@ -44,6 +44,7 @@ from dds.runtime.ready import READY_FD, announce
 LOADED: Final = (  # by commands only when they run
     "uvloop",
     "opendht",
+    "importlib.readers",
     "encodings.idna",
     "pyeclib.ec_iface",
     "dds.apps.cli.bar",
@@ -57,6 +58,7 @@ LOADED: Final = (  # by commands only when they run
     "dds.storage.keyfile",
 )
 COMMANDS_AT_ONCE_MAX: Final = 64  # further ones run in their own processes
+KNOCK_TIMEOUT_S: Final = 30.0
 PR_SET_PDEATHSIG: Final = 1  # prctl(2)
 
 
@@ -65,7 +67,9 @@ def load(commands: Sequence[str]) -> None:
     for name in LOADED:
         import_module(name)
     for name in commands:
-        program.prepared(name)
+        root: Any = program.prepared(name)
+        for command in (root, root.commands[name]):
+            command.make_context(name, [], resilient_parsing=True)  # typer makes its converters when it first parses
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
     gc.freeze()  # so that a command's collector does not copy what all share
@@ -186,12 +190,33 @@ def _anew(stream: TextIO, mode: Literal["r", "w"]) -> TextIO:
     return open(stream.fileno(), mode, 1, stream.encoding, stream.errors, "\n", closefd=False)
 
 
+def _knock(home: int) -> None:
+    """One that runs here notices by this whether its program is outdated, and then makes room."""
+    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as line:
+        line.settimeout(KNOCK_TIMEOUT_S)
+        line.connect(socket_path(home))
+        line.shutdown(socket.SHUT_WR)
+        line.recv(MESSAGE_BYTES_MAX)
+
+
+def _run() -> None:
+    """The command, and an end without the interpreter's clearing up, which would copy every page that is shared."""
+    try:
+        program.main()
+    except SystemExit as end:
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError, ValueError):  # a command that ends well has flushed its output itself
+                stream.flush()
+        os._exit(int(end.code or 0))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="dds.apps.cli.warm", allow_abbrev=False)
     parser.add_argument("--home", required=True)
     parser.add_argument("--with-pid", type=int, required=True, help="the daemon")
     arguments, ours = parser.parse_args(), circumstances()
     lock = os.open(arguments.home, os.O_RDONLY | os.O_DIRECTORY)
+    _knock(lock)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:  # one runs already
@@ -208,7 +233,7 @@ def main() -> None:
     except OSError:
         sys.exit(exits.FAILED)
     if is_wanted:
-        program.main()
+        _run()
 
 
 if __name__ == "__main__":

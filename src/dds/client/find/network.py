@@ -14,6 +14,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
@@ -31,11 +32,12 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.ranking import NodeRanking
-from dds.runtime.tasks import cancel_all, gather_all
+from dds.runtime.tasks import gather_all
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig, parse_host_port, parse_node_address
 from dds.transport.client import Payer, PeerClient
 from dds.transport.dht import DHTNode
+from dds.transport.race import first_of
 from dds.wire.codec import Message, decode
 from dds.wire.discovery import (
     NODE,
@@ -56,6 +58,8 @@ M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
 PEX_ASKED_MAX: Final = 3  # bootstrap nodes asked for their peers
+NEXT_RECENT_S: Final = 0.05  # then the next of those that answered lately is asked too; the first is the home's daemon
+RECORDS_CACHED_MAX: Final = 256  # checked ones: every node that is asked tells of the same others
 PEX_TIMEOUT_S: Final = 3.0
 NODES_KNOWN_MS: Final = 5 * 60_000  # then it is asked again who is there: what nodes say of themselves holds for 15 minutes
 PEX_LATE_TIMEOUT_S: Final = 10.0  # of those that were late: a network may be just starting, on a busy machine
@@ -180,7 +184,7 @@ class Network:
     def _recall(self, raw: bytes) -> None:
         """A node that answered lately. It is worth dialling where its record has expired, too: its key proves who it is."""
         with contextlib.suppress(FormatError):
-            record = open_record(raw, NODE, self.name)
+            record = _node_record(raw, self.name)
             node = NodeID(record.node_id)
             self._recent[node] = record
             self._keep(record)
@@ -191,16 +195,18 @@ class Network:
         """Whether one of the first nodes that answered lately does so now. It is enough where records of others are current.
         Where none does, they are not asked again."""
         nodes = list(self._recent)[:PEX_ASKED_MAX]
-        asked = [asyncio.create_task(self._exchange_peers(node)) for node in nodes]
-        try:
-            for answer in asyncio.as_completed(asked):
-                if await answer:
-                    return True
-            for node in nodes:
-                del self._recent[node]
-            return False
-        finally:
-            await cancel_all(asked)
+
+        async def ask(node: NodeID) -> None:
+            if not await self._exchange_peers(node):
+                raise UnavailableError("no answer")
+
+        with contextlib.suppress(UnavailableError):
+            if nodes:
+                await first_of([partial(ask, node) for node in nodes], [NEXT_RECENT_S] * len(nodes), lambda _: None)
+                return True
+        for node in nodes:
+            del self._recent[node]
+        return False
 
     async def keep_current(self) -> None:
         """Ask who is there, where that was long ago: a session may last for days. Where nobody answers, what is known stays."""
@@ -250,7 +256,7 @@ class Network:
 
     def _learn(self, raw: bytes) -> None:
         with contextlib.suppress(FormatError):
-            self._keep(open_record(raw, NODE, self.name))
+            self._keep(_node_record(raw, self.name))
 
     def _keep(self, record: NodeRecord) -> None:
         node = NodeID(record.node_id)
@@ -462,6 +468,11 @@ class Network:
         dht = await self.dht()
         if dht is not None:
             await put_origin_record(dht, self.key, self.name, content, [address], is_over=True)
+
+
+@lru_cache(RECORDS_CACHED_MAX)
+def _node_record(raw: bytes, network: str) -> NodeRecord:
+    return open_record(raw, NODE, network)
 
 
 def all_loopback(addresses: Sequence[tuple[str, int]]) -> bool:

@@ -145,8 +145,8 @@ class Resolver:
         """Nodes to ask, best first: hints, announced holders, and with `directly` known nodes. Among equals each read has its
         own order: one answer is a whole post, and its holders are to share its reads and so their count."""
 
-        def nearest(node: NodeID) -> tuple[float, bytes]:
-            return round(self._network.ranking.expected_s(node), 2), sha256(self._order + node)
+        def nearest(node: NodeID) -> tuple[float, int]:
+            return round(self._network.ranking.expected_s(node), 2), hash(self._order + node)
 
         yield from sorted(hints, key=nearest)
         yield from announced[:ANNOUNCED_FIRST]
