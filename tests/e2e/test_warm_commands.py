@@ -73,6 +73,17 @@ def test_input_output_directory_and_exit_code_are_the_callers(warm, tmp_path):
     *alone, is_loaded = warm.run("cid", "absent", env={"DDS_WARM": "0"})
     assert is_loaded and alone[0] == 2
     assert warm.run("cid", "absent") == (*alone, False)
+    assert warm.run("put", "-h")[::3] == (0, False)
+
+
+def test_whatever_may_read_the_terminal_stays_with_the_shell_that_stops_it_in_the_background(warm):
+    keys, terminal = os.openpty()
+    os.write(keys, b"\x04" * 8)
+    for argv, is_alone in [("cid -", True), ("put absent", True), ("put --yes absent", False), ("version", False)]:
+        with warm.start(*argv.split(), stdin=terminal) as caller:
+            assert (b" typer\n" in caller.communicate(timeout=HANG_S)[1]) == is_alone, argv
+    os.close(keys)
+    os.close(terminal)
 
 
 def test_a_caller_in_other_circumstances_runs_the_command_itself(warm):

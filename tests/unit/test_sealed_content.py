@@ -160,3 +160,13 @@ async def test_private_content_is_audited_without_its_key_and_the_audit_says_wha
         assert "every byte is there: 3 of 3" in said and "paid nothing" in said
         read = json.loads(await dds("audit", link, "--read", "--json"))
         assert 1_024 <= read["paid"] // POLICY.price <= 1_200  # KiB; a debt for less than a MiB waits
+
+
+async def test_stat_says_what_is_sealed_and_a_put_says_when_that_ends(tmp_path: Path) -> None:
+    async with creator(tmp_path, 6) as (paid, client, source):
+        content = (await client.put(source, PLAIN)).content
+        assert (await client.stat(content)).sealed is None
+        await client.put(source, SEALED)
+        assert (await client.stat(content)).sealed == "all"
+        await paid.nodes[paid.segment(only_segment(paid)).assignments[0].node].stop()
+        assert any("--sealed" in note for note in (await client.put(source, PLAIN)).notes)

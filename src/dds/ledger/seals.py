@@ -69,6 +69,11 @@ def seals_of(encoding: Segment | Former) -> tuple[Seal, ...]:
     return encoding.seals
 
 
+def sealed_stripes(segment: Segment) -> int:
+    """Those (bits) that holders are to keep sealed."""
+    return _union(seal.stripes for seal in seals_of(segment) if seal.last_epoch == EPOCH_MAX)
+
+
 def due_stripes(encoding: Segment | Former, epoch: int, seal_epochs: int) -> int:
     """The stripes (bits) whose seals can be asked for in `epoch`."""
     wait = max(1, seal_epochs)

@@ -58,4 +58,8 @@ def decode_case(raw: bytes) -> Case:
     if not raw.startswith(CASE_MAGIC):
         raise FormatError("this is no evidence file", hint="one is written by: dds explain NODE --evidence FILE")
     body = memoryview(raw)[len(CASE_MAGIC) :]
-    return decode_versioned(body, Case, CASE_VERSION, "this evidence file", max_bytes=CASE_BYTES_MAX)
+    try:
+        return decode_versioned(body, Case, CASE_VERSION, "this evidence file", max_bytes=CASE_BYTES_MAX)
+    except FormatError as error:
+        error.message = error.message.replace("not a Case", "the file is damaged")
+        raise

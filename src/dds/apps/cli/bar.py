@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +19,18 @@ if TYPE_CHECKING:
 
 
 WAITING: Final = "waiting"  # no phase of its own: it is said beside those that there are
+_shown: Final[list[RichProgress]] = []
+
+
+@contextmanager
+def out_of_the_way() -> Iterator[None]:
+    """No bar is drawn meanwhile: it would erase a line that waits for an answer."""
+    for bar in _shown:
+        bar.stop()
+    yield
+    for bar in _shown:
+        print(end="\n" * len(bar.tasks[1:]), file=sys.stderr)  # it begins by erasing as many lines as it had
+        bar.start()
 
 
 class ProgressBar:
@@ -36,9 +51,11 @@ class ProgressBar:
 
     def __enter__(self) -> ProgressBar:
         self._bar.start()
+        _shown.append(self._bar)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        _shown.remove(self._bar)
         self._bar.stop()
 
     def show(self, progress: Progress) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 
 import typer
 
+from dds.apps.cli.asking import ask_yes
 from dds.apps.cli.session import Session, command_hint, fields, plain, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
@@ -330,7 +331,7 @@ def confirm(session: Session, question: str, *, yes: bool) -> None:
         return
     if session.json or not sys.stdin.isatty():
         raise InputError("this moves money and nobody is there to ask", hint="say --yes to go ahead")
-    typer.confirm(question, abort=True, err=True)
+    ask_yes(question, abort=True)
 
 
 def told(session: Session, done: TxDone, text: str, **data: object) -> None:

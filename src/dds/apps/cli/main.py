@@ -173,6 +173,9 @@ def _drop_output() -> None:
 
 def main() -> None:
     """Run this process's command line, and end."""
+    for name in ("stdin", "stdout", "stderr"):
+        if getattr(sys, name) is None:  # closed: its number must not go to a file of the home
+            setattr(sys, name, open(os.open(os.devnull, os.O_WRONLY), "r+"))  # noqa: SIM115 - reading it fails
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")  # foreign names may hold what the terminal's encoding lacks

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
+from dds.apps.cli.asking import ask_yes
 from dds.apps.cli.cid import STDIN, Chunker, ChunkerOption, ExcludeOption, FollowOption, HiddenOption, QuietOption, check_paths
 from dds.apps.cli.own_contents import newest_private, older_versions
 from dds.apps.cli.session import Session, command, fields, progress_on, with_client
@@ -165,7 +166,7 @@ def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?")
             teller.say(line)
         if not is_asked:
             return accept
-        return typer.confirm(question, err=True)
+        return ask_yes(question)
 
     return confirm
 

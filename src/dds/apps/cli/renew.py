@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from dds.apps.cli.asking import ask_yes
 from dds.apps.cli.ends_notice import contents_text
 from dds.apps.cli.own_contents import ContentsArgument, foreign_contents, own_contents
 from dds.apps.cli.session import Session, command, command_hint, fields, printable, with_client
@@ -108,7 +109,7 @@ def _prompt(session: Session, *, accept: bool) -> Callable[[RenewalOffer], bool]
             session.say(line)
         if accept:
             return True
-        return not session.json and sys.stdin.isatty() and typer.confirm("Renew?", err=True)
+        return not session.json and sys.stdin.isatty() and ask_yes("Renew?")
 
     return confirm
 

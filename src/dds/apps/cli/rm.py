@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.asking import ask_yes
 from dds.apps.cli.ends_notice import contents_text
 from dds.apps.cli.own_contents import ContentsArgument, own_contents
 from dds.apps.cli.session import Session, command, printable, with_client
@@ -36,7 +37,7 @@ def rm(
 
         for line in describe(plan):
             session.say(line)
-        return yes or (not session.json and sys.stdin.isatty() and typer.confirm("Remove it?", err=True))
+        return yes or (not session.json and sys.stdin.isatty() and ask_yes("Remove it?"))
 
     async def work(client: Client) -> RemovalPlan:
         return await client.remove(chosen, confirm=confirm)

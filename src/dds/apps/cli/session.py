@@ -151,6 +151,7 @@ def command(app: typer.Typer, name: str | None = None, *, hidden: bool = False) 
         context = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
         parameters = [item.replace(kind=inspect.Parameter.KEYWORD_ONLY) for item in (context, *own, *_common_parameters())]
         invoke.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+        invoke.__annotations__ = {item.name: item.annotation for item in parameters}  # newer typers read these
         invoke.__doc__ = run.__doc__
         app.command(name or run.__name__, hidden=hidden)(invoke)
 

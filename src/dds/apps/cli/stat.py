@@ -106,6 +106,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         f"live         {live} of {fragments} places, on {result.nodes} nodes of {result.operators} operators "
         f"in {result.regions} regions",
         f"may lose     {_losses(result.losses_survived)}",
+        *([f"sealed       {result.sealed}: each holder owes a copy of its own"] if result.sealed else []),
         *([f"term         {term}"] if (term := term_text(result, wall_clock_ms())) else []),
         *(
             [f"paid from    contract {result.contracts[0]}; anybody may add to it: dds endow, dds contract topup"]

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout, suppress
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import Any, Final, Literal, TextIO
 
 from dds.apps.cli import exits
@@ -39,7 +40,9 @@ from dds.apps.cli.start import (
     is_own,
     socket_path,
 )
+from dds.primitives.errors import DDSError
 from dds.runtime.ready import READY_FD, announce
+from dds.storage.home import Home
 
 LOADED: Final = (  # by commands only when they run
     "uvloop",
@@ -68,8 +71,8 @@ def load(commands: Sequence[str]) -> None:
         import_module(name)
     for name in commands:
         root: Any = program.prepared(name)
-        for command in (root, root.commands[name]):
-            command.make_context(name, [], resilient_parsing=True)  # typer makes its converters when it first parses
+        outer = root.make_context("dds", [], resilient_parsing=True)  # typer makes its converters when it first parses
+        root.commands[name].make_context(name, [], parent=outer, resilient_parsing=True)
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
     gc.freeze()  # so that a command's collector does not copy what all share
@@ -147,14 +150,14 @@ class Door:
             os.unlink(SOCKET_NAME, dir_fd=self._lock)
 
 
-def _become(caller: socket.socket, ours: list[object]) -> bool:
+def _become(caller: socket.socket, ours: list[object], home: Path) -> bool:
     """Take the caller's place; False where it is to run the command itself."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     request, files, flags, _ = socket.recv_fds(caller, MESSAGE_BYTES_MAX, 4)
     if flags or not request:  # cut short
         return False
     theirs, argv, environment, ignored = marshal.loads(request)  # noqa: S302 - of this user's own process
-    if theirs != ours:
+    if theirs != ours or (os.isatty(files[0]) and _may_read(argv, home)):
         return False
     os.fchdir(files[3])
     caller.send(b"%s %d" % (READY, os.getpid()))
@@ -174,6 +177,16 @@ def _become(caller: socket.socket, ours: list[object]) -> bool:
         usual = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
         signal.signal(number, signal.SIG_IGN if number in ignored else usual)
     return True
+
+
+def _may_read(argv: Sequence[str], home: Path) -> bool:
+    """Whether the command may read its input. No shell could stop it here from taking what is typed for others."""
+    if "-" in argv or any("/dev/stdin" in word for word in argv):
+        return True
+    try:
+        return "put" in argv and {"--yes", "-y", "--json"}.isdisjoint(argv) and not Home(home).client_config().accept_quotes
+    except DDSError:
+        return True
 
 
 def _die_with(caller: socket.socket) -> None:
@@ -229,7 +242,7 @@ def main() -> None:
     announce(READY_FD)
     caller = door.serve()
     try:
-        is_wanted = caller is not None and _become(caller, ours)
+        is_wanted = caller is not None and _become(caller, ours, Path(arguments.home))
     except OSError:
         sys.exit(exits.FAILED)
     if is_wanted:

@@ -16,6 +16,9 @@ from dds.client.find.resolver import Resolver
 from dds.client.pay.after_end import RESCUE
 from dds.client.pay.home_terms import kept_until_ms, read_books
 from dds.client.results import ContentStat
+from dds.ledger.records import UPGRADE, Upgrade
+from dds.ledger.scans import SEALED
+from dds.ledger.seals import sealed_stripes
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
@@ -41,17 +44,25 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
     if needs and all(needs.values()):
         try:
             books = await read_books(ledger, stat.publisher, needs)
+            sealed = await _sealed(ledger, books, needs)
         except DDSError as error:
             stat = replace(stat, findings=[*stat.findings, f"until when it is paid for is not known: {error.message}"])
         else:
             end, is_unsure = content_end(books, needs), False
             ends_ms, is_gone = (ends_ms, True) if end is None else (paid_until_ms(books.params, end), False)
-            stat = _ahead(stat, books, needs, ends_ms)
+            stat = replace(_ahead(stat, books, needs, ends_ms), sealed=sealed)
     if is_gone or (ends_ms is not None and not (is_unsure and ends_ms <= now_ms)):
         has_ended = is_gone or (ends_ms is not None and ends_ms <= now_ms)
         until = None if ends_ms is None else iso_text(ends_ms)
         stat = replace(stat, term="ended" if has_ended else "paid", paid_until=until, paid_until_ms=ends_ms)
     return stat
+
+
+async def _sealed(ledger: LedgerClient, books: Books, needs: Mapping[SegmentID, int]) -> str | None:
+    found = {each: sealed_stripes(segment) & needs[each] for each in needs if (segment := books.segments.get(each))}
+    if not any(found.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < SEALED:
+        return None
+    return "all" if found == needs else "partly"
 
 
 def _ahead(stat: ContentStat, books: Books, needs: Mapping[SegmentID, int], ends_ms: int | None) -> ContentStat:

@@ -389,6 +389,9 @@ class Reuse:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
             return _Known(segment, stored.holders, segment.publisher == self._network.key.public, sizes)
+        desk = self._stored.desk
+        if desk is not None and not desk.sealed and stored.entry is not None and stored.entry.seals:
+            self._notes.append("that segment was sealed, and this put does not ask for it: put it again with --sealed")
         await asyncio.to_thread(self._catalog.forget_segment, segment_id)
         return None
 
