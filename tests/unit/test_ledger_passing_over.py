@@ -90,6 +90,14 @@ def test_a_holder_that_died_and_was_replaced_is_not_drawn_for_the_next_loss():
     assert ledger.segment().drawn == (alive,), "who has come is forgotten"
 
 
+def test_who_lost_the_index_has_a_turn_when_the_only_other_node_did_not_come():
+    for rules in (5, 6):
+        ledger, (dead,) = stored(rules, storers=4)
+        loser = holders(ledger)[0]
+        lose(ledger, 0)
+        assert drawn_in_vain(ledger, Redraw(ONE, [0]), 2) == [dead, loser if rules == 6 else dead]
+
+
 def test_no_spread_rule_bends_for_a_missed_audit():
     ledger, (missed, *others) = stored(4)
     record_miss(ledger.state, missed, ledger.epoch - 2)

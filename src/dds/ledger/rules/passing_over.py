@@ -18,6 +18,7 @@ from dds.ledger.state import State
 from dds.placement.explain import Drawing
 
 SINCE_RULES: Final = 4
+LOSERS_SINCE_RULES: Final = 6
 REMEMBERED_MAX: Final = 32  # nodes a segment
 
 
@@ -43,6 +44,11 @@ def without_the_absent(
     other = draw_without([*late, *silent])
     bent = {bend.rule: bend.worst for bend in drawing.found.bends}
     return other if all(bend.worst <= bent.get(bend.rule, 0) for bend in other.found.bends) else drawing
+
+
+def has_tried_all(state: State, segment: Segment, drawing: Drawing) -> bool:
+    """Whether passing over had to come back to somebody who was drawn in vain: then those who lost an index have a turn."""
+    return state.rules >= LOSERS_SINCE_RULES and any(state.node_number(each) in segment.drawn for each in drawing.found.chosen)
 
 
 def with_drawn(state: State, segment: Segment, numbers: Sequence[int]) -> Segment:

@@ -28,7 +28,7 @@ from dds.ledger.records import (
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
-from dds.ledger.rules.passing_over import SINCE_RULES, with_drawn, without_the_absent
+from dds.ledger.rules.passing_over import SINCE_RULES, has_tried_all, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.standing import is_vetted, standing_of
@@ -208,7 +208,7 @@ def draw_anew(
     """The segment with one more draw, how it was made, and by index who is to take it: the caller says in whose place.
 
     `leaving`: indices whose holders count in no limit. `barred`: nodes that are not drawn. Who lost an index can have that
-    again by itself, and is drawn only where the others are too few, and when it passes its audits.
+    again by itself, and is drawn only where the others are too few or did not come, and when it passes its audits.
     """
     number, losers = segment.redraws + 1, {lost.node for lost in segment.lost}
     seed_of = tagged_hash(b"dds/redraw/v1", segment.reservation, number.to_bytes(8, "big"))
@@ -220,13 +220,16 @@ def draw_anew(
     def draw_without(out: Collection[int]) -> Drawing:
         return without_the_absent(state, segment, draw_once(out), lambda absent: draw_once({*out, *absent}))
 
+    silent = {each for each in losers if standing_of(state, each).missed_in_row}
     try:
         drawing = draw_without({*barred, *losers})
     except Refused:
-        silent = {each for each in losers if standing_of(state, each).missed_in_row}
         if silent == losers:
             raise
         drawing = draw_without({*barred, *silent})
+    else:
+        if silent != losers and has_tried_all(state, segment, drawing):
+            drawing = draw_without({*barred, *silent})
     bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
     chosen = _numbers(state, drawing.found.chosen)
     segment = with_drawn(state, replace(segment, redraws=number), chosen)
