@@ -18,6 +18,14 @@ def test_a_life_keeps_every_promise(seed: int) -> None:
     assert not report.broken, "\n".join((report.broken, *report.trace))
 
 
+@pytest.mark.parametrize(
+    "rare",
+    [pytest.param(6549, id="a failed audit, nothing to prove, silence"), pytest.param(6204, id="a leave whose answer is lost")],
+)
+def test_a_rare_life_keeps_every_promise(rare: int) -> None:
+    assert not play(rare).broken
+
+
 def test_a_simulated_ledger_that_was_silent_first_ends_the_epochs_that_are_over() -> None:
     life = Life(1, Envelope())
     weather, world = life.weather, life.world

@@ -52,8 +52,8 @@ class Witnesses:
         record = books.find(EPOCHS, number_key(epoch))
         if record is None or not self.world.ledger_is_up:
             return
-        self.promises.audited(epoch)
         passed, losses = self._look(epoch)
+        self.promises.audited(epoch, int.from_bytes(record.audited, "little"), {loss.node for loss in losses})
         for number in record.committee:
             if number != self.away:
                 lies = number == self.liar

@@ -52,7 +52,7 @@ class Promises:
         self._proven: set[tuple[int, Share]] = set()  # by node number, what a witness saw it hold
         self._ended: dict[str, int] = {}  # by content, the epoch since when nobody pays for it
         self._seen: dict[str, tuple[int, Segment | None]] = {}
-        self._answered: dict[int, set[int]] = {}  # by the ledger's epoch, who answered its witnesses
+        self._audits: dict[int, dict[int, bool]] = {}  # by the ledger's epoch and node: whether it answered and lacked nothing
         self._repairs: dict[tuple[str, str], deque[float]] = defaultdict(deque)  # when each began, by who and content
         self._stored: set[tuple[int, Share, bytes]] = set()
 
@@ -179,13 +179,14 @@ class Promises:
             raise Broken(f"node {site.number} is replaced as if it were away for long, after {away} epochs")
 
     def _missed(self, number: int) -> int:
-        """Of the epochs that are judged, how many of the last it did not answer in."""
-        judged = [who for epoch, who in self._answered.items() if epoch + 1 < self.world.books.epoch]
-        return sum(1 for _ in takewhile(lambda who: number not in who, reversed(judged)))
+        """Of its audits that are judged, how many of the last it did not pass."""
+        judged = [who[number] for epoch, who in self._audits.items() if number in who and epoch + 1 < self.world.books.epoch]
+        return sum(1 for _ in takewhile(lambda passed: not passed, reversed(judged)))
 
-    def audited(self, epoch: int) -> None:
-        """Witnesses ask everybody now. Epochs in which the ledger is silent count for nobody."""
-        self._answered[epoch] = {site.number for site in self.world.sites.values() if site.is_reached()}
+    def audited(self, epoch: int, asked: int, lacking: set[int]) -> None:
+        """`asked`: a bit for each node with something to prove. Epochs in which the ledger is silent count for nobody."""
+        sites = (site for site in self.world.sites.values() if asked >> site.number & 1)
+        self._audits[epoch] = {site.number: site.is_reached() and site.number not in lacking for site in sites}
 
     def proven(self, number: int, shares: Iterable[Share]) -> None:
         self._proven.update((number, share) for share in shares)
