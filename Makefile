@@ -16,9 +16,10 @@ KUBO := .tools/bin/ipfs
 ARGS ?=
 DIR ?=
 ONLY ?=
+STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo outages soak test test-fast mutants lint lint-style lint-types lint-layers bench compare tahoe kubo cometbft abci-proto sim lock clean
+.PHONY: help venv demo lab outages soak test test-fast mutants lint lint-style lint-types lint-layers bench compare tahoe kubo cometbft abci-proto sim lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -40,6 +41,9 @@ venv: $(STAMP) ## set up .venv from the hash-locked requirements
 demo: $(RUNTIME) ## a local network of 28 nodes stores DIR, loses six, heals itself, loses six others, gives every byte back
 	$(BIN)/python -m dds.apps.demo $(if $(DIR),--dir "$(DIR)")
 
+lab: $(STAMP) ## scenarios on separate hosts with NAT, slow links and power cuts; needs root (make lab STORY=outage)
+	$(BIN)/python -m lab $(STORY)
+
 outages: $(RUNTIME) ## every region, then every operator of a network of 42 nodes is killed in turn, and 200 objects are read
 	$(BIN)/python -m dds.apps.outages
 
@@ -50,8 +54,8 @@ lint: $(STAMP) ## ruff on everything, mypy --strict and import layers on the sou
 	@$(MAKE) --no-print-directory -j 3 lint-style lint-types lint-layers
 
 lint-style:
-	$(BIN)/ruff check src tests benchmarks
-	$(BIN)/ruff format --check src tests benchmarks
+	$(BIN)/ruff check src tests benchmarks lab
+	$(BIN)/ruff format --check src tests benchmarks lab
 
 lint-types:
 	$(BIN)/mypy

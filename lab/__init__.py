@@ -1,0 +1,1 @@
+"""Separate hosts on one machine, for tests and benchmarks. See docs/lab.md."""
