@@ -54,7 +54,7 @@ def _kill(scene: Scene, names: Sequence[str]) -> None:
 async def holders(scene: Scene, stat: ContentStat) -> list[str]:
     """The names of those that the ledger pays for holding the content's segments now."""
     config, members = scene.creator.client_config(), scene.devnet.members()  # registered by genesis, in this order
-    async with open_ledger(config.ledger, network=config.network) as ledger:
+    async with open_ledger(config.ledger_access, network=config.network) as ledger:
         found = await ledger.find_many([(SEGMENTS, segment.segment) for segment in stat.segments])
     numbers = {each.node for entry in found if entry for each in entry.assignments if each.state == Holding.ACTIVE}
     return [members[number].name for number in sorted(numbers)]

@@ -140,7 +140,7 @@ def audit_the_ledger(scene: Scene) -> None:
 
 def _ledger(scene: Scene) -> AbstractAsyncContextManager[LedgerClient]:
     config = scene.creator.client_config()
-    return open_ledger(config.ledger, network=config.network)
+    return open_ledger(config.ledger_access, network=config.network)
 
 
 async def _epoch(scene: Scene) -> int:

@@ -590,7 +590,7 @@ def _identity(home: Home, catalog: Catalog) -> SigningKey:
 async def open_purse(key: SigningKey, config: ClientConfig, home: Home, grant: bytes) -> AsyncIterator[Purse]:
     """What a session pays with; the ledger is asked when the deposit must be looked at, and not before."""
     terms = PurseTerms(config.reading_deposit, config.reading_price_max)
-    purse = Purse(key, config.network, home.catalog_file, terms, config.ledger, grant=grant)
+    purse = Purse(key, config.network, home.catalog_file, terms, config.ledger_access, grant=grant)
     try:
         yield purse
     finally:

@@ -42,7 +42,7 @@ def make_purse(config: NodeConfig, files: NodeHome, key: SigningKey) -> Purse | 
     from dds.client.pay.purse import Purse, PurseTerms
 
     terms = PurseTerms(config.reading_deposit, config.reading_price_max)
-    return Purse(key, config.network, files.purse_file, terms, config.ledger)
+    return Purse(key, config.network, files.purse_file, terms, config.ledger_access)
 
 
 def make_paying(node: NodeContext, purse: Purse | None, audits: NodeAudits | None) -> PaysForReads | None:
@@ -142,7 +142,7 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
         else:
             node.questions.learn(other)
 
-    ledger = ledger_at(config.ledger, node.client, config.network)
+    ledger = ledger_at(config.ledger_access, node.client, config.network)
     parts = AuditParts(node.key, config.network, ledger, node.client, learn, node.pool, node.metrics, config.rules_max)
     witness_dir = node.files.root / WITNESS_DIRECTORY if "witness" in config.roles else None
     store = node.store if node.stores else None

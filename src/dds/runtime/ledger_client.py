@@ -62,7 +62,7 @@ from dds.runtime.dates import date_text
 from dds.runtime.ledger_journal import Journal
 from dds.runtime.ledger_sender import AccountSender
 from dds.runtime.logs import TOLD
-from dds.storage.home import parse_node_address
+from dds.storage.addresses import LedgerAccess, parse_node_address
 from dds.transport.client import PeerClient
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger import AnyBody
@@ -129,7 +129,7 @@ class LedgerEvent:
 
 @asynccontextmanager
 async def open_ledger(
-    address: str, *, network: str, key: SigningKey | None = None, journal: Path | None = None
+    address: str | LedgerAccess, *, network: str, key: SigningKey | None = None, journal: Path | None = None
 ) -> AsyncIterator[LedgerClient]:
     """A client of the ledger whose host is `address`, "NODEID@host:port". `key` is only for TLS; anonymous where it is None.
 
@@ -147,15 +147,16 @@ async def open_ledger(
             client.close_journals()
 
 
-def ledger_at(address: str, peers: PeerClient, network: str) -> LedgerClient:
+def ledger_at(address: str | LedgerAccess, peers: PeerClient, network: str) -> LedgerClient:
     """The ledger whose host is "NODEID@host:port", over the connections of `peers`.
 
     Raises:
         InputError: not an address.
     """
-    node_id, host, port = parse_node_address(address)
+    access = LedgerAccess((address,)) if isinstance(address, str) else address
+    node_id, host, port = parse_node_address(access.hosts[0])
     peers.learn(node_id, [(host, port)])
-    return LedgerClient(peers, node_id, network=network)
+    return LedgerClient(peers, node_id, network=network, genesis=access.genesis)
 
 
 class LedgerClient:

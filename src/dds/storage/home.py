@@ -36,8 +36,10 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import msgspec
 
 from dds.primitives.errors import ConfigError, InputError
-from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, GIB, MIB
+from dds.storage.addresses import LEDGER_HOSTS_MAX, LedgerAccess
+from dds.storage.addresses import parse_host_port as parse_host_port
+from dds.storage.addresses import parse_node_address as parse_node_address
 from dds.storage.config_file import (
     CONFIG_FILE_BYTES_MAX,
     SIZE_WORDS,
@@ -97,6 +99,11 @@ LedgerAddress = Annotated[  # or none
         pattern=r"^([a-z2-7]{52}@.{3,260})?\Z", description='a ledger\'s address, NODEID@host:port ("" stands for none)'
     ),
 ]
+LedgerHosts = Annotated[tuple[NodeAddress, ...], msgspec.Meta(max_length=LEDGER_HOSTS_MAX)]
+GenesisHash = Annotated[
+    str,
+    msgspec.Meta(pattern=r"^([0-9a-f]{64})?\Z", description="a genesis hash as 'dds ledger status' shows it: 64 hex digits"),
+]
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 Memory = Annotated[int, msgspec.Meta(ge=MIB, le=1 << 62, description=f"{SIZE_WORDS}, at least 1 MiB", extra={"text": "size"})]
 Relay = Annotated[
@@ -142,6 +149,12 @@ class ClientConfig:
     lan_host: LanHost = ""  # this machine's address on the interface to look on; empty: all
     ack: Literal["all", "fast", "local"] = "all"  # what `dds put` waits for where --ack is not given
     archive_after_days: ArchiveDays = 0  # content that nobody read for so long goes to the archive ('dds tier run'); 0: none
+    ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
+    ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
+
+    @property
+    def ledger_access(self) -> LedgerAccess:
+        return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +202,12 @@ class NodeConfig:
     gateway_port: Port = 8080  # 0: any free one, at each start
     gateway_domains: Annotated[tuple[Domain, ...], msgspec.Meta(max_length=DOMAINS_COUNT_MAX)] = ()  # names that lead to it
     gateway_dns: DnsResolver = ""  # who is asked for DNSLink names
+    ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
+    ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
+
+    @property
+    def ledger_access(self) -> LedgerAccess:
+        return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,34 +228,6 @@ class NodeState:
     dht_address: str = ""
     started_ms: int = 0  # since the epoch
     roles: tuple[str, ...] = ()
-
-
-def parse_node_address(text: str) -> tuple[NodeID, str, int]:
-    """Split `NODEID@host:port`; an IPv6 host is in square brackets, returned without them.
-
-    Raises:
-        InputError: not of that form.
-    """
-    name, at, address = text.partition("@")
-    if not at:
-        raise InputError(f"not a node address: {text[:80]!r}", hint="the form is NODEID@host:port")
-    host, port = parse_host_port(address)
-    return NodeID(parse_id(name, "NodeID")), host, port
-
-
-def parse_host_port(text: str) -> tuple[str, int]:
-    """Split `host:port`.
-
-    Raises:
-        InputError: not of that form.
-    """
-    host, colon, port = text.rpartition(":")
-    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-    if not colon or not bare or (":" in bare) != (bare is not host) or not port.isascii() or not port.isdigit():
-        raise InputError(f"not an address: {text[:80]!r}", hint="the form is host:port, [host]:port for IPv6")
-    if not 0 < int(port) < 65_536:
-        raise InputError(f"not a port: {port[:16]}", hint="1 to 65535")
-    return bare, int(port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -432,7 +423,7 @@ def load_client_config(path: Path) -> ClientConfig:
 @lru_cache(1)  # a session reads the file for every put, so that a change counts at once
 def _client_config(path: Path, text: str) -> ClientConfig:
     config = parse_config(path, text, ClientConfig)
-    _check_addresses(path, config.bootstrap + ((config.ledger,) if config.ledger else ()), config.dht_bootstrap)
+    _check_addresses(path, config, config.dht_bootstrap)
     return config
 
 
@@ -455,8 +446,7 @@ def load_node_config(path: Path) -> NodeConfig:
         ConfigError: naming the file and the key.
     """
     config = load_config(path, NodeConfig)
-    nodes = config.bootstrap + ((config.ledger,) if config.ledger else ())
-    _check_addresses(path, nodes, config.dht_bootstrap + config.advertised)
+    _check_addresses(path, config, config.dht_bootstrap + config.advertised)
     kept = kept_ports(path)
     return dataclasses.replace(config, port=config.port or kept.port, dht_port=config.dht_port or kept.dht_port)
 
@@ -484,9 +474,11 @@ def keep_ports(config_file: Path, ports: Ports) -> None:
         write_atomic(config_file.with_name(PORTS_NAME), msgspec.json.encode(ports))
 
 
-def _check_addresses(path: Path, nodes: tuple[str, ...], hosts: tuple[str, ...]) -> None:
+def _check_addresses(path: Path, config: ClientConfig | NodeConfig, hosts: tuple[str, ...]) -> None:
+    if config.ledger_hosts and not config.ledger:
+        raise ConfigError(f"{path}: ledger_hosts is set, but ledger is empty", hint="name the first host in ledger")
     try:
-        for text in nodes:
+        for text in config.bootstrap + config.ledger_access.hosts:
             parse_node_address(text)
         for text in hosts:
             parse_host_port(text)

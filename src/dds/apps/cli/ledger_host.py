@@ -38,18 +38,21 @@ def init(
         ),
     ],
     network: Annotated[str | None, typer.Option(help="Its name. [default: that of config.toml]")] = None,
-    host: Annotated[str, typer.Option(help="The address to bind.")] = "127.0.0.1",
+    host: Annotated[str | None, typer.Option(help="The address to bind. [default: 127.0.0.1; all with --advertise]")] = None,
     port: Annotated[int, typer.Option(help="TCP; 0 takes a free one now and keeps it.")] = 0,
     devnet: Annotated[bool, typer.Option("--devnet", help="Epochs of 5 seconds and short waits, to try things.")] = False,
     epoch: Annotated[
         float | None, typer.Option(min=0.1, max=60, metavar="SECONDS", help="With --devnet: how long an epoch lasts.")
     ] = None,
+    advertise: Annotated[
+        str | None, typer.Option(metavar="HOST[:PORT]", help="The address that others dial. [default: --host and --port]")
+    ] = None,
 ) -> None:
     """Make a ledger in this home and connect the home to it; 'dds ledger run' serves it. Prints its address."""
-    from dds.ledger.genesis import new_genesis
-    from dds.runtime.ports import free_ports
+    from dds.ledger.genesis import genesis_bytes, new_genesis
+    from dds.ledger_host.endpoint import choose_endpoint
     from dds.storage.ledger_home import LedgerConfig, create_ledger_home
-    from dds.wire.discovery import format_address
+    from dds.wire.ledger_api import genesis_hash
 
     if epoch is not None and not devnet:
         raise InputError("--epoch is for a ledger to try things with", hint="add --devnet, or leave it out: an hour")
@@ -63,12 +66,14 @@ def init(
         raise ConfigError(f"{home.root} is connected to {other} already", hint="give the ledger a home of its own")
     genesis = new_genesis(name, _params(epoch if epoch is not None else EPOCH_S, devnet=devnet), _accounts(home, fund))
     _check(genesis)
-    config = LedgerConfig(host=host, port=port or free_ports(1)[0])
+    endpoint = choose_endpoint(host, port, advertise)
+    config = LedgerConfig(host=endpoint.host, port=endpoint.port)
     made = create_ledger_home(home.root / "ledger", genesis, config)
-    address = f"{_host_id(made)}@{format_address(host, config.port)}"
+    address = f"{_host_id(made)}@{endpoint.advertised}"
     _connect(home, name, address)
     supply = sum(account.balance for account in genesis.accounts)
-    session.result({"ledger": address, "network": name, "home": str(made.root), "supply": supply}, address)
+    pin = genesis_hash(genesis_bytes(genesis)).hex()
+    session.result({"ledger": address, "network": name, "home": str(made.root), "supply": supply, "genesis": pin}, address)
     session.say(
         f"{format_tokens(supply)} in {len(genesis.accounts)} accounts; start it with: {command_hint('ledger run', session)}"
     )

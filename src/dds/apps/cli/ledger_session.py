@@ -312,7 +312,7 @@ def with_ledger(
     config = home.client_config() if node is None else node
 
     async def work() -> T:
-        async with open_ledger(config.ledger, network=config.network, journal=home.root / JOURNAL_DIR) as client:
+        async with open_ledger(config.ledger_access, network=config.network, journal=home.root / JOURNAL_DIR) as client:
             return await use(Desk(session, home, client, wallet))
 
     return run_async(work(), verbose=session.verbose)

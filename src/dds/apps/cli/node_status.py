@@ -77,7 +77,7 @@ def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
     from dds.runtime.ledger_client import open_ledger
 
     async def ask() -> NodeStanding:
-        async with open_ledger(config.ledger, network=config.network) as ledger:
+        async with open_ledger(config.ledger_access, network=config.network) as ledger:
             return await read_standing(ledger, config, node_id)
 
     try:

@@ -69,7 +69,10 @@ class Soak:
             DDSError: the ledger does not answer, or nobody lets the home in.
         """
         config = self.devnet.home.client_config()
-        async with open_ledger(config.ledger, network=config.network) as ledger, cables(self.devnet, ever_cut(faults)) as laid:
+        async with (
+            open_ledger(config.ledger_access, network=config.network) as ledger,
+            cables(self.devnet, ever_cut(faults)) as laid,
+        ):
             self._cables = laid
             looking = asyncio.create_task(self._look_on(ledger, time.monotonic()))
             try:

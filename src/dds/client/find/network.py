@@ -33,6 +33,7 @@ from dds.primitives.units import MIB
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
+from dds.storage.addresses import LedgerAccess
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig, parse_host_port, parse_node_address
 from dds.transport.client import Payer, PeerClient
@@ -134,9 +135,9 @@ class Network:
         self._refreshed_ms = self.now_ms()
         self._announcing: set[asyncio.Task[None]] = set()
         self._link: IrohLink | None = None
-        self._ledgers: dict[str, LedgerClient] = {}
+        self._ledgers: dict[str | LedgerAccess, LedgerClient] = {}
 
-    def ledger(self, address: str) -> LedgerClient:
+    def ledger(self, address: str | LedgerAccess) -> LedgerClient:
         """The session's one client of the ledger at "NODEID@host:port": its nonces are handed out in one place. Imported here:
         who asks no ledger carries nothing of it.
 
@@ -145,6 +146,8 @@ class Network:
         """
         from dds.runtime.ledger_client import ledger_at
 
+        if address in self._config.ledger_access.hosts:  # one configured host stands for all of them
+            address = self._config.ledger_access
         if address not in self._ledgers:
             self._ledgers[address] = ledger_at(address, self.client, self.name)
         return self._ledgers[address]

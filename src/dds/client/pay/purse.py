@@ -30,6 +30,7 @@ from dds.protocol.reading_purse import SETTLED_BYTES_MIN, Step, Tab, is_worth_se
 from dds.runtime.ledger_client import ledger_at
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.tasks import gather_all
+from dds.storage.addresses import LedgerAccess
 from dds.storage.purse_book import PurseBook
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
@@ -68,7 +69,7 @@ class Purse:
         network: str,
         catalog: Path,
         terms: PurseTerms,
-        ledger: str,
+        ledger: str | LedgerAccess,
         *,
         grant: bytes = b"",
     ) -> None:

@@ -71,7 +71,7 @@ class HomeSession(Part):
 
     def ledger(self, network: Network) -> LedgerClient | None:
         """Where this home pays; config.toml is read each time, so that a change holds at once."""
-        address = self.home.client_config().ledger if self.home.config_file.exists() else ""
+        address = self.home.client_config().ledger_access if self.home.config_file.exists() else None
         return network.ledger(address) if address else None
 
     async def _connect(self) -> Network:
