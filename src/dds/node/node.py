@@ -289,7 +289,7 @@ class Node:
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)
-        questions = self._questions = PeerQuestions(self._client, table)
+        questions = self._questions = PeerQuestions(self._client, table, lambda: self.peers)
         return PeerHost(
             self._key,
             table,
@@ -438,7 +438,7 @@ class Node:
             capacity_bytes=config.capacity_bytes,
             price=0,
             software=f"dds/{__version__}",
-            dht=format_address(self.dht.host, self.dht.port),
+            dht=self._reach.dht_address(self.addresses),
             iroh=self._reach.iroh,
             seq=0,  # seq and expires_ms are filled in when it is signed
             expires_ms=0,

@@ -37,6 +37,7 @@ SUSPECT_AFTER: Final = 2
 HEALTHY_AFTER: Final = 2
 LATENCY_WEIGHT: Final = 0.25  # of the newest sample in the moving average
 FROM_DHT: Final = b"dht"
+FROM_CALLER: Final = b"caller"  # nodes that push their own records share one quota, since keys cost nothing
 
 
 class Health(StrEnum):
@@ -265,6 +266,11 @@ class PeerTable:
             due.append(node_id)
             self._set_probe(peer, now_ms + self.policy.retry_ms_max)
         return due
+
+    def probe_now(self, now_ms: int, limit: int) -> None:
+        """Bring forward the probes of the best `limit` peers, offline ones too: we have just joined, or moved."""
+        for peer in sorted(self._peers.values(), key=_preference)[:limit]:
+            self._set_probe(peer, now_ms)
 
     def next_probe_ms(self) -> int | None:
         while self._probes:

@@ -30,6 +30,8 @@ from dds.primitives.errors import DDSError, FormatError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
+from dds.protocol.addresses import all_loopback as all_loopback
+from dds.protocol.addresses import dht_addresses
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
@@ -378,11 +380,9 @@ class Network:
         return await asyncio.shield(self._dht)
 
     async def _join(self) -> DHTNode | None:
-        ways_in = [parse_host_port(text) for text in self._config.dht_bootstrap] or self._lan_ways_in()
+        ways_in = self._dht_ways_in()
         if self._given_dht is not None or not ways_in:
             return self._given_dht
-        recent = [parse_address(record.dht) for record in self._recent.values() if record.dht]
-        ways_in += [way for way in recent if all_loopback([way]) == all_loopback(ways_in)][:DHT_WAYS_IN_MAX]
         dht = DHTNode(self.name, is_guest=True)
         try:
             await dht.start("127.0.0.1" if all_loopback(ways_in) else "0.0.0.0", 0, ways_in)  # noqa: S104 - a DHT client must be reachable
@@ -391,12 +391,14 @@ class Network:
             return None
         return dht
 
-    def _lan_ways_in(self) -> list[tuple[str, int]]:
-        """Of the nodes that the LAN led to, as their verified records say."""
-        if self._lan is None:
-            return []
-        records = [self._nodes[node] for node in self._lan.answered if node in self._nodes]
-        return [parse_address(record.dht) for record in records if record.dht][:DHT_WAYS_IN_MAX]
+    def _dht_ways_in(self) -> list[tuple[str, int]]:
+        """The configured addresses, then those in verified records, nodes that answered first."""
+        answered = {*self.answered, *(self._lan.answered if self._lan is not None else ())}
+        ways_in = [parse_host_port(text) for text in self._config.dht_bootstrap]
+        ways_in += [way for node, record in self._nodes.items() if node in answered for way in dht_addresses(record)]
+        others = [way for record in self._nodes.values() for way in dht_addresses(record)]
+        ways_in += [way for way in others if all_loopback([way]) == all_loopback(ways_in)][:DHT_WAYS_IN_MAX]
+        return list(dict.fromkeys(ways_in))
 
     async def _ask_dht(self, question: Callable[[Locator], Awaitable[T]]) -> T | None:
         """What our DHT node finds; None where there is none, or it has just stopped."""
@@ -476,11 +478,6 @@ class Network:
 @lru_cache(RECORDS_CACHED_MAX)
 def _node_record(raw: bytes, network: str) -> NodeRecord:
     return open_record(raw, NODE, network)
-
-
-def all_loopback(addresses: Sequence[tuple[str, int]]) -> bool:
-    """Whether nobody but this machine can be reached at them, or from them."""
-    return all(host.startswith("127.") or host in ("::1", "localhost") for host, _ in addresses)
 
 
 @asynccontextmanager

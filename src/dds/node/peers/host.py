@@ -24,14 +24,17 @@ from dds.node.part import Part
 from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.primitives.keys import SigningKey
-from dds.protocol.peers import FROM_DHT, Health, PeerTable, Verdict
+from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_loopback
+from dds.protocol.peers import FROM_CALLER, FROM_DHT, Health, PeerTable, Verdict
 from dds.storage.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
+from dds.transport.routes import Request, Response, Route
 from dds.wire.api import PEERS_MAX as SHARED_PEERS_MAX
 from dds.wire.discovery import (
     NODE,
     NODE_BUCKETS,
     NODE_LIFETIME_MS,
+    SIGNED_RECORD_BYTES_MAX,
     NodeRecord,
     format_address,
     node_bucket,
@@ -51,6 +54,8 @@ FetchPeers = Callable[[NodeID], Awaitable[list[bytes]]]  # signed node records; 
 INBOX_MAX = 1024  # records from the DHT that wait to be looked at; more are dropped
 INBOX_BATCH = 32
 DHT_BOOTSTRAPS_MAX = 8
+INTRODUCTIONS_MAX = 64  # peers told directly that we joined or moved; the others hear it from them
+NODE_PATH = "/v1/node"
 
 
 @dataclass(frozen=True)
@@ -127,12 +132,23 @@ class PeerHost(Part):
         self._config = config
         self._clock_ms = clock_ms
         self._own: tuple[NodeRecord, bytes] | None = None
-        self._joined_through: set[str] = set()
+        self._joined_through: set[Address] = set()
         self._inbox: asyncio.Queue[bytes] = asyncio.Queue(INBOX_MAX)
         self._changed = asyncio.Event()
         self._planned = asyncio.Event()
         self._learned = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+
+    def routes(self) -> Sequence[Route]:
+        return [Route("PUT", NODE_PATH, self._swap_records, SIGNED_RECORD_BYTES_MAX, peer_required=True)]
+
+    async def _swap_records(self, request: Request) -> Response:
+        record = parse_record(request.body, NODE, self.table.network).record
+        if record.node_id != request.peer:
+            raise InputError("a node may push only its own record")
+        if record.iroh or is_loopback(request.address) or not all_loopback(dial_addresses(record)):
+            self.offer(request.body, FROM_CALLER)
+        return Response(body=self.own_record())
 
     async def start(self) -> None:
         """Begin listening, publishing, probing and exchanging. Returns at once; see `wait_for_peers`."""
@@ -287,6 +303,8 @@ class PeerHost(Part):
             await asyncio.sleep(pause_s * _jitter())
             pause_s = min(pause_s * 2, self._config.exchange_every_s)
             await self._exchange_with(bootstrap)
+        self.table.probe_now(self._clock_ms(), INTRODUCTIONS_MAX)
+        self._planned.set()
         pause_s = self._config.exchange_every_s
         while True:
             await asyncio.sleep(pause_s * _jitter())
@@ -320,10 +338,10 @@ class PeerHost(Part):
         """Verified records are the way into the DHT: it is never joined through an address that nobody signed."""
         if self._dht is None or not self._dht.running or len(self._joined_through) >= DHT_BOOTSTRAPS_MAX:
             return
-        address = parse_record(raw, NODE, self.table.network).record.dht
-        if address and address not in self._joined_through:
-            self._joined_through.add(address)
-            self._dht.bootstrap(*parse_address(address))
+        for address in dht_addresses(parse_record(raw, NODE, self.table.network).record):
+            if address not in self._joined_through:
+                self._joined_through.add(address)
+                self._dht.bootstrap(*address)
 
 
 def _jitter() -> float:

@@ -6,10 +6,12 @@ Decides how they are asked. Does not decide whom to ask, when, or what to make o
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 from dds.client.find.questions import peers_of
-from dds.primitives.errors import PeerUnreachable
+from dds.node.peers.host import NODE_PATH, PeerHost
+from dds.primitives.errors import PeerRefused, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.peers import PeerTable
 from dds.transport.client import PeerClient
@@ -21,11 +23,12 @@ TIMEOUT_S: Final = 5.0
 class PeerQuestions:
     """Asks by NodeID, at the addresses that the peer table knows."""
 
-    def __init__(self, client: PeerClient, table: PeerTable) -> None:
-        self._client, self._table = client, table
+    def __init__(self, client: PeerClient, table: PeerTable, host: Callable[[], PeerHost]) -> None:
+        """`host` supplies our record and takes the peer's."""
+        self._client, self._table, self._host = client, table, host
 
     async def probe(self, node: NodeID) -> float:
-        """Seconds until the peer, under its own key, gave its record.
+        """Swap node records with the peer; the seconds that took.
 
         Raises:
             RemoteError
@@ -33,16 +36,21 @@ class PeerQuestions:
         self.learn(node)
         loop = asyncio.get_running_loop()
         began = loop.time()
-        await self._client.get(node, "/v1/node", max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=TIMEOUT_S)
+        host, limit = self._host(), SIGNED_RECORD_BYTES_MAX
+        try:
+            raw = await self._client.put(node, NODE_PATH, host.own_record(), max_bytes=limit, timeout_s=TIMEOUT_S)
+        except PeerRefused:  # an older release
+            raw = await self._client.get(node, NODE_PATH, max_bytes=limit, timeout_s=TIMEOUT_S)
+        host.offer(raw, node)
         return loop.time() - began
 
     async def fetch_peers(self, node: NodeID) -> list[bytes]:
-        """Signed node records, unchecked.
+        """Signed node records, unchecked. Ours is pushed first, so of two nodes that join at once one hears of the other.
 
         Raises:
             RemoteError
         """
-        self.learn(node)
+        await self.probe(node)
         return await peers_of(self._client, node, timeout_s=TIMEOUT_S)
 
     def learn(self, node: NodeID) -> None:

@@ -16,7 +16,7 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.peers import PeerTable
 from dds.storage.home import NodeConfig
 from dds.transport.client import PeerClient
-from dds.wire.discovery import ADDRESSES_MAX, format_address
+from dds.wire.discovery import ADDRESSES_MAX, format_address, parse_address
 
 if TYPE_CHECKING:
     from dds.node.peers.port_keeper import Mapped
@@ -43,6 +43,7 @@ class NodeReach(Part):
         self._key, self._config, self._table, self._changed = key, config, table, changed
         self._client, self._ports = client, ports
         self._outer: list[str] = []  # addresses at the router
+        self._outer_dht: list[str] = []
         self._link = self._make_link() if config.iroh else None
 
     def _make_link(self) -> IrohLink:
@@ -81,11 +82,18 @@ class NodeReach(Part):
 
     def _mapped(self, mapped: list[Mapped]) -> None:
         self._outer = [format_address(each.host, each.external_port) for each in mapped if each.port.protocol == "TCP"]
+        self._outer_dht = [format_address(each.host, each.external_port) for each in mapped if each.port.protocol == "UDP"]
         self._changed()
 
     def addresses(self, own: list[str]) -> list[str]:
         """What others dial, best first: what the operator wrote, then the router's."""
         return list(dict.fromkeys([*self._outer, *own]))[:ADDRESSES_MAX] if not self._config.advertised else own
+
+    def dht_address(self, addresses: list[str]) -> str:
+        """Where others reach the DHT port of a node that is dialled at `addresses`."""
+        if self._outer_dht and not self._config.advertised:
+            return self._outer_dht[0]
+        return format_address(parse_address(addresses[0])[0], self._ports()[1]) if addresses else ""
 
     @property
     def iroh(self) -> list[str]:

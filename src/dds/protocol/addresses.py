@@ -1,0 +1,54 @@
+"""Which addresses are worth publishing and dialling. Resolves and dials nothing.
+
+Source: docs/spec/discovery.md, "Addresses".
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+
+from dds.wire.discovery import NodeRecord, parse_address
+
+Address = tuple[str, int]
+
+
+def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """None for a DNS name. An IPv4-mapped IPv6 address is returned as IPv4."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return None
+    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
+
+
+def is_wildcard(host: str) -> bool:
+    address = parse_ip(host)
+    return address is not None and address.is_unspecified
+
+
+def is_loopback(host: str) -> bool:
+    address = parse_ip(host)
+    return host == "localhost" if address is None else address.is_loopback
+
+
+def all_loopback(addresses: Iterable[Address]) -> bool:
+    """Whether they lead to this machine only."""
+    return all(is_loopback(host) for host, _ in addresses)
+
+
+def dial_addresses(record: NodeRecord) -> list[Address]:
+    return [parse_address(address) for address in record.addresses]
+
+
+def dht_addresses(record: NodeRecord) -> list[Address]:
+    """Where a node's DHT port may be reached.
+
+    The record has room for one address, and older releases publish the bound one, often a wildcard. So the port is also tried
+    on every host at which the node is dialled.
+    """
+    if not record.dht:
+        return []
+    named, port = parse_address(record.dht)
+    hosts = dict.fromkeys([named, *(host for host, _ in dial_addresses(record))])
+    return [(host, port) for host in hosts if not is_wildcard(host)]
