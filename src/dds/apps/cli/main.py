@@ -53,6 +53,8 @@ COMMANDS: Final = {
     "verify-evidence": "evidence",
 }
 GROUPS: Final = (  # each has a module of its name
+    "network",
+    "service",
     "devnet",
     "daemon",
     "node",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 
@@ -87,6 +86,7 @@ def init(
     usual = ("ssn", "witness") if named else ("ssn",)  # without witnesses nobody's proofs are judged, and nobody is paid
     roles = cast("tuple[Role, ...]", tuple(role or usual))  # checked when it is written
     paid_by = named if ledger is not None or set(roles) != {"origin"} else ""  # an origin serves its owner: nobody pays it
+    is_homes = paid_by in known.ledger_access.hosts
     free = iter(free_ports((not port) + (not dht_port)))
     config = NodeConfig(
         name=name,
@@ -107,6 +107,8 @@ def init(
         bootstrap=tuple(bootstrap or known.bootstrap),
         dht_bootstrap=tuple(dht_bootstrap or known.dht_bootstrap),
         ledger=paid_by,
+        ledger_hosts=tuple(each for each in known.ledger_access.hosts if each != paid_by) if is_homes else (),
+        ledger_genesis=known.ledger_genesis if is_homes else "",
         nat=nat,
         iroh=iroh,
         iroh_relays=tuple(relay or ()),
@@ -134,30 +136,36 @@ def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
     Returns:
         whether it was; a home that is connected already stays as it is.
     """
-    from ipaddress import ip_address
-
+    from dds.storage.addresses import is_wildcard
     from dds.storage.home import BOOTSTRAP_COUNT_MAX, ClientConfig, write_client_config
-    from dds.wire.discovery import format_address
 
     if not (config.port and config.dht_port):  # laid out by an earlier release, and never started
         return False
     known = home.client_config() if home.config_file.exists() else None
     if known is not None and (known.network != config.network or known.bootstrap or known.lan):
         return False
-    host, is_any = config.host, False
-    with suppress(ValueError):  # the node itself says what is wrong with it
-        is_any = ip_address(host).is_unspecified
-    near = ("::1" if ":" in host else "127.0.0.1") if is_any else host
+    host, is_any = config.host, is_wildcard(config.host)
+    paying = known if known and known.ledger else config
     made = replace(
         known or ClientConfig(config.network, region=config.region, iroh=config.iroh, iroh_relays=config.iroh_relays),
-        bootstrap=(f"{id_text(node_id)}@{format_address(near, config.port)}", *config.bootstrap)[:BOOTSTRAP_COUNT_MAX],
-        dht_bootstrap=(format_address(near, config.dht_port), *config.dht_bootstrap)[:BOOTSTRAP_COUNT_MAX],
-        ledger=(known.ledger if known else "") or config.ledger,
+        bootstrap=(f"{id_text(node_id)}@{local_address(host, config.port)}", *config.bootstrap)[:BOOTSTRAP_COUNT_MAX],
+        dht_bootstrap=(local_address(host, config.dht_port), *config.dht_bootstrap)[:BOOTSTRAP_COUNT_MAX],
+        ledger=paying.ledger,
+        ledger_hosts=paying.ledger_hosts,
+        ledger_genesis=paying.ledger_genesis,
         lan=config.lan,
         lan_host=host if config.lan and not is_any and ":" not in host else "",
     )
     write_client_config(home.config_file, made)
     return True
+
+
+def local_address(host: str, port: int) -> str:
+    """Where this machine dials a server that is bound to `host`."""
+    from dds.storage.addresses import is_wildcard
+    from dds.wire.discovery import format_address
+
+    return format_address(("::1" if ":" in host else "127.0.0.1") if is_wildcard(host) else host, port)
 
 
 def _subnet(host: str, advertised: Sequence[str]) -> str:

@@ -1,0 +1,129 @@
+"""The long-running processes of a home, its ledger host and its node: starting them in the background, or by systemd.
+
+Source: docs/manual/network.md, "Services".
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from dds.primitives.errors import InputError, UnavailableError
+from dds.runtime import processes
+from dds.storage.home import Home
+
+READY_TIMEOUT_S: Final = 120.0
+STOP_GRACE_S: Final = 30  # requests under way get 8 s
+RESTART_PAUSE_S: Final = 10
+OPEN_FILES_MAX: Final = 16_384
+UNIT_VARIABLE: Final = "DDS_UNIT"  # set in a process that systemd runs
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    name: str  # also its directory in the home, and its group of commands
+    module: str
+    home: Home
+
+    @property
+    def root(self) -> Path:
+        return self.home.root / self.name
+
+    @property
+    def exists(self) -> bool:
+        return (self.root / f"{self.name}.toml").exists()
+
+    def process(self) -> psutil.Process | None:
+        return processes.find([self.root]).get(self.root)
+
+    def unit(self) -> str:
+        """The systemd unit that runs it now, if any."""
+        with suppress(psutil.Error):
+            if process := self.process():
+                return process.environ().get(UNIT_VARIABLE, "")
+        return ""
+
+    def start(self) -> int:
+        """Start it unless it runs, wait until it serves, and return its pid.
+
+        Raises:
+            UnavailableError: it did not start.
+        """
+        if process := self.process():
+            return process.pid
+        console = self.root / "console.log"
+        pid, ready = processes.spawn(self.module, self.root, console=console)
+        if failed := processes.await_ready({self.name: ready}, timeout_s=READY_TIMEOUT_S, on_ready=lambda name: None):
+            why = processes.last_line(console) or failed[self.name]
+            raise UnavailableError(f"the {self.name} daemon did not start: {why}", hint=f"see {self.root / self.name}.log")
+        return pid
+
+    def stop(self) -> bool:
+        """Whether it was running."""
+        process = self.process()
+        if process is not None:
+            processes.terminate([process], grace_s=STOP_GRACE_S)
+        return process is not None
+
+
+def ledger_service(home: Home) -> Service:
+    return Service("ledger", "dds.ledger_host.daemon", home)
+
+
+def node_service(home: Home) -> Service:
+    return Service("node", "dds.node.daemon", home)
+
+
+def services_of(home: Home) -> list[Service]:
+    """In starting order."""
+    return [service for service in (ledger_service(home), node_service(home)) if service.exists]
+
+
+def exec_start(service: Service) -> str:
+    command = sys.executable, "-P", "-m", "dds.apps.cli.main"
+    arguments = "--home", str(service.home.root).replace("$", "$$"), service.name, "run"
+    return "ExecStart=" + " ".join(map(_quoted, (*command, *arguments)))
+
+
+def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[str] = ()) -> str:
+    """A system unit that runs as `user`, or a user unit. It restarts after every failure: at boot, the address that it binds or
+    the other hosts of a ledger may not be there yet."""
+    online = ["network-online.target"] if user else []
+    lines = [
+        "[Unit]",
+        f"Description=DDS {service.name}",
+        *(f"Wants={target}" for target in online),
+        *(f"After={target}" for target in (*online, *after)),
+        *([f"RequiresMountsFor={_quoted(str(service.root))}"] if user else []),
+        "StartLimitIntervalSec=0",
+        "",
+        "[Service]",
+        *([f"User={user}"] if user else []),
+        exec_start(service),
+        f"Environment={UNIT_VARIABLE}={unit}",
+        "Restart=on-failure",
+        f"RestartSec={RESTART_PAUSE_S}",
+        "KillMode=mixed",
+        f"TimeoutStopSec={STOP_GRACE_S}",
+        f"LimitNOFILE={OPEN_FILES_MAX}",
+        "NoNewPrivileges=yes",
+        "UMask=0077",
+        "",
+        "[Install]",
+        f"WantedBy={'multi-user' if user else 'default'}.target",
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _quoted(word: str) -> str:
+    """One word by the rules of systemd.syntax(7), with specifiers escaped."""
+    if not word.isprintable():
+        raise InputError(f"a unit file cannot name the path {word!r}", hint="use a path without control characters")
+    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    return f'"{escaped}"' if set(word) & set(" \\\"'") else escaped
