@@ -10,7 +10,6 @@ An operation imports what it alone needs: loading all of them takes longer than 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -18,11 +17,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from dds.client.find.network import Network, open_network
+from dds.client.find.network import Network
 from dds.client.links import link_text
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
-from dds.client.pay.purse import Purse, PurseTerms
 from dds.client.read.content_stat import Payers
 from dds.client.read.get import Reading
 from dds.client.read.held import HeldContent, HeldContents
@@ -31,6 +29,8 @@ from dds.client.read.paths import check_kept
 from dds.client.read.private import Key, PlainContents, find_envelope
 from dds.client.read.single_blocks import SingleBlocks
 from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult, on_network
+from dds.client.session import open_purse as open_purse
+from dds.client.session import open_session
 from dds.content.block import Ref
 from dds.content.private import Envelope, Keys
 from dds.erasure.geometry import class_geometry
@@ -39,21 +39,18 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, PrivateError
 from dds.primitives.foreign_cid import inline_block, kept_cid
 from dds.primitives.ids import NodeID, SegmentID, parse_id
-from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.storage.care_notes import Private
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.home import ClientConfig, Home, in_region
-from dds.storage.known_nodes import load_known_nodes
+from dds.storage.catalog import Catalog
+from dds.storage.home import Home
 from dds.storage.named_path import readable
 from dds.storage.standing_terms import StandingTerms
-from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_freed_memory
-from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
 
 if TYPE_CHECKING:
     from dds.client.class_choice import Explanation
     from dds.client.mend.results import ExplainedSegment, RepairResult
     from dds.client.move.tier_status import TierStatus
     from dds.client.move.tiering import MovePlan, MoveResult
+    from dds.client.own_terms import OwnTerms
     from dds.client.pay.care import Seen
     from dds.client.pay.content_removal import RemovalPlan
     from dds.client.pay.home_list import HomeList
@@ -429,30 +426,7 @@ class Client:
             InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
             RemoteError: the ledger does not answer; running it again goes on where it stopped.
         """
-        from dds.client.pay.adopting import Adoption, find_adopted
-        from dds.client.pay.home_terms import look_at_terms
-        from dds.client.pay.renewal import Renewal
-        from dds.client.write.held import held_here
-
-        self._catalog.check_writable()
-        unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
-        waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
-        foreign = [cid for cid in unknown if cid not in waiting]
-        own = [cid for cid in contents if cid not in foreign]
-        notes, ledger = await asyncio.to_thread(self._own, own), self._paying_ledger()
-        if ledger is None:
-            raise InputError("nobody pays on this network: content has no term")
-        found = await look_at_terms(self.network, self._catalog, ledger, notes, wanted=own)
-        others = await find_adopted(self.network, self._catalog, ledger, foreign, found) if adopt else []
-        if not others:
-            return await Renewal(ledger, self.network.key, self._catalog, found, term, confirm).run()
-        adoption = Adoption(self.network, self._catalog, ledger, others)
-        found = await adoption.beside(found)
-        one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
-        one.contracts, one.begin = adoption.contracts, adoption.begin
-        result = await one.run()
-        await adoption.end(result)
-        return result
+        return await self._own_terms().renew(contents, term, confirm, adopt=adopt)
 
     async def remove(
         self, contents: Sequence[CID], *, confirm: Callable[[RemovalPlan], bool] = lambda plan: True
@@ -463,34 +437,7 @@ class Client:
             InputError: not this home's, or declined.
             UnavailableError: what they share with others cannot be told now. RemoteError: the ledger does not answer.
         """
-        from dds.client.pay.content_removal import Removal
-        from dds.client.pay.home_terms import all_contents, look_at_terms
-        from dds.client.write.held import give_up, held_here, removal_of_held
-
-        self._catalog.check_writable()
-        held = await asyncio.to_thread(held_here, self._home, contents)
-        stored = set(await self._stored(contents))
-        only_here = [each for each in held if each.content not in stored]
-        here = removal_of_held(only_here)
-        if only_here:
-            if not confirm(here):
-                raise InputError("nothing was removed", hint="say --yes to go ahead")
-            await give_up(self._home, self.network.client, only_here)
-            sent = await self._stored([note.cid for note in here.contents])  # before it heard of this
-            gone = {note.cid for note in here.contents}.difference(sent)
-            contents = [each for each in contents if each not in gone]
-            if not contents:
-                return here
-        chosen, ledger = await asyncio.to_thread(self._own, contents), self._paying_ledger()
-        notes = await asyncio.to_thread(all_contents, self._catalog)
-        found = await look_at_terms(self.network, self._catalog, ledger, notes, wanted=contents)
-        plan = await Removal(ledger, self.network.key, self._catalog, found, chosen, confirm).run(self.network.now_ms())
-        await give_up(self._home, self.network.client, [each for each in held if each not in only_here])  # the same, put again
-        return replace(plan, contents=[*(note for note in here.contents if note.cid not in contents), *plan.contents])
-
-    async def _stored(self, contents: Sequence[CID]) -> list[CID]:
-        """Those that this home knows to be on the network."""
-        return await asyncio.to_thread(lambda: [each for each in contents if self._catalog.content(each) is not None])
+        return await self._own_terms().remove(contents, confirm)
 
     async def with_term(self, stat: ContentStat) -> ContentStat:
         """The same with until when it is paid for, by the ledger; where that cannot be asked, as this home noted it."""
@@ -505,28 +452,13 @@ class Client:
         try:
             yield
         except (NotFoundError, NotEnoughFragments) as error:
-            from dds.client.pay.content_term import tell_end, tell_unpaid
-            from dds.client.write.held import hint_of
-
-            if hint := await asyncio.to_thread(hint_of, self._home, content):
-                error.hint = hint
-                raise
-            end = await asyncio.to_thread(self._catalog.terms.end, content)
-            tell_end(error, end, self.network.now_ms())
-            ledger = self._paying_ledger()
-            if end is None and ledger is not None:
-                await tell_unpaid(error, self.network, ledger, content)
+            await self._own_terms().explain_absence(content, error)
             raise
 
-    def _own(self, contents: Sequence[CID]) -> list[ContentNote]:
-        from dds.client.write.held import hint_of
+    def _own_terms(self) -> OwnTerms:
+        from dds.client.own_terms import OwnTerms
 
-        found = {content: self._catalog.content(content) for content in contents}
-        for content, note in found.items():
-            if note is None:
-                hint = hint_of(self._home, content) or "see what was: dds list"
-                raise InputError(f"{cid_text(content)} was not put from this home", hint=hint)
-        return [note for note in found.values() if note is not None]
+        return OwnTerms(self.network, self._catalog, self._home, self._paying_ledger())
 
     def _paying_ledger(self) -> LedgerClient | None:
         address = self._home.client_config().ledger
@@ -557,41 +489,9 @@ async def open_client(home: Home, *, region: str | None = None, grant: bytes = b
         LimitError: this process may not have enough files and connections open.
         InputError: no name of a region. FormatError, IntegrityError: no genuine grant of this network.
     """
-    config = home.client_config()
-    if region is not None:
-        config = in_region(config, region)
-    keep_freed_memory(CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN)
-    need_open_files(CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED)
-    catalog = await asyncio.to_thread(Catalog, home.catalog_file)
-    try:
-        key = _identity(home, catalog)
-        known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
-        async with (
-            open_purse(key, config, home, grant) as purse,
-            open_network(key, config, purse, remembered=known) as network,
-        ):
-            client = Client(network, catalog, home)
-            try:
-                yield client
-            finally:
-                await client.close()
-    finally:
-        catalog.close()
-
-
-def _identity(home: Home, catalog: Catalog) -> SigningKey:
-    """The home's; where none was made yet and none can be, one for this session: nobody minds who reads."""
-    if catalog.refusal and not home.identity_file.exists():
-        return SigningKey(secrets.token_bytes(SEED_BYTES))
-    return home.identity()
-
-
-@asynccontextmanager
-async def open_purse(key: SigningKey, config: ClientConfig, home: Home, grant: bytes) -> AsyncIterator[Purse]:
-    """What a session pays with; the ledger is asked when the deposit must be looked at, and not before."""
-    terms = PurseTerms(config.reading_deposit, config.reading_price_max)
-    purse = Purse(key, config.network, home.catalog_file, terms, config.ledger_access, grant=grant)
-    try:
-        yield purse
-    finally:
-        await purse.close()
+    async with open_session(home, region, grant) as (network, catalog):
+        client = Client(network, catalog, home)
+        try:
+            yield client
+        finally:
+            await client.close()

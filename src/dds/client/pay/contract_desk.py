@@ -10,9 +10,6 @@ is uploaded before the ledger has drawn its nodes, and a segment counts as store
     on interruption: what nodes have got much for stays reserved until it expires; the same put goes on there
     what a killed put left reserved: the same, and cancelled by the next put under the contract once it has expired
 
-Puts of one contract share its escrow. Those of one session know of each other (escrow_claims.py); where one of another program
-was quicker, the ledger refuses, and the escrow is topped up again in the same breath as the reservation.
-
 Source: docs/spec/ledger.md, "Contracts", "Segments, assignments, sponsors".
 """
 
@@ -24,10 +21,11 @@ from collections.abc import Collection, Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from dds.client.pay.escrow_claims import Claim, EscrowClaims
+from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.left_reservations import Holders, LeftReservations, left_reservations
 from dds.client.pay.offers import Confirm, Offer, Reserved, Spent
-from dds.client.pay.put_terms import NO_TERMS, PutTerms, settle_terms
+from dds.client.pay.put_escrow import NO_ESCROW, PutEscrow
+from dds.client.pay.put_terms import PutTerms, settle_terms
 from dds.client.pay.sealed_share import SEALED_ALREADY, require_seals, seals_owed
 from dds.client.pay.stored_share import Share, share_owed, sizes_of, unpaid
 from dds.client.results import Payment, PutOptions
@@ -59,13 +57,10 @@ from dds.storage.standing_terms import StandingTerms
 from dds.wire.ledger import (
     AnyBody,
     CancelReservations,
-    OpenContract,
     Reencode,
     RegisterSegments,
     Reserve,
     SegmentEntry,
-    SetContract,
-    TopUp,
     WithdrawEscrow,
     stripe_runs,
 )
@@ -75,13 +70,10 @@ T = TypeVar("T")
 told = logging.getLogger(TOLD)
 
 TICKET_RENEWED_S: Final = 120.0  # nodes take one for ten minutes (node/keep/admission.py)
-CONTRACT_EXISTS: Final = "contract-exists"
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 FEES: Final = ("fee", "fee-burned")
-NO_ESCROW: Final = "insufficient-escrow"
 NO_NODES: Final = "not-enough-nodes"
-COVER_ATTEMPTS_MAX: Final = 8  # for one reservation, while others use up what is put into the escrow
 GIVE_BACK_ATTEMPTS_MAX: Final = 4
 GIVE_BACK_S: Final = 15.0  # the longest that a put which failed waits for the ledger
 
@@ -102,20 +94,20 @@ class ContractDesk:
     segments: list[list[StripeShape]] | None = None  # what will be stored, where that is known: then the quote is exact
     spent: Spent = field(default_factory=Spent)
     sealed: bool = False  # whether all that the put stores or relies on is to be
-    _terms: PutTerms = NO_TERMS  # known from `offer` or `begin` on
     _paid_price: int = 0  # of the last segment
     _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
-    _claim: Claim = field(default_factory=Claim)
-    _agreed: list[AnyBody] = field(default_factory=list)  # not sent yet
+    _escrow: PutEscrow = field(init=False)
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
     _left: LeftReservations = field(default_factory=LeftReservations)  # by earlier puts
-    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # escrow is looked at and topped up by one segment at a time
     _under_way: set[asyncio.Task[Any]] = field(default_factory=set)  # at the ledger, whoever waits for it
+
+    def __post_init__(self) -> None:
+        self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.geometry, self.claims, self.spent)
 
     @property
     def terms(self) -> PutTerms:
         """What this put pays by. Known from `offer` or `begin` on."""
-        return self._terms
+        return self._escrow.terms
 
     async def offer(self, data_bytes: int | None) -> Offer:
         """What a put of `data_bytes` costs at most, and how it would be paid. Nothing is changed by asking.
@@ -136,10 +128,10 @@ class ContractDesk:
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         if (
-            self.standing is not None and self._terms.drawn_epochs != self._terms.usual_epochs
+            self.standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs
         ):  # else the next put would inherit it
-            await asyncio.to_thread(self.standing.note, self._terms.contract, self._terms.usual_epochs)
-        self._agree(contract, offer)
+            await asyncio.to_thread(self.standing.note, self.terms.contract, self.terms.usual_epochs)
+        self._escrow.agree(contract, offer, self._left.earmarked)
         try:
             await self._cancel(self._left.expired)
         except BaseException:
@@ -166,7 +158,7 @@ class ContractDesk:
             contract = None
         standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
         found = params, chain, contract
-        self._terms = settle_terms(
+        self._escrow.terms = settle_terms(
             identifier,
             self.class_name,
             found,
@@ -181,53 +173,10 @@ class ContractDesk:
                 self._left = await left_reservations(self.ledger, identifier, contract, chain.epoch, uploads)
             if not self._left.expired:
                 self.claims.swept[identifier] = chain.epoch
-            escrow = self._free(contract) + self._left.earmarked
+            escrow = self._escrow.free(contract) + self._left.earmarked
         segments = list(segments_of(self.geometry, data_bytes or 0)) if self.segments is None else self.segments
         balance = 0 if account is None else account.balance
-        return self._terms.offer(segments, data_bytes or 0, escrow, balance, sealed=self.sealed), contract
-
-    def _agree(self, contract: Contract | None, offer: Offer) -> None:
-        """What the ledger is told with the first thing that is paid for: a put that stores nothing moves nothing."""
-        k, m = self.geometry
-        if contract is None:
-            self._agreed = [OpenContract(self.class_name, k, m, self._terms.drawn_epochs, offer.price_max, offer.deposit)]
-        else:
-            if (contract.term_epochs, contract.price_max) != (self._terms.drawn_epochs, offer.price_max):
-                self._agreed.append(SetContract(self._terms.contract, self._terms.drawn_epochs, offer.price_max))
-            if offer.deposit:
-                self._agreed.append(TopUp(self._terms.contract, offer.deposit))
-        self._claim.amount, self._claim.unsent = max(0, offer.quote.total - self._left.earmarked), offer.deposit
-        self.claims.enter(self._terms.contract, self._claim)
-
-    def _free(self, contract: Contract) -> int:
-        """Of the escrow, without what is reserved and what other puts of this session count on."""
-        return max(0, contract.escrow - contract.reserved - self.claims.of_others(self._terms.contract, self._claim))
-
-    async def _send(self, body: AnyBody, before: Sequence[AnyBody] = ()) -> TxDone:
-        """`body`, behind what was agreed on and not sent yet, and behind `before`.
-
-        Raises:
-            LedgerRefused: of what stands before it only where `body` was refused too.
-        """
-        agreed, self._agreed = self._agreed, []
-        for terms in [each for each in agreed if isinstance(each, SetContract)]:
-            await self.ledger.submit(self.key, terms)  # alone: nothing may be reserved by the old ones
-        first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
-        *outcomes, done = await self.ledger.submit_many(self.key, [*first, body])
-        moved = sum(_deposit_of(each) for each, outcome in zip(first, outcomes, strict=True) if isinstance(outcome, TxDone))
-        self.spent.deposited += moved
-        self._claim.unsent = 0
-        refusals = [each for each in outcomes if isinstance(each, LedgerRefused)]
-        if any(refusal.refusal == CONTRACT_EXISTS for refusal in refusals):  # another put has just opened it
-            owed = _deposit_of(first[0])
-            top_up: list[AnyBody] = [TopUp(self._terms.contract, owed)] if owed else []
-            if isinstance(done, LedgerRefused):
-                return await self._send(body, top_up)
-            self._agreed, self._claim.unsent = top_up, owed
-            return done
-        if isinstance(done, LedgerRefused):
-            raise refusals[0] if refusals else done
-        return done
+        return self.terms.offer(segments, data_bytes or 0, escrow, balance, sealed=self.sealed), contract
 
     async def _to_the_end(self, work: Coroutine[Any, Any, T]) -> T:
         """What is at the ledger goes on when the put is cancelled, so that `fail` knows what came of it."""
@@ -255,7 +204,7 @@ class ContractDesk:
         reservation, ticket = await self._prove(identifier)
         if reservation is None:
             raise UnavailableError("the ledger has no such reservation any more", hint="run the same put again")
-        if reservation.price > self._terms.price:
+        if reservation.price > self.terms.price:
             raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new one")
         ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), ())
@@ -268,15 +217,15 @@ class ContractDesk:
             made is None
             or made.loss_tolerance != m
             or made.fragment_bytes_max < fragment_bytes_max
-            or made.price > self._terms.price
+            or made.price > self.terms.price
         ):
             return None
         self._open.add(identifier)
         return identifier
 
     async def _reserve(self, width: int, m: int, fragment_bytes_max: int) -> bytes:
-        needed = quote(self._terms.params, [fragment_bytes_max] * width, self._terms.price, self._terms.drawn_epochs).total
-        done = await self._paying(needed, Reserve(self._terms.contract, 1, width, m, fragment_bytes_max))
+        needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
+        done = await self._escrow.pay(needed, Reserve(self.terms.contract, 1, width, m, fragment_bytes_max))
         identifier = next(event.evidence for event in done.events if event.name == "reserved")
         self._open.add(identifier)
         return identifier
@@ -292,34 +241,8 @@ class ContractDesk:
         return (await self._prove(reserved.id))[1]
 
     async def _prove(self, identifier: bytes) -> tuple[Reservation | None, bytes]:
-        (reservation, _), ticket = await self.ledger.proven([(RESERVATIONS, identifier), (CONTRACTS, self._terms.contract)])
+        (reservation, _), ticket = await self.ledger.proven([(RESERVATIONS, identifier), (CONTRACTS, self.terms.contract)])
         return reservation, ticket
-
-    async def _paying(self, needed: int, body: AnyBody) -> TxDone:
-        """Send what takes at most `needed` from the escrow, and as much into the escrow as that lacks.
-
-        Where a put of another program has used up what was there, the escrow gets the whole of it with the same request.
-        """
-        async with self._one:
-            for attempt in range(COVER_ATTEMPTS_MAX):
-                try:
-                    done = await self._send(body, await self._cover(needed, whole=attempt > 1))
-                except LedgerRefused as refusal:
-                    if refusal.refusal != NO_ESCROW or attempt + 1 == COVER_ATTEMPTS_MAX:
-                        raise
-                    self._claim.amount = 0
-                else:
-                    self._claim.amount = max(0, self._claim.amount - needed)
-                    return done
-        raise AssertionError("unreachable")
-
-    async def _cover(self, needed: int, *, whole: bool) -> list[AnyBody]:
-        """What puts into the escrow what a segment may take: for a stream, and what is reused, nothing was agreed."""
-        if needed <= self._claim.amount:
-            return []
-        contract = None if whole else await self.ledger.find(CONTRACTS, self._terms.contract)
-        missing = needed - self._claim.unsent - (self._free(contract) if contract is not None else 0)
-        return [TopUp(self._terms.contract, missing)] if missing > 0 else []
 
     async def register(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> bool:
         """Close the reservation with the nodes' receipts, by ascending index: from the next epoch on they are audited and paid.
@@ -341,8 +264,8 @@ class ContractDesk:
             await self._cancel([reserved.id])
             await self.reuse(record.segment_id, record, everything)
             return False
-        self._ends.add(self._terms.end_epoch)
-        agreed = quote(self._terms.params, sizes_of(record, everything), reserved.price, self._terms.epochs)
+        self._ends.add(self.terms.end_epoch)
+        agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
         if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter: its own, or by a put at the same time
             await self._pay_share(record.segment_id, record, everything)
         await self._seal(record.segment_id, everything)
@@ -367,22 +290,22 @@ class ContractDesk:
     def payment(self) -> Payment:
         spent = self.spent
         return Payment(
-            contract=self._terms.contract,
+            contract=self.terms.contract,
             price=self._paid_price,
-            term_epochs=self._terms.epochs,
+            term_epochs=self.terms.epochs,
             rent=spent.rent,
             fee=spent.fee,
             reserve=spent.reserve,
             segments=spent.segments,
             sponsored=spent.sponsored,
-            until_ms=paid_until_ms(self._terms.params, min(self._ends)) if self._ends else self._terms.until_ms,
+            until_ms=paid_until_ms(self.terms.params, min(self._ends)) if self._ends else self.terms.until_ms,
         )
 
     def _charge(self, done: TxDone, price: int) -> None:
         """What the ledger says that it took."""
         self._paid_price = price
         for event in done.events:
-            if event.contract == self._terms.contract:
+            if event.contract == self.terms.contract:
                 self.spent.rent += event.amount * (event.name == "rent")
                 self.spent.fee += event.amount * (event.name in FEES)
                 self.spent.reserve += event.amount * (event.name == "repair-reserve")
@@ -399,7 +322,7 @@ class ContractDesk:
         await self._seal(segment_id, stripes)
 
     async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
-        if self.sealed and (share := await seals_owed(self.ledger, self._terms, segment_id, stripes)):
+        if self.sealed and (share := await seals_owed(self.ledger, self.terms, segment_id, stripes)):
             try:
                 await self._to_the_end(self._take_part(share))
             except LedgerRefused as refusal:
@@ -408,9 +331,9 @@ class ContractDesk:
 
     async def _pay_share(self, segment_id: SegmentID, record: EncodingRecord, stripes: set[int]) -> bool:
         """Whether anything was owed. Who joins for the contract's term may have to extend after that."""
-        is_longer = self._terms.epochs > self._terms.drawn_epochs
+        is_longer = self.terms.epochs > self.terms.drawn_epochs
         for step in range(1 + is_longer):
-            share = await share_owed(self.ledger, self._terms, segment_id, record, stripes)
+            share = await share_owed(self.ledger, self.terms, segment_id, record, stripes)
             if isinstance(share, int):
                 self._ends.add(share)
                 return step > 0
@@ -418,11 +341,11 @@ class ContractDesk:
                 await self._to_the_end(self._take_part(share))
             except LedgerRefused as refusal:
                 raise unpaid(refusal) from None
-        self._ends.add(self._terms.end_epoch)
+        self._ends.add(self.terms.end_epoch)
         return True
 
     async def _take_part(self, share: Share) -> None:
-        self._charge(await self._paying(share.needed, share.body), share.price)
+        self._charge(await self._escrow.pay(share.needed, share.body), share.price)
 
     # -- the end ----------------------------------------------------------------------------------------------------------
 
@@ -447,14 +370,14 @@ class ContractDesk:
 
     def end(self) -> None:
         """Count on nothing in the escrow any more. To be called however the put ends; `fail` does."""
-        self.claims.leave(self._terms.contract, self._claim)
+        self.claims.leave(self.terms.contract, self._escrow.claim)
 
     async def _give_back(self, keep: Collection[bytes]) -> None:
         """What others of this session count on stays, whoever moved it there."""
         await asyncio.gather(*self._under_way, return_exceptions=True)
         await self._cancel(self._open.difference(keep))
         for _ in range(GIVE_BACK_ATTEMPTS_MAX):
-            contract = await self.ledger.find(CONTRACTS, self._terms.contract)
+            contract = await self.ledger.find(CONTRACTS, self.terms.contract)
             if contract is None:
                 return
             if keep:
@@ -462,14 +385,14 @@ class ContractDesk:
                     "%s stay reserved for it: run the same put again, and it goes on where it stopped; else they come back "
                     "with the next put, or with 'dds contract withdraw', once %d epochs have passed",
                     format_tokens(contract.reserved),
-                    self._terms.params.reservation_epochs,
+                    self.terms.params.reservation_epochs,
                 )
-            free = contract.withdrawable - self.claims.of_others(self._terms.contract, self._claim)
+            free = contract.withdrawable - self.claims.of_others(self.terms.contract, self._escrow.claim)
             unspent = min(self.spent.deposited - self.spent.total, free)
             if unspent <= 0:
                 return
             try:
-                await self.ledger.submit(self.key, WithdrawEscrow(self._terms.contract, unspent))
+                await self.ledger.submit(self.key, WithdrawEscrow(self.terms.contract, unspent))
             except LedgerRefused as refusal:
                 if refusal.refusal != NO_ESCROW:  # another put has just reserved some of it
                     raise
@@ -480,17 +403,6 @@ class ContractDesk:
 
 def _amount_of(done: TxDone, name: str) -> int:
     return sum(event.amount for event in done.events if event.name == name)
-
-
-def _deposit_of(body: AnyBody) -> int:
-    """What goes into the escrow with it."""
-    match body:
-        case OpenContract():
-            return body.deposit
-        case TopUp():
-            return body.amount
-        case _:
-            return 0
 
 
 def _entry(reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> SegmentEntry:

@@ -20,8 +20,9 @@ from typing import Final
 from msgspec.structs import replace as replace_fields
 
 from dds.client.pay.after_end import RESCUE, over
-from dds.client.pay.contract_desk import FEES, NO_ESCROW
+from dds.client.pay.contract_desk import FEES
 from dds.client.pay.home_terms import HomeTerms, contract_of, read_books
+from dds.client.pay.put_escrow import NO_ESCROW
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError

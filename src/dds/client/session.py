@@ -1,0 +1,56 @@
+"""Opening and closing what a client works with: the home's catalog, identity, read payments and network."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from dds.client.find.network import Network, open_network
+from dds.client.pay.purse import Purse, PurseTerms
+from dds.primitives.keys import SEED_BYTES, SigningKey
+from dds.storage.catalog import Catalog
+from dds.storage.home import ClientConfig, Home, in_region
+from dds.storage.known_nodes import load_known_nodes
+from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_freed_memory
+from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
+
+
+@asynccontextmanager
+async def open_session(home: Home, region: str | None, grant: bytes) -> AsyncIterator[tuple[Network, Catalog]]:
+    """Arguments and errors: see `open_client`."""
+    config = home.client_config()
+    if region is not None:
+        config = in_region(config, region)
+    keep_freed_memory(CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN)
+    need_open_files(CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED)
+    catalog = await asyncio.to_thread(Catalog, home.catalog_file)
+    try:
+        key = _identity(home, catalog)
+        known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
+        async with (
+            open_purse(key, config, home, grant) as purse,
+            open_network(key, config, purse, remembered=known) as network,
+        ):
+            yield network, catalog
+    finally:
+        catalog.close()
+
+
+def _identity(home: Home, catalog: Catalog) -> SigningKey:
+    """The home's; where none was made yet and none can be, one for this session: nobody minds who reads."""
+    if catalog.refusal and not home.identity_file.exists():
+        return SigningKey(secrets.token_bytes(SEED_BYTES))
+    return home.identity()
+
+
+@asynccontextmanager
+async def open_purse(key: SigningKey, config: ClientConfig, home: Home, grant: bytes) -> AsyncIterator[Purse]:
+    """What a session pays with; the ledger is asked when the deposit must be looked at, and not before."""
+    terms = PurseTerms(config.reading_deposit, config.reading_price_max)
+    purse = Purse(key, config.network, home.catalog_file, terms, config.ledger_access, grant=grant)
+    try:
+        yield purse
+    finally:
+        await purse.close()
