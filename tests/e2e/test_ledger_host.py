@@ -22,6 +22,7 @@ from dds.primitives.errors import LedgerRefused, PeerProtocolError, PeerRefused,
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient, open_ledger
+from dds.runtime.ledger_failover import HostLink
 from dds.storage.clock import wall_clock_ms
 from dds.wire.ledger import Transfer, Tx, sign_tx
 from dds.wire.ledger_api import EntriesReply, ProvenEntry, SubmitReply, SubmitRequest, TxOutcome, sign_head
@@ -114,7 +115,7 @@ async def test_those_behind_one_that_left_its_nonce_unused_are_done_once(
 async def test_the_same_bytes_sent_again_happen_once(ledger: LedgerClient) -> None:
     raw = sign_tx(ANNA, NETWORK, 0, Transfer(BERT.public, 5))
     replies = [
-        await ledger._call("/v1/ledger/txs", SubmitRequest([raw], again), SubmitReply, 1 << 20, 5)
+        await HostLink(ledger._peers, ledger.host).call("/v1/ledger/txs", SubmitRequest([raw], again), SubmitReply, 1 << 20, 5)
         for again in (False, True, False)
     ]
     first, again, anew = (reply.outcomes[0] for reply in replies)
@@ -217,10 +218,10 @@ async def test_answers_that_prove_nothing_are_not_believed(host: tuple[LedgerHos
     good, stranger = sign_head(HOST_KEY, proven.head), sign_head(STRANGER, proven.head)
 
     def lie(head: bytes, value: bytes | None) -> None:
-        async def answer(*_: object) -> EntriesReply:
+        async def answer(*_: object, **__: object) -> EntriesReply:
             return EntriesReply(head, [ProvenEntry(value, proof)])
 
-        ledger._call = answer  # type: ignore[assignment,method-assign]
+        ledger._peers.call = answer  # type: ignore[assignment,method-assign]
 
     lie(good, value)
     assert await ledger.find(ACCOUNTS, ANNA.public) == Account(FUNDS - 5, 1)
@@ -244,16 +245,16 @@ async def test_answers_that_prove_nothing_are_not_believed(host: tuple[LedgerHos
 
 
 async def test_a_host_that_answers_for_fewer_transactions_is_at_fault(ledger: LedgerClient) -> None:
-    async def answer(*_: object) -> SubmitReply:
+    async def answer(*_: object, **__: object) -> SubmitReply:
         return SubmitReply([])
 
-    ledger._call = answer  # type: ignore[assignment,method-assign]
+    ledger._peers.call = answer  # type: ignore[assignment,method-assign]
     with pytest.raises(PeerProtocolError):
         await ledger._send([b"x"])
 
 
 async def test_a_host_that_is_away_is_a_remote_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.runtime.ledger_client.SEND_PAUSE_S", 0.01)
+    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_PAUSE_S", 0.01)
     async with hosted(tmp_path) as (_, address):
         pass
     async with open_ledger(address, network=NETWORK) as ledger:

@@ -93,8 +93,8 @@ async def test_lost_answers_of_two_clients_are_never_taken_for_each_others(
 ) -> None:
     """Equal bodies, equal nonces and answers that do not arrive: each finds out what became of its own."""
     monkeypatch.setattr("dds.runtime.ledger_client.SUBMIT_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("dds.runtime.ledger_client.SEND_PAUSE_S", 0.01)
-    monkeypatch.setattr("dds.runtime.ledger_client.SEND_ATTEMPTS_MAX", 12)
+    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_PAUSE_S", 0.01)
+    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_ATTEMPTS_MAX", 12)
     async with hosted(tmp_path, Forgetful) as (replica, address), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(open_ledger(address, network=NETWORK)) for _ in range(2)]
 

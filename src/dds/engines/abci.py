@@ -15,6 +15,7 @@ from typing import Final
 
 from dds.engines.abci_app import Application
 from dds.engines.abci_server import AbciServer
+from dds.engines.comet_net import empty_block_ms
 from dds.engines.comet_rpc import CometRpc
 from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.replica import Replica, outcomes
@@ -22,10 +23,12 @@ from dds.ledger.machine import BlockResult, TxResult
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.storage.checkpoint_file import CheckpointShelf
+from dds.storage.clock import wall_clock_ms
 from dds.wire.ledger_api import Head
 
 SUBMIT_TIMEOUT_S: Final = 30.0
 AGAIN_S: Final = 3.0  # what is in no block after so long is handed over again: CometBFT forgets what waits when it restarts
+LATE_MS_MAX: Final = 30_000  # of a block, for rounds whose proposer is down
 USED: Final = Outcome(0, BAD_NONCE, "the same bytes were sent before")  # they count once, for who sent them first
 
 
@@ -58,6 +61,13 @@ class AbciEngine:
 
     def head(self) -> Head:
         return self._replica.head()
+
+    def sync_problem(self) -> str:
+        """Validators make blocks even when idle. A block carries the time of the one before, hence two intervals."""
+        age_ms = wall_clock_ms() - self._replica.time_ms
+        if self._replica.height and age_ms <= 2 * empty_block_ms(self._replica.params.epoch_ms) + LATE_MS_MAX:
+            return ""
+        return f"no new block for {age_ms // 1000:,} s: CometBFT is catching up, or has no quorum"
 
     async def start(self) -> None:
         """Let CometBFT dial. Until it does reads are answered, and `submit` is not.

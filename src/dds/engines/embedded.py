@@ -124,6 +124,9 @@ class EmbeddedEngine:
         await submission.done
         return [submission.outcomes[index] for index in range(len(raws))]
 
+    def sync_problem(self) -> str:
+        return ""
+
     async def let_go(self, height: int) -> None:
         """Nobody else has them."""
 

@@ -39,6 +39,7 @@ SUBMIT_S: Final = 30.0  # longer than a new leader's election takes
 APPLY_S: Final = 2.0  # for an answered append to come back as an entry; then it is asked again
 STOP_S: Final = 5.0
 WAKE_S: Final = 60.0  # look at the clock at least this often: it may have been set
+BEHIND_BLOCKS_MAX: Final = 16  # known but not applied; a busy host always has a few
 QUEUE_MAX: Final = 20_000  # transactions that wait for their block
 CLOCK_AHEAD_MS_MAX: Final = 60_000  # of a block's time before the log's: a wrong clock must not end everybody's epochs
 
@@ -101,6 +102,12 @@ class NatsEngine:
 
     def head(self) -> Head:
         return self._replica.head()
+
+    def sync_problem(self) -> str:
+        if self.fault is not None:
+            return self.fault.message
+        behind = self._log.last - self._settled
+        return self._log.trouble or (f"{behind} blocks are yet to be applied" if behind > BEHIND_BLOCKS_MAX else "")
 
     # -- life ---------------------------------------------------------------------------------------------------------------
 

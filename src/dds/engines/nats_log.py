@@ -139,7 +139,7 @@ class NatsLog:
                     info = await self._link.jetstream.add_stream(wanted)
                 break
             except (*FAILURES, UnavailableError) as error:
-                self.trouble = str(error)
+                self.trouble = _words(error)
                 if self._link.denied:
                     raise ConfigError(
                         f"the NATS servers do not let this host's login use the ledger's log: {self._link.denied}",
@@ -232,9 +232,9 @@ class NatsLog:
                         self.trouble = ""
                         yield entry
             except (*FAILURES, UnavailableError, ConfigError) as error:
-                if self.trouble != str(error):
+                if self.trouble != _words(error):
                     logger.warning("the ledger's log after entry %d: %s", at, error)
-                self.trouble = str(error)
+                self.trouble = _words(error)
                 if isinstance(error, ConfigError):  # a person has to do something: the servers need not be asked all the time
                     pause_s, refused_pause_s = refused_pause_s, min(2 * refused_pause_s, REFUSED_PAUSE_S_MAX)
             await asyncio.sleep(pause_s)
@@ -268,6 +268,7 @@ class NatsLog:
             except TimeoutError:
                 if self.last > at or not await self._is_known(reader):
                     return
+                await self._ask_leader()
                 continue
             for message in messages:
                 entry = _entry(message)
@@ -277,6 +278,13 @@ class NatsLog:
                 if entry.sequence == at + 1:
                     at += 1
                     yield entry
+
+    async def _ask_leader(self) -> None:
+        """A server that has lost its majority still serves its readers, who would take the silence for an idle ledger."""
+        info = await self._link.jetstream.stream_info(self.stream)
+        if self._replicas > 1 and not (info.cluster and info.cluster.leader):
+            raise UnavailableError("the NATS servers have no majority")
+        self.last, self.trouble = max(self.last, info.state.last_seq), ""
 
     @staticmethod
     async def _is_known(reader: JetStreamContext.PullSubscription) -> bool:
@@ -301,6 +309,10 @@ class NatsLog:
                     "another host's checkpoint: dds ledger restore NODEID@host:port",
                 ) from None
             raise
+
+
+def _words(error: Exception) -> str:
+    return str(error) or "the NATS servers do not answer"
 
 
 def _without_limit(config: StreamConfig) -> StreamConfig:

@@ -52,6 +52,10 @@ class Engine(Protocol):
         """The last durable block."""
         ...
 
+    def sync_problem(self) -> str:
+        """Why this member may be missing blocks that others have; empty if it knows no reason."""
+        ...
+
     async def let_go(self, height: int) -> None:
         """The host has pruned its blocks up to `height`: what keeps their order need not keep them for it either.
 

@@ -79,8 +79,8 @@ def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
 
     def opened(excerpt: Excerpt) -> tuple[Head, Shown]:
         earlier, signer = open_head(excerpt.head, case.network)
-        if (signer, earlier.genesis_hash) != (host, head.genesis_hash):
-            raise IntegrityError("its heads are not all of one host and ledger")
+        if signer not in hosts or earlier.genesis_hash != head.genesis_hash:
+            raise IntegrityError("its heads are not all of one ledger and its known hosts")
         return earlier, Shown(excerpt, earlier.root)
 
     before, shown = opened(case.before)

@@ -44,6 +44,7 @@ from dds.wire.ledger_api import (
     ENTRIES_REQUEST_BYTES_MAX,
     EVENTS_REPLY_BYTES_MAX,
     EVENTS_REQUEST_BYTES_MAX,
+    IN_SYNC_QUERY,
     MESSAGE_CHARS_MAX,
     SUBMIT_BYTES_MAX,
     SUBMIT_REPLY_BYTES_MAX,
@@ -55,6 +56,7 @@ from dds.wire.ledger_api import (
     EventsRequest,
     Head,
     ProvenEntry,
+    StaleHost,
     SubmitReply,
     SubmitRequest,
     TxOutcome,
@@ -156,9 +158,14 @@ class LedgerHost:
             ),
         ]
 
+    def _require_sync(self, request: Request) -> None:
+        if IN_SYNC_QUERY in request.query() and (problem := self.engine.sync_problem()):
+            raise StaleHost(f"the ledger's host is out of sync: {problem}")
+
     # ---- transactions
 
-    async def _submit(self, _request: Request, message: SubmitRequest) -> SubmitReply:
+    async def _submit(self, request: Request, message: SubmitRequest) -> SubmitReply:
+        self._require_sync(request)
         outcomes = await (self._settled(message.txs) if message.again else self._first(message.txs))
         room, replies = SUBMIT_REPLY_BYTES_MAX, []
         for outcome in outcomes:
@@ -179,7 +186,7 @@ class LedgerHost:
         fates = await self._run(self._fates, raws)
         left = [raw for raw, fate in zip(raws, fates, strict=True) if fate is None]
         outcomes = await self.engine.submit(left) if left else []
-        if any(outcome.code == BAD_NONCE for outcome in outcomes):  # perhaps the first sending was under way until now
+        if any(outcome.code for outcome in outcomes):  # perhaps the first sending was under way until now
             known = await self._run(self._fates, left)
             outcomes = [fate or outcome for fate, outcome in zip(known, outcomes, strict=True)]
         submitted = iter(outcomes)
@@ -190,7 +197,8 @@ class LedgerHost:
 
     # ---- reading
 
-    async def _get_head(self, _request: Request) -> Response:
+    async def _get_head(self, request: Request) -> Response:
+        self._require_sync(request)
         return Response(200, self.signed_head())
 
     def signed_head(self) -> bytes:
@@ -236,7 +244,8 @@ class LedgerHost:
             raise NotFoundError(f"there is no part {number} of a checkpoint of block {height}")
         return Response(200, raw)
 
-    async def _entries(self, _request: Request, message: EntriesRequest) -> EntriesReply:
+    async def _entries(self, request: Request, message: EntriesRequest) -> EntriesReply:
+        self._require_sync(request)
         proven = await self._run(self.replica.prove_many, message.keys)
         entries: list[ProvenEntry] = []
         room = ENTRIES_REPLY_BYTES_MAX
@@ -247,7 +256,8 @@ class LedgerHost:
             entries.append(ProvenEntry(value, proof))
         return EntriesReply(self._sign(proven.head), entries)
 
-    async def _events(self, _request: Request, message: EventsRequest) -> EventsReply:
+    async def _events(self, request: Request, message: EventsRequest) -> EventsReply:
+        self._require_sync(request)
         stored = await self._run(
             self.replica.events,
             account=message.account,
@@ -276,6 +286,7 @@ class LedgerHost:
         head = self.engine.head()
         return {
             "ready": self._ready,
+            "sync_problem": self.engine.sync_problem(),
             "host": id_text(self.node_id),
             "network": head.network,
             "engine": head.engine,
@@ -306,6 +317,7 @@ class LedgerHost:
         metrics.gauge("dds_ledger_first_height", "The first block that is kept.", lambda: replica.store.kept().first_height)
         metrics.gauge("dds_ledger_epoch", "The epoch of the last durable block.", lambda: replica.epoch)
         metrics.gauge("dds_ledger_epochs_behind", "Epochs that the clock has begun and the ledger has not.", self.epochs_behind)
+        metrics.gauge("dds_ledger_in_sync", "0 while it may be missing blocks.", lambda: int(not self.engine.sync_problem()))
         metrics.gauges("dds_ledger_engine", "Which engine orders transactions.", "engine", lambda: {self.engine.name: 1})
         add_request_metrics(metrics, self.server.counters)
         add_process_metrics(metrics)

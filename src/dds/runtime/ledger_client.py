@@ -1,10 +1,9 @@
 """A ledger seen from outside: transactions go in, proven entries and events come out.
 
-Decides what is asked again and what is believed; nonces are ledger_sender.py's. An entry is believed when its proof leads to a
-head that the pinned host has signed, of the pinned genesis, and no older than what this client has seen. Events and outcomes
-are the host's word: whoever doubts it replays the blocks. Sending the same transaction again is safe: a nonce counts once, and
-the host remembers. A program has one of these for each ledger, so that what its parts submit with one key shares requests and
-nonces; another program that uses the key at the same time costs both of them a few attempts.
+An entry is accepted when its proof leads to a head that ledger_heads.py accepts. Events and outcomes are a host's word; replaying
+the blocks checks them. ledger_failover.py chooses the host, ledger_survey.py compares hosts, ledger_sender.py assigns nonces.
+Sending the same transaction again, to any host, is safe: a nonce counts once. A program has one client for each ledger, so that
+its parts share requests and nonces; another program that uses the same key costs both of them a few attempts.
 
     async with open_ledger("NODEID@127.0.0.1:4100", network="devnet") as ledger:
         done = await ledger.submit(key, Transfer(to, amount))
@@ -15,12 +14,10 @@ Source: docs/spec/ledger.md, "Transactions" and "App hash and proofs".
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from itertools import count
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
@@ -48,23 +45,22 @@ from dds.primitives.errors import (
     FormatError,
     LedgerRefused,
     NotFoundError,
-    PeerProtocolError,
     PeerRefused,
-    PeerTimeout,
-    PeerUnreachable,
-    RemoteError,
 )
 from dds.primitives.hashing import sha256
-from dds.primitives.ids import NodeID, id_text
+from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.runtime.dates import date_text
+from dds.runtime.ledger_failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink
+from dds.runtime.ledger_heads import LedgerFork, TrustedHeads, broken
 from dds.runtime.ledger_journal import Journal
 from dds.runtime.ledger_sender import AccountSender
+from dds.runtime.ledger_survey import Survey
 from dds.runtime.logs import TOLD
 from dds.storage.addresses import LedgerAccess, parse_node_address
 from dds.transport.client import PeerClient
-from dds.wire.codec import Message, decode, encode
+from dds.wire.codec import decode, encode
 from dds.wire.ledger import AnyBody
 from dds.wire.ledger_api import (
     BLOCK_REPLY_BYTES_MAX,
@@ -85,23 +81,18 @@ from dds.wire.ledger_api import (
     SubmitRequest,
     TxOutcome,
     genesis_hash,
-    open_head,
 )
 from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
 
-READ_TIMEOUT_S: Final = 15.0
 SUBMIT_TIMEOUT_S: Final = 45.0
 BULK_TIMEOUT_S: Final = 120.0  # a block, the genesis
-SEND_ATTEMPTS_MAX: Final = 4
-SEND_PAUSE_S: Final = 0.25  # before the second attempt; doubled each time
+READ_HEDGE_S: Final = 0.75  # until the next host is asked too; a new connection at 200 ms round trip takes 0.6 s
+SUBMIT_HEDGE_S: Final = 4.0  # longer than a block takes on any engine
+BULK_HEDGE_S: Final = 15.0
 SENDERS_MAX: Final = 4096  # keys whose next nonce is remembered
-AWAY_HINT: Final = "does its host run? Reading content needs no ledger"
-NOT_FOUND: Final = 404
-BUSY_STATUSES: Final = (429, 503, 504)
 
 _told: Final = logging.getLogger(TOLD)
 
-Reply = TypeVar("Reply", bound=Message)
 T = TypeVar("T")
 
 
@@ -131,7 +122,7 @@ class LedgerEvent:
 async def open_ledger(
     address: str | LedgerAccess, *, network: str, key: SigningKey | None = None, journal: Path | None = None
 ) -> AsyncIterator[LedgerClient]:
-    """A client of the ledger whose host is `address`, "NODEID@host:port". `key` is only for TLS; anonymous where it is None.
+    """A client of the ledger at `address`: its hosts, or one "NODEID@host:port". `key` is only for TLS; None is anonymous.
 
     `journal`: a directory to remember in what is sent, so that a program that is cut off can be repeated (`repeat`).
 
@@ -145,30 +136,36 @@ async def open_ledger(
             yield client
         finally:
             client.close_journals()
+            await client.survey.stop()
 
 
 def ledger_at(address: str | LedgerAccess, peers: PeerClient, network: str) -> LedgerClient:
-    """The ledger whose host is "NODEID@host:port", over the connections of `peers`.
+    """The ledger at `address`, as in `open_ledger`, over the connections of `peers`.
 
     Raises:
         InputError: not an address.
     """
     access = LedgerAccess((address,)) if isinstance(address, str) else address
-    node_id, host, port = parse_node_address(access.hosts[0])
-    peers.learn(node_id, [(host, port)])
-    return LedgerClient(peers, node_id, network=network, genesis=access.genesis)
+    addresses: dict[NodeID, list[tuple[str, int]]] = {}
+    for node_id, host, port in map(parse_node_address, access.hosts or ("",)):
+        addresses.setdefault(node_id, []).append((host, port))
+    for node_id, known in addresses.items():
+        peers.learn(node_id, known)
+    return LedgerClient(peers, *addresses, network=network, genesis=access.genesis)
 
 
 class LedgerClient:
-    """One ledger at one pinned host. Methods raise RemoteError where the host cannot be had or does not keep to the rules."""
+    """One ledger at one or more pinned hosts.
 
-    def __init__(self, peers: PeerClient, host: NodeID, *, network: str, genesis: bytes | None = None) -> None:
+    Methods raise RemoteError if no host gives a valid answer, and LedgerFork if hosts disagree and none has a majority.
+    """
+
+    def __init__(self, peers: PeerClient, host: NodeID, *further: NodeID, network: str, genesis: bytes | None = None) -> None:
         """`genesis`: the genesis hash to insist on; else that of the first head that is seen."""
-        self.host, self.network = host, network
-        self._peers, self._genesis = peers, genesis
-        self._seen: Head | None = None  # the newest
-        self._believed: tuple[bytes, Head] | None = None  # the last head that was verified, as it came
-        self._height = 0  # no head that is asked for from now on may be older
+        self.network, self._peers = network, peers
+        self._heads = TrustedHeads((host, *further), network, genesis)
+        self._failover = Failover(peers, self._heads.hosts)
+        self.survey = Survey(peers, self._heads, self._failover)
         self._looked_height = 0  # of the newest head under which this program was shown entries
         self.upgrade = Upgrade()  # as of the last time that anything was signed
         self._names: tuple[str, ...] = (network,)  # what is signed for
@@ -177,6 +174,20 @@ class LedgerClient:
         self._senders: dict[bytes, AccountSender] = {}
         self.journal_dir: Path | None = None  # where what is sent is remembered
         self._journals: list[Journal] = []
+
+    @property
+    def host(self) -> NodeID:
+        """The host in use."""
+        return self._failover.order[0]
+
+    @property
+    def signers(self) -> frozenset[bytes]:
+        """The hosts whose signed heads are accepted."""
+        return frozenset(self._heads.trusted)
+
+    def trusts(self, signer: bytes, head: Head) -> bool:
+        """Whether a head that somebody else presents is of this ledger."""
+        return signer in self.signers and self._heads.genesis in (None, head.genesis_hash)
 
     # ---- transactions
 
@@ -244,7 +255,7 @@ class LedgerClient:
         Raises:
             UnsupportedVersion: it follows rules that this release does not know.
         """
-        if self._named_epoch is None or (self._seen is not None and self._seen.epoch > self._named_epoch):
+        if self._named_epoch is None or (self._heads.newest is not None and self._heads.newest.epoch > self._named_epoch):
             await self._ask_names((CHAIN, b""))
         return self._names
 
@@ -262,23 +273,32 @@ class LedgerClient:
 
     def _tell_coming(self, upgrade: Upgrade) -> None:
         """Once: until when this release will do."""
-        if upgrade.next_version > NEWEST and self.upgrade.next_version != upgrade.next_version and self._seen is not None:
-            date = date_text(self._seen.genesis_ms + upgrade.next_epoch * self._seen.epoch_ms)
+        if (
+            upgrade.next_version > NEWEST
+            and self.upgrade.next_version != upgrade.next_version
+            and self._heads.newest is not None
+        ):
+            date = date_text(self._heads.newest.genesis_ms + upgrade.next_epoch * self._heads.newest.epoch_ms)
             _told.warning("upgrade dds by %s: the ledger gets rules then that this version does not know", date)
 
     async def _send(self, raws: Sequence[bytes], *, again: bool = False) -> list[TxOutcome]:
         """`again`: they may have been sent before."""
-        tries = count(int(again))
+        sendings = int(again)
 
-        async def ask() -> SubmitReply:
-            request = SubmitRequest(list(raws), again=next(tries) > 0)
-            return await self._call("/v1/ledger/txs", request, SubmitReply, SUBMIT_REPLY_BYTES_MAX, SUBMIT_TIMEOUT_S)
+        async def send(link: HostLink) -> list[TxOutcome]:
+            nonlocal sendings
+            await self._require_current(link)  # a lagging host would deny a transaction that another has applied
+            sendings += 1
+            request = SubmitRequest(list(raws), again=sendings > 1)
+            reply = await link.call("/v1/ledger/txs", request, SubmitReply, SUBMIT_REPLY_BYTES_MAX, SUBMIT_TIMEOUT_S)
+            if len(reply.outcomes) != len(raws):
+                raise broken(link.host, f"{len(raws)} transactions have {len(reply.outcomes)} outcomes")
+            if sendings > 1 and not request.again and any(outcome.code for outcome in reply.outcomes):
+                return await send(link)  # it may have been overtaken by its own copy at another host
+            self._heads.note_height(link.host, max(outcome.height for outcome in reply.outcomes))
+            return reply.outcomes
 
-        reply = await _patiently(ask)
-        if len(reply.outcomes) != len(raws):
-            raise self._broken(f"{len(raws)} transactions have {len(reply.outcomes)} outcomes")
-        self._height = max(self._height, *(outcome.height for outcome in reply.outcomes))
-        return reply.outcomes
+        return await self._ask(send, SUBMIT_HEDGE_S)
 
     def _outcome(self, raw: bytes, outcome: TxOutcome) -> TxDone | LedgerRefused:
         if outcome.code:
@@ -314,31 +334,35 @@ class LedgerClient:
         return found
 
     async def _find(self, wanted: Sequence[tuple[Table[Any], bytes]], *, is_shown: bool = True) -> list[Any]:
-        keys = [table.key(identifier) for table, identifier in wanted]
-        oldest = self._height
-        request = EntriesRequest(keys)
-        reply = await _patiently(
-            lambda: self._call("/v1/ledger/entries", request, EntriesReply, ENTRIES_REPLY_BYTES_MAX, READ_TIMEOUT_S)
-        )
-        return self._checked(reply, wanted, oldest, is_shown=is_shown)
+        return (await self._entries(wanted, is_shown=is_shown))[0]
+
+    async def _entries(self, wanted: Sequence[tuple[Table[Any], bytes]], *, is_shown: bool) -> tuple[list[Any], EntriesReply]:
+        request = EntriesRequest([table.key(identifier) for table, identifier in wanted])
+
+        async def read(link: HostLink) -> tuple[list[Any], EntriesReply]:
+            floor = self._heads.floor
+            reply = await link.call("/v1/ledger/entries", request, EntriesReply, ENTRIES_REPLY_BYTES_MAX, READ_TIMEOUT_S)
+            return self._checked(link.host, reply, wanted, floor, is_shown=is_shown), reply
+
+        return await self._ask(read, READ_HEDGE_S)
 
     def _checked(
-        self, reply: EntriesReply, wanted: Sequence[tuple[Table[Any], bytes]], oldest: int, *, is_shown: bool = True
+        self, host: NodeID, reply: EntriesReply, wanted: Sequence[tuple[Table[Any], bytes]], floor: int, *, is_shown: bool
     ) -> list[Any]:
         """`is_shown`: whoever uses this client learns what the entries say."""
         keys = [table.key(identifier) for table, identifier in wanted]
-        head = self._believe(reply.head, oldest)
-        if is_shown:
-            self._looked_height = max(self._looked_height, head.height)
+        head = self._heads.accept(host, reply.head, floor)
         if not 0 < len(reply.entries) <= len(keys):
-            raise self._broken(f"{len(keys)} keys have {len(reply.entries)} entries")
+            raise broken(host, f"{len(keys)} keys have {len(reply.entries)} entries")
         values: list[Any] = []
         for (table, _), key, entry in zip(wanted, keys, reply.entries, strict=False):
             if not verify_proof(entry.proof, key, entry.value, head.root):
-                raise self._broken(f"the proof of entry {key.hex()[:16]} does not hold at height {head.height}")
+                raise broken(host, f"the proof of entry {key.hex()[:16]} does not hold at height {head.height}")
             values.append(None if entry.value is None else self._parse(entry.value, table.kind))
             if table is UPGRADE and values[-1] is not None:
                 require_known(values[-1].version)
+        if is_shown:
+            self._looked_height = max(self._looked_height, head.height)
         return values
 
     async def node_ids(self, numbers: Sequence[int]) -> list[NodeID]:
@@ -350,24 +374,16 @@ class LedgerClient:
 
     async def proven(self, wanted: Sequence[tuple[Table[Any], bytes]]) -> tuple[list[Any], bytes]:
         """A few entries under one head, and an EntriesReply's bytes that prove them to whoever trusts the same host."""
-        keys = [table.key(identifier) for table, identifier in wanted]
-        oldest = self._height
-        request = EntriesRequest(keys)
-        reply = await _patiently(
-            lambda: self._call("/v1/ledger/entries", request, EntriesReply, ENTRIES_REPLY_BYTES_MAX, READ_TIMEOUT_S)
-        )
-        values = self._checked(reply, wanted, oldest)
-        if len(values) < len(keys):
-            raise self._broken(f"{len(values)} of {len(keys)} entries")
+        values, reply = await self._entries(wanted, is_shown=True)
+        if len(values) < len(wanted):
+            raise broken(self.host, f"{len(values)} of {len(wanted)} entries")
         return values, encode(reply)
 
     # ---- the rest
 
     async def head(self) -> Head:
         """The last durable block, as its host signed it."""
-        oldest = self._height
-        raw = await _patiently(lambda: self._get("/v1/ledger/head", HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S))
-        return self._believe(raw, oldest)
+        return await self._ask(self._head_of, READ_HEDGE_S)
 
     async def events(
         self,
@@ -385,12 +401,14 @@ class LedgerClient:
         Fewer than `limit` need not mean the end; an empty list does.
         """
         request = EventsRequest(account, node, contract, segment, tx_id, after, min(limit, EVENTS_PER_QUERY_MAX))
-        reply = await _patiently(
-            lambda: self._call("/v1/ledger/events", request, EventsReply, EVENTS_REPLY_BYTES_MAX + KIB, READ_TIMEOUT_S)
-        )
-        rows = reply.events
+
+        async def read(link: HostLink) -> EventsReply:
+            await self._require_current(link)
+            return await link.call("/v1/ledger/events", request, EventsReply, EVENTS_REPLY_BYTES_MAX + KIB, READ_TIMEOUT_S)
+
+        rows = (await self._ask(read, READ_HEDGE_S)).events
         if any(row.seq <= before for before, row in zip((after, *(row.seq for row in rows)), rows, strict=False)):
-            raise self._broken("events that are out of order")
+            raise broken(self.host, "events that are out of order")
         return [LedgerEvent(row.seq, row.height, row.tx_id, row.tx_name, self._parse(row.event, Event)) for row in rows]
 
     async def all_events(self, **filters: Any) -> AsyncIterator[LedgerEvent]:
@@ -407,15 +425,15 @@ class LedgerClient:
         Raises:
             PeerRefused: there is no such block (404).
         """
-        raw = await _patiently(lambda: self._get(f"/v1/ledger/blocks/{height}", BLOCK_REPLY_BYTES_MAX, BULK_TIMEOUT_S))
+        raw = await self._get(f"/v1/ledger/blocks/{height}", BLOCK_REPLY_BYTES_MAX, BULK_TIMEOUT_S)
         return self._parse(raw, BlockReply, BLOCK_REPLY_BYTES_MAX)
 
     async def genesis(self) -> Genesis:
         """What the ledger began with; its hash is that of the heads."""
         await self.head()
-        raw = await _patiently(lambda: self._get("/v1/ledger/genesis", GENESIS_BYTES_MAX, BULK_TIMEOUT_S))
-        if genesis_hash(raw) != self._genesis:
-            raise self._broken("a genesis that is not the one of its heads")
+        raw = await self._get("/v1/ledger/genesis", GENESIS_BYTES_MAX, BULK_TIMEOUT_S)
+        if genesis_hash(raw) != self._heads.genesis:
+            raise broken(self.host, "a genesis that is not the one of its heads")
         return self._parse(raw, Genesis, GENESIS_BYTES_MAX)
 
     # ---- what the host keeps of the past
@@ -423,7 +441,7 @@ class LedgerClient:
     async def kept(self) -> KeptReply:
         """From where on there are blocks and events, and which checkpoints."""
         try:
-            raw = await _patiently(lambda: self._get("/v1/ledger/kept", KEPT_BYTES_MAX, READ_TIMEOUT_S))
+            raw = await self._get("/v1/ledger/kept", KEPT_BYTES_MAX, READ_TIMEOUT_S)
         except PeerRefused as error:
             if error.status != NOT_FOUND:
                 raise
@@ -437,7 +455,7 @@ class LedgerClient:
             PeerRefused: the host has no such checkpoint, or not any more (404).
         """
         path = f"/v1/ledger/checkpoints/{height}/{number}"
-        return await _patiently(lambda: self._get(path, PART_BYTES_MAX, BULK_TIMEOUT_S))
+        return await self._get(path, PART_BYTES_MAX, BULK_TIMEOUT_S)
 
     async def head_at(self, height: int) -> bytes:
         """The signed head of a block that the host keeps.
@@ -446,83 +464,49 @@ class LedgerClient:
             NotFoundError: it has none.
         """
         try:
-            raw = await _patiently(lambda: self._get(f"/v1/ledger/heads/{height}", HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S))
+            raw = await self._get(f"/v1/ledger/heads/{height}", HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S)
         except PeerRefused as error:
             if error.status != NOT_FOUND:
                 raise
             hint = "it has let the block go, or runs an earlier release"
             raise NotFoundError(f"the ledger's host has no head of block {height:,}", hint=hint) from None
         if self.past_head(raw).height != height:
-            raise self._broken(f"another head than that of block {height}")
+            raise broken(self.host, f"another head than that of block {height}")
         return raw
 
     def past_head(self, raw: bytes) -> Head:
-        """A head of this ledger that the pinned host has signed, of whatever height."""
-        head = self._opened(raw)
-        if self._genesis is not None and head.genesis_hash != self._genesis:
-            raise self._broken("another ledger's head: its genesis differs")
-        return head
-
-    # ---- believing
-
-    def _believe(self, raw: bytes, oldest: int) -> Head:
-        """A head that the pinned host has signed, of this ledger, not older than `oldest`."""
-        head = self._believed[1] if self._believed is not None and self._believed[0] == raw else self._opened(raw)
-        if self._genesis is None:
-            self._genesis = head.genesis_hash
-        if head.genesis_hash != self._genesis:
-            raise self._broken("another ledger's head: its genesis differs")
-        seen = self._seen
-        if head.height < oldest or (seen is not None and seen.height == head.height and seen.root != head.root):
-            raise self._broken(f"a ledger that went back: height {head.height} after {oldest}")
-        if seen is None or head.height > seen.height:
-            self._seen, self._height = head, max(self._height, head.height)
-        return head
-
-    def _opened(self, raw: bytes) -> Head:
-        try:
-            head, signer = open_head(raw, self.network)
-        except FormatError as error:
-            raise self._broken(f"a head that does not hold: {error.message}") from None
-        if signer != self.host:
-            raise self._broken("a head that another key signed")
-        self._believed = raw, head
-        return head
-
-    def _broken(self, problem: str) -> PeerProtocolError:
-        return PeerProtocolError(f"the ledger's host sent {problem}", peer=id_text(self.host))
+        """A head of this ledger that any trusted host has signed, of whatever height."""
+        return self._heads.open(self.host, raw, any_signer=True)
 
     def _parse(self, raw: bytes, kind: type[T], max_bytes: int = ENTRIES_REPLY_BYTES_MAX) -> T:
         try:
             return decode(raw, kind, max_bytes=max_bytes)
         except FormatError as error:
-            raise self._broken(error.message) from None
+            raise broken(self.host, error.message) from None
 
     # ---- asking
 
-    async def _call(self, path: str, message: Message, kind: type[Reply], max_bytes: int, timeout_s: float) -> Reply:
-        return await self._peers.call(self.host, path, message, kind, max_bytes=max_bytes, timeout_s=timeout_s)
+    async def _ask(self, request: Callable[[HostLink], Awaitable[T]], hedge_s: float) -> T:
+        self.survey.start_if_due()
+        await self.survey.settle_dispute()
+        try:
+            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+        except LedgerFork:
+            await self.survey.settle_dispute()
+            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+        finally:
+            self.survey.answered.set()
 
     async def _get(self, path: str, max_bytes: int, timeout_s: float) -> bytes:
-        return await self._peers.get(self.host, path, max_bytes=max_bytes, timeout_s=timeout_s)
+        hedge_s = BULK_HEDGE_S if timeout_s > READ_TIMEOUT_S else READ_HEDGE_S
+        return await self._ask(lambda link: link.get(path, max_bytes, timeout_s), hedge_s)
 
+    async def _head_of(self, link: HostLink) -> Head:
+        floor = self._heads.floor
+        return self._heads.accept(link.host, await link.signed_head(), floor)
 
-async def _patiently(ask: Callable[[], Awaitable[T]]) -> T:
-    """Ask again where the host was busy or away for a moment. Whatever is asked here may be asked twice."""
-    pause_s = SEND_PAUSE_S
-    for _ in range(SEND_ATTEMPTS_MAX - 1):
-        try:
-            return await ask()
-        except (PeerUnreachable, PeerTimeout, PeerRefused) as error:
-            if not _passes(error):
-                raise
-        await asyncio.sleep(pause_s)
-        pause_s *= 2
-    try:
-        return await ask()
-    except (PeerUnreachable, PeerTimeout) as error:
-        raise type(error)(f"the ledger {error.message}", peer=error.peer, hint=AWAY_HINT) from None
-
-
-def _passes(error: RemoteError) -> bool:
-    return not isinstance(error, PeerRefused) or error.status in BUSY_STATUSES
+    async def _require_current(self, link: HostLink) -> None:
+        """For answers that carry no head: the host must be of this ledger and not lag. Free unless the host is a new one."""
+        is_unchecked = self._heads.genesis is not None and link.host not in self._heads.latest
+        if is_unchecked or self._heads.may_lag(link.host):
+            await self._head_of(link)

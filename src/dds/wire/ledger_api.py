@@ -18,6 +18,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX
@@ -59,6 +60,14 @@ EntryKey = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 Number = Annotated[int, Meta(ge=0, le=AMOUNT_MAX)]
 Text = Annotated[str, Meta(max_length=MESSAGE_CHARS_MAX)]
 Name = Annotated[str, Meta(max_length=64)]
+
+IN_SYNC_QUERY: Final = "in_sync"  # ?in_sync: the client has other hosts, and prefers a refusal to old state
+
+
+class StaleHost(UnavailableError):
+    """The host is not following the ledger at present; another one may be."""
+
+    code = "stale-host"
 
 
 class Head(Message, frozen=True):

@@ -29,32 +29,30 @@ def verify_evidence(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="What 'dds explain NODE --evidence FILE' wrote.")],
     host: Annotated[
         str | None,
-        typer.Option("--host", metavar="NODEID", help="Whose signature FILE must have. [default: this home's ledger host]"),
+        typer.Option("--host", metavar="NODEID", help="Whose signature FILE must have. [default: this home's ledger hosts]"),
     ] = None,
 ) -> None:
     """Check offline that a slash followed from the ledger's rules. Ends with 5 where FILE does not prove that."""
     from dds.ledger.case import verify_case
     from dds.wire.case import CASE_BYTES_MAX, CASE_MAGIC
 
-    believed = parse_id(host, "host") if host else _own_host(session)
+    believed = {parse_id(host, "host")} if host else _own_hosts(session)
     try:
         with file.open("rb") as opened:
             raw = opened.read(len(CASE_MAGIC) + CASE_BYTES_MAX + 1)
     except OSError as error:
         raise InputError(f"{file} cannot be read: {error.strerror}") from None
-    show_verdict(session, verify_case(raw, {believed}))
+    show_verdict(session, verify_case(raw, believed))
 
 
-def _own_host(session: Session) -> bytes:
-    from dds.storage.home import parse_node_address
-
+def _own_hosts(session: Session) -> frozenset[bytes]:
     try:
-        address = session.open_home().client_config().ledger
+        signers = session.open_home().client_config().ledger_access.signers
     except ConfigError:
-        address = ""
-    if not address:
+        signers = frozenset()
+    if not signers:
         raise InputError("whose ledger is the evidence of?", hint="name its host: --host NODEID")
-    return parse_node_address(address)[0]
+    return signers
 
 
 def show_verdict(session: Session, verdict: Verdict) -> None:

@@ -121,7 +121,7 @@ async def _explain_slash(desk: Desk, what: str, archive: Path | None, epoch: int
         when = "" if epoch is None else f" in epoch {epoch:,}"
         raise NotFoundError(f"the ledger tells of no slash of {what}{when}", hint="name a node, a segment or a transaction")
     raw = await case_of(desk, heights[-1])
-    verdict = verify_case(raw, {desk.client.host})
+    verdict = verify_case(raw, desk.client.signers)
     if file is not None:
         write_atomic(file, raw)
     show_verdict(desk.session, verdict)

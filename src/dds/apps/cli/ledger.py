@@ -16,6 +16,7 @@ import typer
 
 from dds.apps.cli import ledger_host, ledger_past
 from dds.apps.cli.ledger_blocks import block_line, block_progress, blocks_to, copy_before, copy_of_file
+from dds.apps.cli.ledger_hosts import HostRow, host_rows, host_table, require_no_fork
 from dds.apps.cli.ledger_session import Desk, with_ledger
 from dds.apps.cli.ledger_text import duration_text, facts, table
 from dds.apps.cli.session import Session, command, command_hint, group
@@ -49,18 +50,20 @@ def status(
     session: Session,
     where: Annotated[bool, typer.Option("--where", help="Also where all the money is, checked as 'verify' does.")] = False,
 ) -> None:
-    """Show where the ledger stands: engine, height, epoch, root, and the supply of money."""
+    """Show where the ledger stands: engine, height, epoch, root, the supply of money, and each host."""
 
-    async def work(desk: Desk) -> tuple[Head, Chain, Upgrade, KeptReply, Replayed | None]:
+    async def work(desk: Desk) -> tuple[Head, Chain, Upgrade, KeptReply, list[HostRow], Replayed | None]:
         await desk.client.signed_networks()
         head, chain = await desk.client.head(), await desk.chain()
-        return head, chain, desk.client.upgrade, await desk.client.kept(), await _replay(desk) if where else None
+        hosts = await host_rows(desk.client, desk.home.client_config().ledger_access)
+        return head, chain, desk.client.upgrade, await desk.client.kept(), hosts, await _replay(desk) if where else None
 
-    head, chain, upgrade, kept, found = with_ledger(session, work)
+    head, chain, upgrade, kept, hosts, found = with_ledger(session, work)
     held = {} if found is None else {"held": found.held, "owed": found.owed, "holds": not found.problems}
-    lines = [describe(head, chain, upgrade)] + ([] if found is None else ["", held_table(found)])
+    lines = [describe(head, chain, upgrade), "", host_table(hosts)] + ([] if found is None else ["", held_table(found)])
     held |= {"first_height": kept.first_height, "checkpoints": [offer.height for offer in kept.checkpoints]}
-    session.result({**status_document(head, chain, upgrade), **held}, "\n".join(lines))
+    session.result({**status_document(head, chain, upgrade), **held, "hosts": hosts}, "\n".join(lines))
+    require_no_fork(hosts)
     if kept.first_height > 1:
         session.say(f"its host keeps blocks from {kept.first_height:,} on; an archive has more: dds ledger archive FILE")
     if found is None:

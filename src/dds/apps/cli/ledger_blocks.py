@@ -50,7 +50,7 @@ async def copy_of_file(desk: Desk, path: Path) -> Copy:
     """The ledger as a checkpoint has it that somebody kept.
 
     Raises:
-        FormatError, IntegrityError: it is damaged, another ledger's, or not signed by the host that is asked.
+        FormatError, IntegrityError: it is damaged, another ledger's, or not signed by a configured host.
         NotFoundError: the host has let the blocks after it go.
     """
     from dds.apps.cli.ledger_replay import Copy
@@ -60,7 +60,7 @@ async def copy_of_file(desk: Desk, path: Path) -> Copy:
     from dds.wire.ledger_checkpoint import HEAD_PART, INDEX_PART
 
     file = CheckpointFile(path)
-    genesis, head = believed(file, {bytes(desk.client.host)})
+    genesis, head = believed(file, desk.client.signers)
     desk.client.past_head(file.part(HEAD_PART))
     first = (await desk.client.kept()).first_height
     if head.height + 1 < first:

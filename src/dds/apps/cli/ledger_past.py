@@ -138,12 +138,11 @@ def _known_hosts(home: Home, made: LedgerHome) -> set[bytes]:
     Raises:
         InputError: it knows none.
     """
-    from dds.storage.home import parse_node_address
     from dds.storage.keyfile import load_key
 
     known: set[bytes] = set()
-    if home.config_file.exists() and (address := home.client_config().ledger):
-        known.add(bytes(parse_node_address(address)[0]))
+    if home.config_file.exists():
+        known |= home.client_config().ledger_access.signers
     if made.key_file.exists():
         known.add(load_key(made.key_file).public)
     if made.config_file.exists():
