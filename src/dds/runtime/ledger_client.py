@@ -1,7 +1,7 @@
 """A ledger seen from outside: transactions go in, proven entries and events come out.
 
-An entry is accepted when its proof leads to a head that ledger_heads.py accepts. Events and outcomes are a host's word; replaying
-the blocks checks them. ledger_failover.py chooses the host, ledger_survey.py compares hosts, ledger_sender.py assigns nonces.
+An entry is accepted when its proof leads to a head that ledger_heads.py accepts. Events and outcomes are a host's word; a
+replay checks them. ledger_failover.py chooses the host, ledger_survey.py compares hosts, ledger_sender.py assigns nonces.
 Sending the same transaction again, to any host, is safe: a nonce counts once. A program has one client for each ledger, so that
 its parts share requests and nonces; another program that uses the same key costs both of them a few attempts.
 

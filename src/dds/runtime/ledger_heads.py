@@ -1,6 +1,6 @@
 """Which signed heads a ledger client accepts. No I/O.
 
-A head is accepted if a configured host signed it, it has the pinned genesis, and it is no older than what the client has already
+A head is accepted if a configured host signed it, it has the pinned genesis, and it is no older than what the client has
 used. Two hosts that sign different roots for one height have forked: a majority of the configured hosts outvotes the others,
 and without a majority nothing is accepted.
 

@@ -14,6 +14,7 @@ import typer
 from dds import __version__
 from dds.apps.cli import exits
 from dds.apps.cli.checks import Check, Grade, exit_code_of
+from dds.apps.cli.ledger_hosts import check_ledger_hosts
 from dds.apps.cli.session import Session, command, printable, run_async
 from dds.apps.cli.version import LIBRARIES
 from dds.primitives.errors import DDSError
@@ -179,6 +180,8 @@ def check_network(home: Home) -> Iterator[Check]:
         yield _guarded("bootstrap", lambda: check_bootstrap(config))
     if config.dht_bootstrap or not config.lan:
         yield _guarded("dht", lambda: check_dht(config))
+    if config.ledger:
+        yield _guarded("hosts", lambda: check_ledger_hosts(config))
 
 
 def _guarded(name: str, check: Callable[[], Check]) -> Check:

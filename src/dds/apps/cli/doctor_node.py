@@ -15,6 +15,7 @@ from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.checks import OUTSIDE, SERVES, Check, Grade
+from dds.apps.cli.ledger_hosts import check_ledger_hosts
 from dds.apps.cli.node_standing import NodeStanding, read_standing
 from dds.apps.cli.requirements import Requirements, requirements_of
 from dds.apps.cli.session import Session, fields, run_async
@@ -155,7 +156,7 @@ def _ledger_checks(patient: Patient) -> tuple[Params | None, list[Check]]:
         return None, []
     try:
         found = run_async(_read_ledger(patient))
-        return found.params, found.checks
+        return found.params, found.checks + ([check_ledger_hosts(patient.config)] if patient.config.ledger_hosts else [])
     except DDSError as error:
         return None, [Check("ledger", "fail", f"it cannot be asked: {error.message}", error.hint or "does its host run?")]
 

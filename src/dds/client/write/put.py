@@ -44,6 +44,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.dates import date_text
+from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.block_file import BlockFile
 from dds.storage.catalog import Catalog, ContentNote, TierNote
 from dds.storage.source import BuiltTree, SourceOptions, build_dag, build_stream
@@ -129,7 +130,8 @@ class Put:
             InputError, SourceChangedError: about the source.
             NotEnoughNodes: fewer nodes than the geometry needs took their fragments; running it again resumes.
         """
-        manifest = await self._store(source, total_bytes, block_bytes, self._publish)
+        with surviving_outages():
+            manifest = await self._store(source, total_bytes, block_bytes, self._publish)
         await self.network.announce(manifest.content, self.manifest_holders)
         await asyncio.to_thread(self._remember, source, manifest)
         await self._announce_hooks()
@@ -142,7 +144,8 @@ class Put:
         Raises:
             CorruptError: a copy is damaged. Else as `run`.
         """
-        packed = await self._store(pack, None, block_bytes, self._finish_pack)
+        with surviving_outages():
+            packed = await self._store(pack, None, block_bytes, self._finish_pack)
         await self._announce_hooks()
         return packed
 

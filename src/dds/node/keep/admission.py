@@ -207,8 +207,10 @@ class Admission:
         """
         reply = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX)
         head, signer = open_head(reply.head, self._ledger.network)
-        if signer != self._ledger.host:
-            raise PaymentRequired("the ticket is not signed by this node's ledger")
+        if not self._ledger.trusts(signer, head):
+            raise PaymentRequired(
+                "the ticket is not signed by this node's ledger", hint="its ledger_hosts must list every host"
+            )
         return head, reply.entries
 
     def _check_age(self, head: Head, most_ms: int) -> None:
