@@ -5,7 +5,8 @@ from collections import Counter
 
 import pytest
 
-from dds.client.find.network import PEX_TIMEOUT_S, Network
+from dds.client.find.exchange import PEX_TIMEOUT_S
+from dds.client.find.network import Network
 from dds.primitives.errors import PeerTimeout, PeerUnreachable, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
@@ -23,6 +24,8 @@ class Nodes:
         self.needs_s, self.gone, self.asked = needs_s, gone, Counter()
 
     def learn(self, node, addresses) -> None: ...
+
+    def watch_unreachable(self, callback) -> None: ...
 
     async def get(self, node, path, *, max_bytes, timeout_s):
         self.asked[node] += 1

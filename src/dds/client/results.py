@@ -72,6 +72,7 @@ class PutResult:
     on_network: bool = True  # False: with ack "local", only this machine has it so far, and its daemon serves and sends it
     sent_by_ms: int | None = None  # Unix time at which the daemon sends it at the latest; None: it waits for no others
     link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
+    origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
 
 
 @dataclass(frozen=True, slots=True)

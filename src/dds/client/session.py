@@ -31,7 +31,7 @@ async def open_session(home: Home, region: str | None, grant: bytes) -> AsyncIte
         known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
         async with (
             open_purse(key, config, home, grant) as purse,
-            open_network(key, config, purse, remembered=known) as network,
+            open_network(key, config, purse, remembered=known, cache=home.known_nodes_file) as network,
         ):
             yield network, catalog
     finally:

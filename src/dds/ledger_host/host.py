@@ -24,7 +24,9 @@ from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.port import Engine
 from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis, genesis_bytes
+from dds.ledger.records import NUMBERS
 from dds.ledger_host.keeping import Keeper
+from dds.ledger_host.rendezvous import rendezvous_routes
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -98,7 +100,7 @@ class LedgerHost:
         self.server = PeerServer(
             key,
             network=genesis.network,
-            routes=self._routes(),
+            routes=[*self._routes(), *rendezvous_routes(genesis.network, self._is_registered)],
             limits=limits or ServerLimits(bodies_bytes_max=BODIES_BYTES_MAX),
         )
 
@@ -124,6 +126,9 @@ class LedgerHost:
             stack.push_async_callback(_end, keeping)
         self._ready = True
         return bound
+
+    async def _is_registered(self, node_id: bytes) -> bool:
+        return await self._run(self.replica.find, NUMBERS, node_id) is not None
 
     def _routes(self) -> list[Route]:
         return [

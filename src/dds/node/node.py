@@ -55,7 +55,9 @@ from dds.node.roles import (
     make_meter,
     make_own_losses,
     make_paying,
+    make_peer_cache,
     make_purse,
+    make_rendezvous,
 )
 from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import tagged_hash
@@ -157,11 +159,9 @@ def _check_config(config: NodeConfig, files: NodeHome) -> None:
     if config.memory_bytes_max < MEMORY_BYTES_MIN:
         raise ConfigError(f"memory_bytes_max is {config.memory_bytes_max}", hint=f"at least {MEMORY_BYTES_MIN}")
     try:
-        address = ipaddress.ip_address(config.host)
+        ipaddress.ip_address(config.host)
     except ValueError:
         raise ConfigError(f"host must be an IP address of this machine, not {config.host!r}") from None
-    if address.is_unspecified and not config.advertised:
-        raise ConfigError(f"a node bound to {config.host} must say where it is dialled", hint="set `advertised` in node.toml")
 
 
 async def _open_store(
@@ -205,7 +205,9 @@ class Node:
         purse = make_purse(config, files, key)
         self._client = PeerClient(key, network=config.network, bandwidth=bandwidth, distance=distance, payer=purse)
         self.peers = self._peer_host(seed)
-        self._reach = NodeReach(key, config, self.peers.table, self._client, self._ports, self._addresses_changed)
+        self._reach = NodeReach(
+            key, config, files.config_file, self.peers.table, self._client, self._ports, self._addresses_changed
+        )
         self.announcer = self._announcer(seed)
         repairs = Repairs(store, pool, self._requests_now, wall_clock_ms)
         context = NodeContext(
@@ -260,7 +262,9 @@ class Node:
             make_paying(context, purse, audits),
             self._reach,
             self.announcer,
+            make_peer_cache(context),
             self.peers,
+            make_rendezvous(context, audits),
             NodeOnLan(self.node_id, self.config, self._client, self.peers, context.port) if self.config.lan else None,
             *home,
             edge,
@@ -379,7 +383,7 @@ class Node:
                     group.create_task(supervise(name, job, on_failure=lambda name: failures.add(1, name)))
 
     def say_ready(self) -> None:
-        """From now on the node is found: state.json is there, /healthz says 200."""
+        """From now on the node is found: state.json is there, /healthz says that it is ready."""
         self._ready = True
         own, dht = format_address(self.config.host, self.config.port), format_address(self.dht.host, self.dht.port)
         state = NodeState(os.getpid(), id_text(self.node_id), own, dht, self._started_ms, self.config.roles)
@@ -396,19 +400,22 @@ class Node:
         if chosen != self.config:
             keep_ports(self.files.config_file, Ports(port, self.dht.port))
             self.config = chosen
-        self.addresses = self._reach.addresses(list(chosen.advertised) or [format_address(chosen.host, port)])
+        self.addresses = self._reach.addresses()
 
     def _addresses_changed(self) -> None:
-        """The router passes our port on now, or no longer: everybody is told."""
-        self._keep_ports(self.config.port)
-        self.peers.changed()
+        self.addresses = self._reach.addresses()
+        self.peers.moved()
         self.announcer.addresses_changed()
 
     # ---- what the node says of itself
 
     def health(self) -> dict[str, object]:
+        parts = {name: said for part in self._parts for name, said in part.health().items()}
+        is_ready = self._ready and self.dht.running
         return {
-            "ready": self._ready and self.dht.running,
+            "ok": is_ready and not parts["problems"],
+            "ready": is_ready,
+            "addresses": self.addresses,
             "node": id_text(self.node_id),
             "network": self.config.network,
             "version": __version__,
@@ -416,7 +423,7 @@ class Node:
             "peers": len(self.peers.table),
             "uptime_s": round(time.monotonic() - self._started_s, 1),
             "free_bytes": self.stats.free_bytes,
-            **{name: said for part in self._parts for name, said in part.health().items()},
+            **parts,
         }
 
     async def metrics_page(self) -> str:
@@ -438,7 +445,7 @@ class Node:
             capacity_bytes=config.capacity_bytes,
             price=0,
             software=f"dds/{__version__}",
-            dht=self._reach.dht_address(self.addresses),
+            dht=self._reach.dht_address(),
             iroh=self._reach.iroh,
             seq=0,  # seq and expires_ms are filled in when it is signed
             expires_ms=0,

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 from dds.node.context import NodeContext
 from dds.node.part import Part
+from dds.node.peers.cache import PeerCache
 from dds.node.peers.dialback import DialbackHost, DialbackParts
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
+from dds.storage import known_nodes
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
 from dds.storage.leaving_notes import LeavingFiles
@@ -69,12 +71,25 @@ def make_dialback(node: NodeContext) -> DialbackHost:
     return DialbackHost(parts)
 
 
+def make_peer_cache(node: NodeContext) -> PeerCache:
+    """A home's daemon shares the file with the home's commands."""
+    directory = node.files.root.parent if "origin" in node.config.roles else node.files.root
+    return PeerCache(node.peers, directory / known_nodes.FILE_NAME)
+
+
+def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None:
+    if audits is None:
+        return None
+    from dds.node.peers.rendezvous import Rendezvous
+
+    return Rendezvous(node.config, node.peers, node.client, audits.ledger)
+
+
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     """Of the home's own daemon: its origin, and all that it does for the home, that one too."""
     gateway = _make_gateway(node)
     if "origin" not in node.config.roles:
         return None, gateway
-    from dds.node.home.knowing import Knowing
     from dds.node.home.mending import Mending
     from dds.node.home.renewing import Renewing
     from dds.node.home.session import HomeSession
@@ -93,7 +108,6 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         mending,
         watching,
         Renewing(session, watching),
-        Knowing(node.peers, home.known_nodes_file),
         *gateway,
     ]
 

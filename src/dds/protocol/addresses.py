@@ -52,3 +52,13 @@ def dht_addresses(record: NodeRecord) -> list[Address]:
     named, port = parse_address(record.dht)
     hosts = dict.fromkeys([named, *(host for host, _ in dial_addresses(record))])
     return [(host, port) for host in hosts if not is_wildcard(host)]
+
+
+def is_private_daemon(record: NodeRecord) -> bool:
+    """Whether the node only works for its own home. Such a node is often behind NAT or switched off."""
+    return {"origin", "gateway"}.issuperset(record.roles)
+
+
+def is_public(host: str) -> bool:
+    address = parse_ip(host)
+    return address is not None and address.is_global

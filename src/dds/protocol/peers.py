@@ -19,7 +19,7 @@ States, by outcomes of real requests and of probes; nobody is declared dead on h
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
@@ -33,6 +33,7 @@ PEERS_MAX: Final = 4096
 UNPROVEN_PER_SOURCE_MAX: Final = 256
 UNPROVEN_FROM_DHT_MAX: Final = 1024
 REFRESH_MS_MIN: Final = 2_000  # a peer's record may change this often; faster changes are not looked at
+STALE_AFTER_MS: Final = 8 * 60_000  # records are renewed every 5 minutes and expire after 15
 SUSPECT_AFTER: Final = 2
 HEALTHY_AFTER: Final = 2
 LATENCY_WEIGHT: Final = 0.25  # of the newest sample in the moving average
@@ -84,6 +85,7 @@ class Peer:
     health: Health = Health.SUSPECT
     source: bytes = FROM_DHT
     pinned: bool = False
+    pinned_addresses: tuple[str, ...] = ()  # tried after those of its record: a DNS name outlives a record
     learned_ms: int = 0
     last_ok_ms: int | None = None
     failing_since_ms: int | None = None
@@ -96,6 +98,10 @@ class Peer:
     @property
     def proven(self) -> bool:
         return self.last_ok_ms is not None
+
+    @property
+    def answers(self) -> bool:
+        return self.proven and not self.failures
 
     @property
     def seq(self) -> int:
@@ -115,11 +121,13 @@ class PeerTable:
         self.network = network
         self.own_id = own_id
         self.policy = policy
+        self.address_changes = 0  # how often a record told of a new node or a move
         self._seed = seed
         self._peers: dict[NodeID, Peer] = {}
         self._unproven: dict[bytes, set[NodeID]] = {}
         self._worst: dict[bytes, NodeID] = {}  # per source, the unproven peer that would go first; absent: not known
         self._probes: list[tuple[int, NodeID]] = []
+        self._last_ok_ms = 0  # of any peer
 
     def __len__(self) -> int:
         return len(self._peers)
@@ -131,15 +139,21 @@ class PeerTable:
         return self._peers.get(node_id)
 
     def pin(self, node_id: NodeID, addresses: Iterable[str], now_ms: int) -> None:
-        """Keep a node (bootstrap, the ledger's list) whatever strangers send; never evicted, never forgotten."""
+        """Keep a node (bootstrap, or remembered) whatever strangers send; never evicted, never forgotten."""
         if node_id == self.own_id:
             return
         peer = self._peers.get(node_id)
         if peer is None:
-            peer = self._peers[node_id] = Peer(node_id, tuple(addresses), learned_ms=now_ms)
+            peer = self._peers[node_id] = Peer(node_id, (), learned_ms=now_ms)
             self._plan(peer, now_ms)
         self._count(peer, False)
-        peer.pinned = True
+        peer.pinned, peer.pinned_addresses = True, (*addresses, *peer.pinned_addresses)
+        peer.addresses = _addresses(peer)
+
+    def is_in_contact(self, node_id: NodeID) -> bool:
+        """Whether we know where the node is, and it is not failing."""
+        peer = self._peers.get(node_id)
+        return peer is not None and peer.failures < SUSPECT_AFTER
 
     def offer(self, raw: bytes, source: bytes, now_ms: int) -> Verdict:
         """Consider a signed node record that `source` sent (FROM_DHT, or the NodeID of the peer that told of it).
@@ -164,9 +178,14 @@ class PeerTable:
         if not is_signed(claim, NODE, self.network):
             return Verdict.FORGED
         if known is not None:
-            known.record, known.raw, known.addresses = claim.record, claim.raw, tuple(claim.record.addresses)
+            self.address_changes += known.record is None or known.record.addresses != claim.record.addresses
+            known.record, known.raw = claim.record, claim.raw
+            known.addresses = _addresses(known)
+            if known.failures:  # it has moved or is back
+                self._set_probe(known, min(known.next_probe_ms, now_ms + self.policy.retry_ms_min))
             return Verdict.REFRESHED
         self._insert(claim, source, priority, now_ms)
+        self.address_changes += 1
         return Verdict.ADDED
 
     def _insert(self, claim: Claim[NodeRecord], source: bytes, priority: bytes, now_ms: int) -> None:
@@ -184,11 +203,23 @@ class PeerTable:
         if peer is None:
             return None
         if ok:
+            self._after_own_outage(peer, now_ms)
             self._succeeded(peer, now_ms, latency_s)
         else:
             self._failed(peer, now_ms)
         self._plan(peer, now_ms)
         return peer.health
+
+    def _after_own_outage(self, peer: Peer, now_ms: int) -> None:
+        """Where several peers failed and none answered meanwhile, our own link was down: those failures are forgotten."""
+        last_ok_ms, self._last_ok_ms = self._last_ok_ms, now_ms
+        if now_ms - last_ok_ms < self.policy.offline_after_ms or not peer.failures:
+            return
+        failed = [each for each in self._peers.values() if each.failures and (each.failing_since_ms or 0) >= last_ok_ms]
+        if len(failed) > 1:
+            for each in failed:
+                each.health, each.failures, each.failing_since_ms = Health.SUSPECT, 0, None
+                self._plan(each, now_ms)
 
     def _succeeded(self, peer: Peer, now_ms: int, latency_s: float | None) -> None:
         never_failed = peer.failing_since_ms is None and peer.health is Health.SUSPECT
@@ -267,10 +298,15 @@ class PeerTable:
             self._set_probe(peer, now_ms + self.policy.retry_ms_max)
         return due
 
-    def probe_now(self, now_ms: int, limit: int) -> None:
+    def probe_now(self, now_ms: int, limit: int, only: Callable[[Peer], bool] = lambda peer: True) -> None:
         """Bring forward the probes of the best `limit` peers, offline ones too: we have just joined, or moved."""
-        for peer in sorted(self._peers.values(), key=_preference)[:limit]:
+        for peer in sorted(filter(only, self._peers.values()), key=_preference)[:limit]:
             self._set_probe(peer, now_ms)
+
+    def stalest(self, now_ms: int) -> NodeID | None:
+        """The peer whose renewed record is most overdue, if any is: the DHT is not delivering it."""
+        stale = [peer for peer in self._peers.values() if not peer.failures and 0 <= peer.seq < now_ms - STALE_AFTER_MS]
+        return min(stale, key=lambda peer: (not peer.proven, peer.seq)).node_id if stale else None
 
     def next_probe_ms(self) -> int | None:
         while self._probes:
@@ -344,6 +380,10 @@ class PeerTable:
         members.discard(peer.node_id)
         if not members:
             del self._unproven[peer.source]
+
+
+def _addresses(peer: Peer) -> tuple[str, ...]:
+    return tuple(dict.fromkeys([*(peer.record.addresses if peer.record else ()), *peer.pinned_addresses]))
 
 
 def _quota(source: bytes) -> int:

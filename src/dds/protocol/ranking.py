@@ -73,6 +73,11 @@ class NodeRanking:
         memory.pause_s = max(memory.pause_s, min(COOL_DOWN_WAITS * waited_s, COOL_DOWN_S_MAX))
         memory.avoid_until = now + memory.pause_s
 
+    def forgive(self) -> None:
+        """Our own link was down: failures say nothing about the nodes. Wrong bytes still do."""
+        for memory in self._nodes.values():
+            memory.success, memory.pause_s, memory.avoid_until = 1.0, 0.0, 0.0
+
     def lied(self, node: NodeID) -> None:
         """It sent wrong bytes: asked only when nobody else is left."""
         self._memory(node).lied = True

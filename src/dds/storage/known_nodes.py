@@ -1,6 +1,6 @@
 """Which nodes of its network a home knew lately, best first: `known-nodes` in the home, a list of their signed records.
 
-The home's daemon keeps it fresh (node/home/knowing.py), and every command begins with it. A memory, never an authority: each
+Commands and the home's daemon write it and begin with it; a node has one of its own. A memory, never an authority: each
 record is checked as if a stranger had sent it, and a home without the file finds its way by config.toml alone.
 """
 
@@ -14,6 +14,7 @@ from dds.primitives.errors import FormatError
 from dds.storage.fileops import write_atomic
 from dds.wire.codec import Message, decode, encode
 
+FILE_NAME: Final = "known-nodes"
 NODES_KEPT_MAX: Final = 64  # one that answers tells of the others
 FILE_BYTES_MAX: Final = 256 << 10
 FILE_VERSION: Final = 1

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import re
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from types import TracebackType
 from typing import Final, NamedTuple, Protocol, Self, TypeVar
@@ -108,6 +108,10 @@ class PeerClient:
 
     def known(self, node_id: NodeID) -> tuple[Address, ...]:
         return self._book.known(node_id)
+
+    def watch_unreachable(self, callback: Callable[[NodeID], None]) -> None:
+        """Call back when dialling a node fails or is overdue: its addresses may be stale."""
+        self._book.on_unreachable = callback
 
     def add_way(self, way_to: WayTo) -> None:
         """A second transport: for connections that no address of a node gives, and to nodes without any."""

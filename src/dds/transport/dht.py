@@ -51,6 +51,7 @@ CONCURRENT_PUTS_MAX = 32
 LISTENERS_MAX = 64
 GET_TIMEOUT_S = 10.0
 PUT_TIMEOUT_S = 10.0
+PING_TIMEOUT_S = 5.0
 STOP_TIMEOUT_S = 5.0
 EXIT_TIMEOUT_S = 1.0
 
@@ -123,7 +124,7 @@ class _Pending:
         self._done: asyncio.Future[bool] = self._loop.create_future()
         self.closed = False
 
-    def on_done(self, ok: bool, _nodes: object) -> None:
+    def on_done(self, ok: bool, _nodes: object = None) -> None:
         """On OpenDHT's thread."""
         if not self.closed:
             _call_soon(self._loop, self.resolve, bool(ok))
@@ -193,6 +194,7 @@ class DHTNode:
         self._gets = asyncio.Semaphore(CONCURRENT_GETS_MAX)
         self._puts = asyncio.Semaphore(CONCURRENT_PUTS_MAX)
         self._host, self._port = "", 0
+        self.is_isolated = False  # other nodes are known, and none answers: set by dht_contact.py
 
     @property
     def running(self) -> bool:
@@ -208,7 +210,7 @@ class DHTNode:
         return self._port
 
     async def start(self, host: str, port: int = 0, bootstrap: Sequence[tuple[str, int]] = ()) -> None:
-        """Bind exactly `host` (an IP address; port 0: any free one) and join through the bootstrap nodes, if any.
+        """Bind `host` (an IP address, "::" for dual stack; port 0: any free one) and join through the bootstrap nodes.
 
         Joining goes on in the background: a get or put waits for it, within its own timeout.
 
@@ -224,7 +226,8 @@ class DHTNode:
         if self._is_guest:
             _as_client(dht, config)
         runner = dht.DhtRunner()
-        runner.run(port=port, ipv4="" if is_v6 else host, ipv6=host if is_v6 else "", config=config)
+        ipv4 = "0.0.0.0" if host == "::" else "" if is_v6 else host  # noqa: S104 - all interfaces were asked for
+        runner.run(port=port, ipv4=ipv4, ipv6=host if is_v6 else "", config=config)
         for kind, lifetime in VALUE_LIFETIME.items():
             runner.registerType(dht.ValueType(int(kind), kind.name.lower(), lifetime))
         self._host, self._port = host, runner.getBound(socket.AF_INET6 if is_v6 else socket.AF_INET).getPort()
@@ -236,6 +239,20 @@ class DHTNode:
     def bootstrap(self, host: str, port: int) -> None:
         """Tell OpenDHT of one more node to join through; it keeps trying by itself."""
         self._require().bootstrap(host, str(port))
+
+    async def ping(self, ip: str, port: int) -> None:
+        """Contact a node, which joins us to its DHT. `ip` is no name: resolving one would block the event loop.
+
+        Raises:
+            UnavailableError: no answer, or this node is not running.
+        """
+        runner, operation = self._require(), _Pending()
+        if "%" not in ip and (self._host == "::" or (":" in ip) == (":" in self._host)):
+            with self._waiting(operation):
+                runner.ping(_opendht().SockAddr.resolve(ip, str(port))[0], operation.on_done)
+                if await operation.wait(PING_TIMEOUT_S):
+                    return
+        raise UnavailableError(f"no DHT node answers at {ip} port {port}")
 
     async def put(self, key: bytes, value: bytes, value_type: ValueType, *, timeout_s: float = PUT_TIMEOUT_S) -> bool:
         """Store `value` on the nodes next to `key` until the type's lifetime is over.
@@ -289,7 +306,7 @@ class DHTNode:
         """Call `callback` in the event loop with each value put under `key`, those already there first.
 
         A node listens to a fixed set of keys for its whole life (see Listener): LISTENERS_MAX counts cancelled ones too.
-        On a node bound to an IPv6 address OpenDHT 4.4 listens to nobody (it gives up where the IPv4 search is missing).
+        On a node bound to a single IPv6 address OpenDHT 4.4 listens to nobody (it gives up where the IPv4 search is missing).
 
         Raises:
             LimitError: more than LISTENERS_MAX.

@@ -27,6 +27,7 @@ Distance = Callable[[NodeID], float]  # seconds of a round trip to a node, added
 
 NEXT_ADDRESS_S: Final = 0.25  # without an answer: the next is tried as well (RFC 8305, section 5)
 TUNNEL_S: Final = 1.0  # the same before a tunnel: it costs more than an address that is only slow
+OVERDUE_S: Final = 2.0  # without a connection: the node may have moved, and callers often give up before the timeout
 CONNECTING_ROUND_TRIPS: Final = 2  # TCP's and TLS 1.3's handshakes
 _HOST_CHARS_MAX: Final = 253
 
@@ -37,6 +38,7 @@ class AddressBook:
     def __init__(self, limits: ClientLimits) -> None:
         self._limits = limits
         self.way_to: WayTo | None = None
+        self.on_unreachable: Callable[[NodeID], None] = lambda node: None  # its addresses may be stale
         self._addresses: dict[NodeID, tuple[Address, ...]] = {}
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
@@ -73,10 +75,17 @@ class Dialler:
             attempts.append(partial(self._reach, name, tunnel))
             pauses_s.append(TUNNEL_S)
         patience_s = self._patience_s + (TUNNEL_S if tunnel is not None else 0)  # a tunnel has as much time as an address
-        if not attempts:
-            raise OSError("no address of this node is known")
-        async with asyncio.timeout(patience_s):
-            return await first_of(attempts, pauses_s, Line.close)
+        overdue = asyncio.get_running_loop().call_later(OVERDUE_S, self._book.on_unreachable, node)
+        try:
+            if not attempts:
+                raise OSError("no address of this node is known")
+            async with asyncio.timeout(patience_s):
+                return await first_of(attempts, pauses_s, Line.close)
+        except OSError:
+            self._book.on_unreachable(node)
+            raise
+        finally:
+            overdue.cancel()
 
     async def _reach(self, name: str, address: Address) -> Line:
         """The node itself at an address: an IP address, or a host name that may stand for several."""

@@ -82,7 +82,7 @@ class Listener:
                     _log.warning("cannot accept connections: %s", error.strerror)
                     await asyncio.sleep(OUT_OF_FILES_PAUSE_S)
                 continue
-            connection = Connection(str(address[0]), lambda: None, loop.time())
+            connection = Connection(str(address[0]).removeprefix("::ffff:"), lambda: None, loop.time())
             if not self.table.admit(connection, loop.time()):
                 accepted.close()
                 continue
@@ -130,6 +130,8 @@ def _listen(family: int, kind: int, protocol: int, address: object) -> socket.so
     listening = socket.socket(family, kind, protocol)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:  # "::" is dual stack, whatever the system's default
+            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         listening.setblocking(False)
         listening.bind(address)  # type: ignore[arg-type]  # as getaddrinfo gave it for this family
         listening.listen(BACKLOG)

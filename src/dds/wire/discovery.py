@@ -39,6 +39,8 @@ from dds.primitives.units import N_MAX
 from dds.wire.codec import Message, check_version, decode, decode_versioned, encode
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed, record_name, sign
 
+NODE_PATH: Final = "/v1/node"  # GET: the node's record; PUT: the caller's, in exchange for it
+READY_PATH: Final = "/healthz?check=ready"  # 200 whenever the node serves, also while it reports problems
 RECORD_VERSION: Final = 2
 PAYLOAD_BYTES_MAX: Final = 1024
 SIGNED_RECORD_BYTES_MAX: Final = PAYLOAD_BYTES_MAX + ENVELOPE_BYTES_MAX

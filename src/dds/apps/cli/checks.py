@@ -9,8 +9,8 @@ from typing import Final, Literal
 from dds.apps.cli import exits
 
 Grade = Literal["ok", "warn", "fail"]
-SERVES, OUTSIDE = "serves", "outside"
-OF_OTHERS: Final = frozenset({SERVES, OUTSIDE})  # what fails here is a node that is not reached, no fault of this machine
+SERVES, OUTSIDE, PEERS = "serves", "outside", "peers"
+OF_OTHERS: Final = frozenset({SERVES, OUTSIDE, PEERS})  # these fail where nodes do not reach each other
 
 
 @dataclass(frozen=True, slots=True)

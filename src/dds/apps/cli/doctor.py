@@ -27,7 +27,6 @@ PYTHON_MIN: Final = (3, 11)
 RELEASED_UNIX_S: Final = 1_735_689_600  # 2025-01-01: a clock before it is wrong
 CLOCK_FAR_UNIX_S: Final = 4_102_444_800  # 2100-01-01
 DISK_FREE_BYTES_MIN: Final = GIB
-DHT_TIMEOUT_S: Final = 8.0
 LAN_TIMEOUT_S: Final = 5.0
 LAN_GRACE_S: Final = 1.0  # for others, once a first node has answered
 LAN_SHOWN_MAX: Final = 8
@@ -168,6 +167,8 @@ def check_node(session: Session, home: Home) -> Iterator[Check]:
 
 def check_network(home: Home) -> Iterator[Check]:
     """config.toml, then whom it names."""
+    from dds.apps.cli.doctor_network import examine_network
+
     try:
         config = home.client_config()
     except DDSError as error:
@@ -176,10 +177,10 @@ def check_network(home: Home) -> Iterator[Check]:
     yield Check("config", "ok", f"network {config.network}, {len(config.bootstrap)} bootstrap nodes")
     if config.lan:
         yield _guarded("lan", lambda: check_lan(config))
+    is_joined, checks = run_async(examine_network(home, config))
     if config.bootstrap or not config.lan:
-        yield _guarded("bootstrap", lambda: check_bootstrap(config))
-    if config.dht_bootstrap or not config.lan:
-        yield _guarded("dht", lambda: check_dht(config))
+        yield _guarded("bootstrap", lambda: check_bootstrap(config, is_joined=is_joined))
+    yield from checks
     if config.ledger:
         yield _guarded("hosts", lambda: check_ledger_hosts(config))
 
@@ -191,8 +192,8 @@ def _guarded(name: str, check: Callable[[], Check]) -> Check:
         return Check(name, "fail", error.message, error.hint or "")
 
 
-def check_bootstrap(config: ClientConfig) -> Check:
-    """Every bootstrap node is dialled, and must prove its NodeID."""
+def check_bootstrap(config: ClientConfig, *, is_joined: bool = False) -> Check:
+    """Every bootstrap node is dialled, and must prove its NodeID. `is_joined`: the home gets in, if only by others."""
     from dds.apps.cli.peer import health_of
     from dds.storage.home import parse_node_address
 
@@ -205,7 +206,7 @@ def check_bootstrap(config: ClientConfig) -> Check:
     if not bad:
         return Check("bootstrap", "ok", found)
     first = next(answer.message for answer in said if isinstance(answer, DDSError))
-    grade: Grade = "warn" if len(bad) < len(said) else "fail"
+    grade: Grade = "warn" if is_joined or len(bad) < len(said) else "fail"
     return Check("bootstrap", grade, f"{found}; {bad[0]}: {first}", "start them, or remove them from config.toml")
 
 
@@ -238,31 +239,3 @@ async def _look_on_lan(config: ClientConfig) -> tuple[list[str], list[str]]:
             return list(shown.values()), [shown[node] for node in lan.answered if node in shown]
         finally:
             await lan.stop()
-
-
-def check_dht(config: ClientConfig) -> Check:
-    """A value is put on the DHT, and another node must take it."""
-    if not config.dht_bootstrap:
-        return Check("dht", "fail", "no DHT bootstrap nodes", "add dht_bootstrap = [...] to config.toml")
-    took = run_async(_put_on_dht(config))
-    if took is None:
-        return Check("dht", "fail", f"no node took a value within {DHT_TIMEOUT_S:.0f} s", "is UDP blocked by a firewall?")
-    return Check("dht", "ok", f"a value was taken after {took:.2f} s")
-
-
-async def _put_on_dht(config: ClientConfig) -> float | None:
-    import os
-
-    from dds.storage.home import parse_host_port
-    from dds.transport.dht import KEY_BYTES, DHTNode, ValueType
-
-    hosts = [parse_host_port(text) for text in config.dht_bootstrap]
-    local = all(host.startswith("127.") for host, _ in hosts)
-    node = DHTNode(config.network, is_guest=True)
-    started = time.monotonic()
-    await node.start("127.0.0.1" if local else "0.0.0.0", 0, hosts)  # noqa: S104 - a client's own UDP socket
-    try:
-        taken = await node.put(os.urandom(KEY_BYTES), b"dds doctor", ValueType.NODE, timeout_s=DHT_TIMEOUT_S)
-        return time.monotonic() - started if taken else None
-    finally:
-        await node.stop()

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from dds.apps.cli.checks import OUTSIDE, SERVES, Check, Grade
+from dds.apps.cli.checks import OUTSIDE, PEERS, SERVES, Check, Grade
 from dds.apps.cli.ledger_hosts import check_ledger_hosts
 from dds.apps.cli.node_standing import NodeStanding, read_standing
 from dds.apps.cli.requirements import Requirements, requirements_of
@@ -80,9 +80,11 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
     least = requirements_of(params)
     yield from check_capacity(config, least)
     runs = bool(processes.find([files.root]))
-    yield from check_disk_of(files, config, _health(patient) if runs else None)
+    health = _health(patient) if runs else None
+    yield from check_disk_of(files, config, health)
     yield from check_ports(config, runs=runs)
     yield from ledger
+    yield from check_peers(health or {})
     if runs or must_run:
         yield from check_outside(patient, least, runs=runs)
     else:
@@ -184,8 +186,19 @@ def _health(patient: Patient) -> dict[str, object] | None:
     return None if isinstance(said, DDSError) else said
 
 
+def check_peers(health: dict[str, Any]) -> Iterator[Check]:
+    """What a running node reports of its connection to the network. An older release reports nothing."""
+    for problem in health.get("problems", ()):
+        yield Check(PEERS, "fail", problem["found"], problem["todo"], {"code": problem["code"]})
+    if health.get("problems") == []:
+        found = f"{health['peers_answering']} of {health['peers']} known nodes have answered"
+        yield Check(PEERS, "ok", found if health["peers"] else "it is the only node so far")
+
+
 def check_outside(patient: Patient, least: Requirements, *, runs: bool) -> Iterator[Check]:
     """How other nodes see this one: reachability, clock, speed, and how they rate it."""
+    from dds.protocol.addresses import is_loopback
+
     state = patient.files.read_state()
     if not runs or state is None:
         yield Check(SERVES, "fail", "it does not run" if not runs else "it does not serve yet", "dds node run")
@@ -197,8 +210,12 @@ def check_outside(patient: Patient, least: Requirements, *, runs: bool) -> Itera
         return
     yield Check(SERVES, "ok", f"at {state.address}, knows {reply.peers} nodes")
     rows = [observed(each, patient.names) for each in reply.observations]
-    yield from rows
-    yield from _outside_verdict(reply, rows)
+    if is_loopback(patient.config.host) and set(patient.config.roles) == {"origin"} and all(r.grade != "ok" for r in rows):
+        todo = "nothing, unless readers are to get `--ack local` content from it: then set `host` in node.toml"
+        yield Check(OUTSIDE, "warn", "this home's daemon listens on this machine only", todo)
+    else:
+        yield from rows
+        yield from _outside_verdict(reply, rows)
     yield from check_clock_skew([each.clock_skew_ms for each in reply.observations if each.reply is not None])
     yield from check_speed(reply, least)
 
@@ -224,7 +241,7 @@ def observed(seen: Observation, names: dict[str, str]) -> Check:
     reached = [address for address in seen.reply.seen if not address.problem]
     if not reached:
         problems = "; ".join(f"{each.address} {each.problem}" for each in seen.reply.seen) or "its record names no address"
-        todo = "open the port, or correct `advertised` in node.toml"
+        todo = "open the port, or correct `advertised`: dds node set --advertise"
         return Check(OUTSIDE, "warn", f"{head}not reachable: {problems}", todo, fields(seen))
     best = min(reached, key=lambda address: address.round_trip_us)
     speed = max(address.bytes_per_s for address in reached)
@@ -242,7 +259,7 @@ def _outside_verdict(reply: SelfTestReply, rows: list[Check]) -> Iterator[Check]
     if rows and not looked:
         yield Check(OUTSIDE, "fail", f"none of {len(rows)} nodes gave an answer", "is this machine connected?")
     if looked and all(address.problem for said in looked for address in said.seen):
-        todo = "open the port in the firewall or router, or correct `advertised` in node.toml"
+        todo = "open the port in the firewall or router, or correct `advertised`: dds node set --advertise"
         yield Check(OUTSIDE, "fail", f"none of the {len(looked)} nodes that looked could reach it", todo)
 
 

@@ -17,7 +17,7 @@ from dds.apps.cli.node_home import load
 from dds.apps.cli.session import Session, command_hint, parse_size
 from dds.apps.cli.stake import CapacityOption, TermOption
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives.errors import InputError
+from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -40,34 +40,52 @@ def set_node(
         typer.Option("--price", metavar="PRICE", help="What it asks, written as for 'dds stake ask'."),
     ] = None,
     term: TermOption = None,
+    advertise: Annotated[
+        list[str] | None,
+        typer.Option(metavar="HOST:PORT", help="Where others dial it; may be given again. 'auto': this machine's addresses."),
+    ] = None,
 ) -> None:
     """Change what this home's node does, offers and asks. What it holds stays, at the price that it was taken for."""
     from dds.runtime import processes
     from dds.storage.home import write_node_config
     from dds.storage.keyfile import load_or_create_key
 
-    if role is None and capacity is None and price is None and term is None:
-        raise InputError("nothing to change", hint="give --role, --capacity, --price or --term")
+    changes_offer = any(each is not None for each in (role, capacity, price, term))
+    if not changes_offer and not advertise:
+        raise InputError("nothing to change", hint="give --role, --capacity, --price, --term or --advertise")
     files, config = load(session)
     changed = replace(
         config,
         roles=cast("tuple[Role, ...]", tuple(dict.fromkeys(role))) if role else config.roles,
         capacity_bytes=config.capacity_bytes if capacity is None else parse_size(capacity),
+        advertised=_advertised(advertise) if advertise else config.advertised,
     )
     key = load_or_create_key(files.key_file, files.store_dir)
     node = None
-    if config.ledger:
+    if config.ledger and changes_offer:
         node = with_ledger(session, lambda desk: _on_ledger(desk, key, changed, price, term), node=config)
     if node is None and (price is not None or term is not None):
         raise InputError("it is on no ledger: nobody pays it, whatever it asks", hint=command_hint("node join", session))
     if changed != config:
         write_node_config(files.config_file, changed)
-    data = {"roles": changed.roles, "capacity_bytes": changed.capacity_bytes, "node": node}
+    data = {"roles": changed.roles, "capacity_bytes": changed.capacity_bytes, "node": node, "advertised": changed.advertised}
     session.result(data, f"{'+'.join(changed.roles)}, {human_bytes(changed.capacity_bytes)}")
-    if changed != config and processes.find([files.root]):
+    if advertise:
+        where = ", ".join(changed.advertised) or "this machine's addresses"
+        session.say(f"it advertises {where}; a running node tells its peers within seconds")
+    if replace(changed, advertised=config.advertised) != config and processes.find([files.root]):
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
         when = f"in {WITNESS_ENDS_EPOCHS} epochs: until then it is fined if it is silent as a witness" if late else "now"
         session.say(f"it runs as before until it is started again; do that {when}")
+
+
+def _advertised(given: list[str]) -> tuple[str, ...]:
+    from dds.node.peers.reach import checked_addresses
+
+    try:
+        return () if given == ["auto"] else tuple(checked_addresses(given))
+    except ConfigError as error:
+        raise InputError(error.message, hint=error.hint) from None
 
 
 async def _on_ledger(desk: Desk, key: SigningKey, config: NodeConfig, price: str | None, term: str | None) -> Node | None:

@@ -121,7 +121,7 @@ def _kept(health: dict[str, Any]) -> list[str]:
 
 def _to_know(health: dict[str, Any], session: Session) -> list[str]:
     """What its operator has said, or has yet to say."""
-    lines = []
+    lines = [f"{'problem':<10} {each['found']}; {each['todo']}" for each in health.get("problems", ())]
     if leaving := health.get("leaving"):
         how = command_hint("node leave --status", session)
         lines.append(f"{'leaving':<10} {leaving['left']:,} shares left; see {how}")

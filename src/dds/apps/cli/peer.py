@@ -11,6 +11,7 @@ from dds.primitives.errors import DDSError, PeerProtocolError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import KIB
 from dds.transport.client import PeerClient
+from dds.wire.discovery import READY_PATH
 
 HEALTH_BYTES_MAX: Final = 64 * KIB
 HEALTH_TIMEOUT_S: Final = 5.0
@@ -28,7 +29,7 @@ async def health(client: PeerClient, target: Target) -> dict[str, object]:
     node, host, port = target
     client.learn(node, [(host, port)])
     try:
-        raw = await client.get(node, "/healthz", max_bytes=HEALTH_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
+        raw = await client.get(node, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
         said = json.loads(raw)
     except ValueError:
         raise PeerProtocolError("its health is not JSON", peer=id_text(node)) from None

@@ -208,9 +208,12 @@ def _here_only(result: PutResult) -> list[str]:
     """Done, as far as its owner is concerned, and not on the network."""
     from dds.runtime.dates import date_text
 
+    readers = "readers get them while its daemon runs"
+    if not result.origin_reachable:
+        readers = "others can read them once they are sent: its daemon is not known to be reachable"
     when = "on its way now" if result.sent_by_ms is None else f"sent with others by {date_text(result.sent_by_ms)}"
     return [
-        f"{human_bytes(result.content_bytes)} are safe on this machine only, and readers get them while its daemon runs",
+        f"{human_bytes(result.content_bytes)} are safe on this machine only, and {readers}",
         f"not on the network yet: {when}; at once: dds daemon send",
     ]
 

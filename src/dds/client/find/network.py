@@ -1,8 +1,7 @@
 """A client's view of the network: connections, known nodes, what the DHT says, and how each node has behaved.
 
-Starts from the bootstrap list: a few of those nodes are asked for the signed records of all they know (one request each); the
-DHT is joined only when something must be looked up or announced. Nothing learned here is believed beyond being asked: records
-are signed by whom they are about, and bytes are checked by their hashes elsewhere.
+Nodes are learned by peer exchange (directory.py); the DHT is joined only when something must be looked up or announced. Nothing
+learned here is trusted: records are signed by the node they describe, and bytes are checked by their hashes elsewhere.
 """
 
 from __future__ import annotations
@@ -14,41 +13,37 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from functools import lru_cache, partial
 from itertools import chain, zip_longest
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from dds.client.find.announcing import put_holders_record, put_origin_record
+from dds.client.find.dht_guest import DhtGuest
+from dds.client.find.directory import Directory
 from dds.client.find.lan import LanPeers
 from dds.client.find.locate import Locator
 from dds.client.find.patience import may_pass
-from dds.client.find.questions import peers_of
 from dds.placement.draw import WEIGHT_MAX, Candidate
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, FormatError, UnavailableError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
-from dds.protocol.addresses import all_loopback as all_loopback
-from dds.protocol.addresses import dht_addresses
+from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.ranking import NodeRanking
-from dds.runtime.tasks import gather_all
 from dds.storage.addresses import LedgerAccess
 from dds.storage.clock import wall_clock_ms
-from dds.storage.home import ClientConfig, parse_host_port, parse_node_address
+from dds.storage.home import ClientConfig
 from dds.transport.client import Payer, PeerClient
 from dds.transport.dht import DHTNode
-from dds.transport.race import first_of
 from dds.wire.codec import Message, decode
 from dds.wire.discovery import (
     NODE,
     ContentProvider,
-    NodeRecord,
     SegmentProvider,
     is_current,
-    open_record,
     parse_address,
 )
 
@@ -60,16 +55,9 @@ log = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
-PEX_ASKED_MAX: Final = 3  # bootstrap nodes asked for their peers
-NEXT_RECENT_S: Final = 0.05  # then the next of those that answered lately is asked too; the first is the home's daemon
-RECORDS_CACHED_MAX: Final = 256  # checked ones: every node that is asked tells of the same others
-PEX_TIMEOUT_S: Final = 3.0
 NODES_KNOWN_MS: Final = 5 * 60_000  # then it is asked again who is there: what nodes say of themselves holds for 15 minutes
-PEX_LATE_TIMEOUT_S: Final = 10.0  # of those that were late: a network may be just starting, on a busy machine
-PEX_LATE_ROUNDS: Final = 2
+RECHECK_MS: Final = 15_000  # the least between exchanges that are caused by unreachable nodes
 LAN_WAIT_S: Final = 5.0  # for a first node of the LAN, where no bootstrap node is named
-NODES_MAX: Final = 4096
-DHT_WAYS_IN_MAX: Final = 8
 ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for announcements under way
 EDGE_ROLE: Final = "ecn"
 
@@ -114,24 +102,26 @@ class Network:
         purse: Purse | None = None,
         *,
         remembered: Sequence[bytes] = (),
+        cache: Path | None = None,
         clock_ms: Callable[[], int] = wall_clock_ms,
     ) -> None:
         """`dht`: a node that has joined already and stays joined; without it one is made at the first use. `purse`: what
-        `client` pays nodes with. `remembered`: signed records of nodes that answered lately, best first."""
+        `client` pays nodes with. `remembered`: signed records of nodes that answered lately, best first. `cache`: where
+        such records are saved for the next session."""
         self.key, self.name, self.client = key, config.network, client
         self.ranking = NodeRanking(self.is_near)
         self.edge_choice = EdgeChoice()
         self.purse = purse
         self.turn = 0  # spreads small reads over their copies
         self._config = config
-        self._nodes: dict[NodeID, NodeRecord] = {}
-        self._bootstrap: list[NodeID] = []
-        self._remembered, self._clock_ms = remembered, clock_ms
-        self._recent: dict[NodeID, NodeRecord] = {}  # what was remembered, also where it has expired
-        self.answered: set[NodeID] = set()  # who has told us of other nodes
+        self._directory = Directory(config, client, clock_ms)
+        self._nodes = self._directory.records
+        self._remembered, self._cache, self._clock_ms = remembered, cache, clock_ms
+        self._rechecking: asyncio.Task[None] | None = None
+        self._was_offline = False
         self._given_dht = dht
         self._lan: LanPeers | None = None
-        self._dht: asyncio.Task[DHTNode | None] | None = None
+        self._guest = DhtGuest(self.name, self._directory.dht_addresses)
         self._locator: Locator | None = None
         self._silent = 0
         self._refreshed_ms = self.now_ms()
@@ -165,14 +155,9 @@ class Network:
         if self._config.lan:
             self._lan = LanPeers(self.client, self.name, self._config.lan_host, lambda raw, _: self._learn(raw))
             self._lan.start()
-        for text in self._config.bootstrap:
-            node, host, port = parse_node_address(text)
-            self.client.learn(node, [(host, port)])
-            self._bootstrap.append(node)
-        for raw in self._remembered:
-            self._recall(raw)
-        if not (self._nodes and await self._is_still_there()):
-            await self.refresh()
+        self._directory.load(self._remembered)
+        await self.refresh()
+        self.client.watch_unreachable(self._recheck)
         if self._config.iroh:
             await self._start_link()
 
@@ -186,98 +171,66 @@ class Network:
         await self._link.start(self._config.host)
         self.client.add_way(self._link.way_to)
 
-    def _recall(self, raw: bytes) -> None:
-        """A node that answered lately. It is worth dialling where its record has expired, too: its key proves who it is."""
-        with contextlib.suppress(FormatError):
-            record = _node_record(raw, self.name)
-            node = NodeID(record.node_id)
-            self._recent[node] = record
-            self._keep(record)
-            if not self.client.known(node):
-                self.client.learn(node, [parse_address(address) for address in record.addresses])
-
-    async def _is_still_there(self) -> bool:
-        """Whether one of the first nodes that answered lately does so now. It is enough where records of others are current.
-        Where none does, they are not asked again."""
-        nodes = list(self._recent)[:PEX_ASKED_MAX]
-
-        async def ask(node: NodeID) -> None:
-            if not await self._exchange_peers(node):
-                raise UnavailableError("no answer")
-
-        with contextlib.suppress(UnavailableError):
-            if nodes:
-                await first_of([partial(ask, node) for node in nodes], [NEXT_RECENT_S] * len(nodes), lambda _: None)
-                return True
-        for node in nodes:
-            del self._recent[node]
-        return False
+    @property
+    def answered(self) -> set[NodeID]:
+        """The nodes that answered in the latest peer exchange."""
+        return set(self._directory.answered)
 
     async def keep_current(self) -> None:
         """Ask who is there, where that was long ago: a session may last for days. Where nobody answers, what is known stays."""
-        if self.now_ms() - self._refreshed_ms >= NODES_KNOWN_MS:
-            self._refreshed_ms = self.now_ms()
-            with contextlib.suppress(UnavailableError):
-                await self.refresh()
+        if self.now_ms() - self._refreshed_ms >= (RECHECK_MS if self._was_offline else NODES_KNOWN_MS):
+            await self._try_refresh()
+
+    def _recheck(self, _unreachable: NodeID) -> None:
+        """The node may have moved, or our own link may be down: an exchange tells."""
+        if self.now_ms() - self._refreshed_ms >= RECHECK_MS and (self._rechecking is None or self._rechecking.done()):
+            self._rechecking = asyncio.create_task(self._try_refresh())
+
+    async def _try_refresh(self) -> None:
+        with contextlib.suppress(UnavailableError):
+            await self.refresh()
 
     async def refresh(self) -> None:
-        """Ask those that answered lately and bootstrap nodes, in turn until PEX_ASKED_MAX have answered, whom they know. Where
-        nobody has, those that were only late are asked again, with more patience."""
-        waiting = list(dict.fromkeys([*list(self._recent)[:PEX_ASKED_MAX], *self._bootstrap]))
-        answered, late = 0, list[NodeID]()
-        while waiting and answered < PEX_ASKED_MAX:
-            batch, waiting = waiting[: PEX_ASKED_MAX - answered], waiting[PEX_ASKED_MAX - answered :]
-            answered += sum(await gather_all([self._exchange_peers(node, late=late) for node in batch]))
-        for _ in range(PEX_LATE_ROUNDS):
-            if answered or not late:
-                break
-            batch, late = late[:PEX_ASKED_MAX], late[PEX_ASKED_MAX:]
-            answered = sum(await gather_all([self._exchange_peers(node, PEX_LATE_TIMEOUT_S, late) for node in batch]))
+        """Ask known nodes, bootstrap nodes and, failing those, ledger hosts for current records.
+
+        Raises:
+            UnavailableError: no node answers.
+        """
+        self._refreshed_ms = self.now_ms()
+        answered = await self._directory.exchange()
+        self._refreshed_ms = self.now_ms()
+        if answered and self._was_offline:
+            self.ranking.forgive()
+            self._guest.contact.check_now()
+        self._was_offline = not answered
+        if answered and self._cache is not None:
+            self.in_background(self._directory.save(self._cache))
         if not answered and self._lan is not None and await self._lan.wait_for_first(LAN_WAIT_S):
             return
-        if not answered and self._lan is not None and not self._bootstrap:
+        if not answered and self._lan is not None and not self._config.bootstrap:
             raise UnavailableError(
                 f"no node of network {self.name!r} answers on the LAN",
                 hint="is one running there, with lan = true in its node.toml? `dds doctor`",
             )
-        if self._bootstrap and not answered:
+        if self._config.bootstrap and not answered:
             raise UnavailableError(
-                f"none of the {len(self._bootstrap)} bootstrap nodes of network {self.name!r} answers",
+                f"none of the {len(self._directory.bootstrap)} bootstrap nodes of network {self.name!r} answers, nor any other",
                 hint="is the network up? `dds devnet status`, `dds doctor`",
             )
 
-    async def _exchange_peers(self, node: NodeID, timeout_s: float = PEX_TIMEOUT_S, late: list[NodeID] | None = None) -> bool:
-        """Whether it answered. Who may yet do so is added to `late`."""
-        try:
-            records = await peers_of(self.client, node, timeout_s=timeout_s)
-        except DDSError as error:
-            log.info("bootstrap node %s does not answer: %s", id_text(node), error.message)
-            if late is not None and may_pass(error):
-                late.append(node)
-            return False
-        self.answered.add(node)
-        self.learn(records)
-        return True
-
     def _learn(self, raw: bytes) -> None:
-        with contextlib.suppress(FormatError):
-            self._keep(_node_record(raw, self.name))
-
-    def _keep(self, record: NodeRecord) -> None:
-        node = NodeID(record.node_id)
-        known = self._nodes.get(node)
-        fresh = known is None or record.seq > known.seq
-        if fresh and is_current(record, NODE, self.now_ms()) and (known or len(self._nodes) < NODES_MAX):
-            self._nodes[node] = record
-            self.client.learn(node, [parse_address(address) for address in record.addresses])
+        self.learn([raw])
 
     def learn(self, records: Sequence[bytes]) -> None:
         """Signed node records from elsewhere; what does not hold is passed over."""
-        for raw in records:
-            self._learn(raw)
+        self._directory.learn(records)
 
     async def stop(self) -> None:
         """Wait for announcements under way, but not for long; then leave the DHT."""
+        if self._rechecking is not None:
+            self._rechecking.cancel()
+            await asyncio.gather(self._rechecking, return_exceptions=True)
+        self._refreshed_ms = self.now_ms()  # no further one begins
         if self._announcing:
             _, late = await asyncio.wait(self._announcing, timeout=ANNOUNCING_ENDS_S)
             for task in late:
@@ -287,15 +240,12 @@ class Network:
             await self._link.stop()
         if self._lan is not None:
             await self._lan.stop()
-        if self._dht is not None:
-            dht = await self._dht
-            if dht is not None and dht is not self._given_dht:
-                await dht.stop()
+        await self._guest.stop()
 
     # -- who is there -----------------------------------------------------------------------------------------------------
 
     def known_nodes(self) -> list[NodeID]:
-        return list(dict.fromkeys([*self._nodes, *self._bootstrap]))
+        return list(dict.fromkeys([*self._nodes, *self._directory.bootstrap]))
 
     def candidates(self, class_name: str) -> list[Candidate]:
         """Nodes that keep this class for others and have room, weighted by it."""
@@ -374,31 +324,10 @@ class Network:
     # -- the DHT ----------------------------------------------------------------------------------------------------------
 
     async def dht(self) -> DHTNode | None:
-        """Our DHT node, joined at the first use; None where there is no way in."""
-        if self._dht is None:
-            self._dht = asyncio.create_task(self._join())
-        return await asyncio.shield(self._dht)
-
-    async def _join(self) -> DHTNode | None:
-        ways_in = self._dht_ways_in()
-        if self._given_dht is not None or not ways_in:
-            return self._given_dht
-        dht = DHTNode(self.name, is_guest=True)
-        try:
-            await dht.start("127.0.0.1" if all_loopback(ways_in) else "0.0.0.0", 0, ways_in)  # noqa: S104 - a DHT client must be reachable
-        except DDSError as error:
-            log.warning("the DHT cannot be joined: %s", error.message)
-            return None
-        return dht
-
-    def _dht_ways_in(self) -> list[tuple[str, int]]:
-        """The configured addresses, then those in verified records, nodes that answered first."""
-        answered = {*self.answered, *(self._lan.answered if self._lan is not None else ())}
-        ways_in = [parse_host_port(text) for text in self._config.dht_bootstrap]
-        ways_in += [way for node, record in self._nodes.items() if node in answered for way in dht_addresses(record)]
-        others = [way for record in self._nodes.values() for way in dht_addresses(record)]
-        ways_in += [way for way in others if all_loopback([way]) == all_loopback(ways_in)][:DHT_WAYS_IN_MAX]
-        return list(dict.fromkeys(ways_in))
+        """Our DHT node, joined at the first use; None while no other answers, as where UDP is blocked."""
+        if self._given_dht is not None:
+            return None if self._given_dht.is_isolated else self._given_dht
+        return await self._guest.node(min(self._directory.answered.values(), default=0.0))
 
     async def _ask_dht(self, question: Callable[[Locator], Awaitable[T]]) -> T | None:
         """What our DHT node finds; None where there is none, or it has just stopped."""
@@ -413,16 +342,17 @@ class Network:
             return None
 
     async def content_providers(self, content: CID) -> ContentProviders:
-        """Whom announcements name as holders of the content's manifest, by turns of each record, and as its origins."""
+        """Whom announcements name as holders of the content's manifest, by turns of each record, and as its origins.
+        Without the DHT, any known node may be a holder."""
         found = await self._ask_dht(lambda locator: locator.find_content(content, fresh=True))
         if found is None:
-            return ContentProviders([], [])
+            return ContentProviders([node for node, record in self._nodes.items() if not is_private_daemon(record)], [])
         own = [self._provider(record) for record in found.providers if record.kind == "manifest"]
         named = [[NodeID(holder) for holder in record.holders] for record in found.announces]
         by_turns = chain.from_iterable(zip_longest(*named, own))
         origins = sorted((record for record in found.providers if record.kind == "origin"), key=lambda record: -record.seq)
         for record in origins:  # each put's is somewhere else
-            self.client.learn(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
+            self._directory.dial_at(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
         holders = list(dict.fromkeys(node for node in by_turns if node is not None))
         return ContentProviders(holders, [NodeID(record.node_id) for record in origins])
 
@@ -436,7 +366,7 @@ class Network:
         node = NodeID(record.node_id)
         known = self._nodes.get(node)
         if not self.client.known(node) or (known is not None and known.seq < record.seq):
-            self.client.learn(node, [parse_address(address) for address in record.addresses])
+            self._directory.dial_at(node, [parse_address(address) for address in record.addresses])
         return node
 
     async def announce(self, content: CID, holders: Sequence[NodeID]) -> None:
@@ -459,8 +389,7 @@ class Network:
     def origin_host(self) -> str | None:
         """The address that this home serves its own puts from; None when it is one that others on this network can't dial."""
         host = self._config.host
-        ways_in = [parse_host_port(text) for text in self._config.dht_bootstrap]
-        return host if not all_loopback([(host, 0)]) or all_loopback(ways_in) else None
+        return host if not is_loopback(host) or self._directory.is_on_loopback() else None
 
     async def announce_origin(self, content: CID, address: str) -> None:
         """Say in the DHT that this home serves the blocks of `content` at `address`, for ORIGIN_LIFETIME_MS."""
@@ -475,21 +404,21 @@ class Network:
             await put_origin_record(dht, self.key, self.name, content, [address], is_over=True)
 
 
-@lru_cache(RECORDS_CACHED_MAX)
-def _node_record(raw: bytes, network: str) -> NodeRecord:
-    return open_record(raw, NODE, network)
-
-
 @asynccontextmanager
 async def open_network(
-    key: SigningKey, config: ClientConfig, purse: Purse | None = None, *, remembered: Sequence[bytes] = ()
+    key: SigningKey,
+    config: ClientConfig,
+    purse: Purse | None = None,
+    *,
+    remembered: Sequence[bytes] = (),
+    cache: Path | None = None,
 ) -> AsyncIterator[Network]:
-    """A started network; left cleanly whatever happens inside. Nodes that want to be paid are paid from `purse`. `remembered`:
-    as of a Network."""
+    """A started network; left cleanly whatever happens inside. Nodes that want to be paid are paid from `purse`. `remembered`,
+    `cache`: as of a Network."""
     known: list[Network] = []
     distance = (lambda node: known[0].distance_s(node)) if config.simulated_rtt_ms else None
     async with PeerClient(key, network=config.network, distance=distance, payer=purse) as client:
-        network = Network(key, config, client, purse=purse, remembered=remembered)
+        network = Network(key, config, client, purse=purse, remembered=remembered, cache=cache)
         if purse is not None:
             purse.start(client, network.ledger(config.ledger) if config.ledger else None)
         known.append(network)

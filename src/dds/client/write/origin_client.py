@@ -7,8 +7,10 @@ Decides how the daemon is found (state.json) and what its reports mean to a call
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
@@ -33,6 +35,7 @@ from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.storage.home import Home, parse_host_port
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
+from dds.wire.discovery import READY_PATH
 from dds.wire.origin import (
     DONE,
     FAILED,
@@ -132,7 +135,14 @@ class OriginClient:
             kept = self._decoded_kept(await self._ask(f"{_KEPT}/{kept.job.job}"))
         if kept.job.state == FAILED:
             self._check(kept.job)
-        return _kept_result(kept)
+        return replace(_kept_result(kept), origin_reachable=await self._is_reachable())
+
+    async def _is_reachable(self) -> bool:
+        """Whether the daemon has evidence that readers can reach it. The put has succeeded either way."""
+        try:
+            return json.loads(await self._ask(READY_PATH)).get("reachable") is True
+        except (DDSError, ValueError):
+            return False
 
     async def _hand_over(self, path: str, put: OriginPut) -> bytes:
         try:

@@ -10,12 +10,14 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 
-from dds.client.find.network import Network, all_loopback
+from dds.client.find.network import Network
 from dds.node.part import Part
+from dds.protocol.addresses import all_loopback
 from dds.runtime.ledger_client import LedgerClient
 from dds.storage.catalog import Catalog
 from dds.storage.clock import wall_clock_ms
-from dds.storage.home import ClientConfig, Home, NodeConfig, parse_host_port
+from dds.storage.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
+from dds.storage.known_nodes import load_known_nodes
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
@@ -81,9 +83,11 @@ class HomeSession(Part):
             await opened.enter_async_context(client)
             known = ClientConfig(config.network, config.bootstrap, config.dht_bootstrap)
             ways_in = [parse_host_port(text) for text in config.dht_bootstrap]
+            ways_in += [parse_node_address(text)[1:] for text in config.bootstrap]
             is_cut_off = all_loopback([(config.host, 0)]) and not all_loopback(ways_in)  # the node's: a command has its own
             dht = None if is_cut_off else self._dht
-            network = Network(self.identity, known, client, dht, clock_ms=self._clock_ms)
+            remembered = await asyncio.to_thread(load_known_nodes, self.home.known_nodes_file)
+            network = Network(self.identity, known, client, dht, remembered=remembered, clock_ms=self._clock_ms)
             await network.start()
             opened.push_async_callback(network.stop)
             self._stack.push_async_callback(opened.pop_all().aclose)

@@ -186,9 +186,10 @@ class NodeRoutes:
 
     # ---- the node itself
 
-    async def _get_health(self, _request: Request) -> Response:
+    async def _get_health(self, request: Request) -> Response:
         health = self._faces.health()
-        return Response(200 if health["ready"] else 503, json.dumps(health).encode(), "application/json")
+        is_ok = health["ready"] and (request.query().get("check") == "ready" or not health.get("problems"))
+        return Response(200 if is_ok else 503, json.dumps(health).encode(), "application/json")
 
     async def _get_metrics(self, _request: Request) -> Response:
         return Response(200, (await self._faces.metrics()).encode(), METRICS_TYPE)

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import msgspec
@@ -24,16 +25,27 @@ from dds.node.part import Part
 from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.primitives.keys import SigningKey
-from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_loopback
-from dds.protocol.peers import FROM_CALLER, FROM_DHT, Health, PeerTable, Verdict
+from dds.protocol.addresses import (
+    Address,
+    all_loopback,
+    dht_addresses,
+    dial_addresses,
+    is_loopback,
+    is_private_daemon,
+    is_public,
+)
+from dds.protocol.connectivity import Connectivity
+from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict
 from dds.storage.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
+from dds.transport.dht_contact import PINGED_MAX, DhtContact
 from dds.transport.routes import Request, Response, Route
 from dds.wire.api import PEERS_MAX as SHARED_PEERS_MAX
 from dds.wire.discovery import (
     NODE,
     NODE_BUCKETS,
     NODE_LIFETIME_MS,
+    NODE_PATH,
     SIGNED_RECORD_BYTES_MAX,
     NodeRecord,
     format_address,
@@ -53,9 +65,8 @@ FetchPeers = Callable[[NodeID], Awaitable[list[bytes]]]  # signed node records; 
 
 INBOX_MAX = 1024  # records from the DHT that wait to be looked at; more are dropped
 INBOX_BATCH = 32
-DHT_BOOTSTRAPS_MAX = 8
+JOIN_CONTACTS_MAX = 4  # known peers asked beside the bootstrap nodes
 INTRODUCTIONS_MAX = 64  # peers told directly that we joined or moved; the others hear it from them
-NODE_PATH = "/v1/node"
 
 
 @dataclass(frozen=True)
@@ -72,9 +83,10 @@ class PeerHostConfig:
     publish_gap_s: float = 3.0  # the least between two records, however often we change
     exchange_every_s: float = 120.0
     exchange_pause_s_max: float = 1200.0  # with every exchange that teaches nothing, the pause doubles up to this
+    gossip_every_s: float = 30.0  # exchanges while the DHT does not deliver records
     bootstrap_retry_s: float = 1.0
     request_timeout_s: float = 10.0
-    probes_at_once: int = 4
+    probes_at_once: int = 8
     inbox_pause_s: float = 0.05  # between batches of INBOX_BATCH records: bounds what a flood can cost
 
 
@@ -128,11 +140,15 @@ class PeerHost(Part):
         self._fetch_peers = fetch_peers
         self._describe = describe
         self._dht = dht
-        self._bootstrap = tuple(bootstrap)
+        self._bootstrap = tuple(peer for peer in bootstrap if peer.node_id != key.public)
         self._config = config
         self._clock_ms = clock_ms
         self._own: tuple[NodeRecord, bytes] | None = None
-        self._joined_through: set[Address] = set()
+        self._contact = None if dht is None else DhtContact(dht, self._dht_addresses, self.changed)
+        self._dialled_ms: int | None = None  # when a peer last reached us at our present addresses
+        self.registered: set[NodeID] = set()  # other nodes on the ledger; kept by rendezvous.py
+        self.has_moved = asyncio.Event()  # cleared by rendezvous.py
+        self.has_news = asyncio.Event()  # a peer is new, has moved or changed its state; cleared by cache.py
         self._inbox: asyncio.Queue[bytes] = asyncio.Queue(INBOX_MAX)
         self._changed = asyncio.Event()
         self._planned = asyncio.Event()
@@ -148,7 +164,34 @@ class PeerHost(Part):
             raise InputError("a node may push only its own record")
         if record.iroh or is_loopback(request.address) or not all_loopback(dial_addresses(record)):
             self.offer(request.body, FROM_CALLER)
+        if is_public(request.address) or not self._has_peers_beyond(request.address):
+            self._dialled_ms = self._clock_ms()
         return Response(body=self.own_record())
+
+    def _has_peers_beyond(self, host: str) -> bool:
+        """Whether the network is wider than the machine or private network that `host` is in."""
+        hosts = (parse_address(peer.addresses[0])[0] for peer in self.table if peer.addresses and (peer.proven or peer.pinned))
+        return any(not is_loopback(other) if is_loopback(host) else is_public(other) for other in hosts)
+
+    def health(self) -> Mapping[str, object]:
+        is_isolated = self._dht is not None and self._dht.is_isolated
+        needs_dht = self._describe is not None and not is_private_daemon(self._describe())
+        found = Connectivity(
+            has_bootstrap=bool(self._bootstrap),
+            peers=len(self.table),
+            failing=sum(peer.failures > 0 for peer in self.table),
+            answering=sum(peer.answers for peer in self.table),
+            registered=len(self.registered),
+            registered_known=sum(map(self.table.is_in_contact, self.registered)),
+            is_dht_isolated=is_isolated and needs_dht,
+        )
+        was_dialled = self._dialled_ms is not None and self._clock_ms() - self._dialled_ms < NODE_LIFETIME_MS
+        return {
+            "peers_answering": found.answering,
+            "dht_connected": self._contact is not None and self._contact.connected.is_set(),
+            "reachable": not is_isolated and (was_dialled or not self._has_peers_beyond("localhost")),
+            "problems": [asdict(problem) for problem in found.problems()],
+        }
 
     async def start(self) -> None:
         """Begin listening, publishing, probing and exchanging. Returns at once; see `wait_for_peers`."""
@@ -156,7 +199,8 @@ class PeerHost(Part):
         for peer in self._bootstrap:
             self.table.pin(peer.node_id, (format_address(peer.host, peer.port),), now_ms)
         loops: list[Coroutine[Any, Any, None]] = [self._read_inbox(), self._probe_loop(), self._exchange_loop()]
-        if self._dht is not None:
+        if self._dht is not None and self._contact is not None:
+            loops.append(self._contact.run())
             for bucket in range(NODE_BUCKETS):
                 self._dht.listen(node_place(self.table.network, bucket).key, self._on_value(bucket))
             if self._describe is not None:
@@ -179,17 +223,25 @@ class PeerHost(Part):
         health = self.table.outcome(node_id, ok, self._clock_ms(), latency_s)
         if health is not was:
             log.info("peer %s: %s -> %s", id_text(node_id), was, health)
+            self._on_news()
         self._planned.set()
         return health
 
     def offer(self, raw: bytes, source: NodeID | bytes) -> Verdict:
         """A signed node record from anywhere: the DHT, an exchange, a peer that dialled us."""
+        before = self.table.address_changes
         verdict = self.table.offer(raw, source, self._clock_ms())
         if verdict in (Verdict.ADDED, Verdict.REFRESHED):
             self._planned.set()
             self._learned.set()
-            self._join_dht(raw)
+            if self.table.address_changes != before:
+                self._on_news()
         return verdict
+
+    def _on_news(self) -> None:
+        self.has_news.set()
+        if self._contact is not None and not self._contact.connected.is_set():
+            self._contact.check_now()
 
     def own_record(self) -> bytes:
         """Our signed node record, at most a third of its life old.
@@ -218,6 +270,17 @@ class PeerHost(Part):
     def changed(self) -> None:
         """Our own description has changed: publish soon."""
         self._changed.set()
+
+    def moved(self) -> None:
+        """Our addresses have changed. Nobody can ask us for the new ones, so peers are told directly."""
+        now_ms = self._clock_ms()
+        self._renew(now_ms if self._own is None else max(now_ms, self._own[0].seq + REFRESH_MS_MIN))
+        self._dialled_ms = None
+        self.table.probe_now(now_ms, INTRODUCTIONS_MAX)
+        for event in (self._changed, self._planned, self.has_moved):
+            event.set()
+        if self._contact is not None:
+            self._contact.check_now()
 
     async def wait_for_peers(self, count: int, timeout_s: float) -> int:
         """Wait until the records of `count` peers worth dialling are known, or the time is over. How many there are."""
@@ -267,10 +330,10 @@ class PeerHost(Part):
             await asyncio.sleep(self._config.publish_gap_s)
             if ok or not len(self.table):  # the first node of a network has nobody to tell; OpenDHT keeps it for the next
                 retry_s = self._config.publish_gap_s
-                await _wait(self._changed, pause_s * _jitter())
+                await wait_for_event(self._changed, pause_s * _jitter())
                 pause_s = self._config.publish_every_s
             else:
-                await _wait(self._changed, retry_s * _jitter())
+                await wait_for_event(self._changed, retry_s * _jitter())
                 retry_s = min(retry_s * 2, self._config.publish_every_s)
 
     async def _probe_loop(self) -> None:
@@ -285,7 +348,7 @@ class PeerHost(Part):
                 self.table.expire(now_ms)
                 next_ms = self.table.next_probe_ms()
                 pause_s = 60.0 if next_ms is None else min(max(next_ms - self._clock_ms(), 0) / 1000, 60.0)
-                await _wait(self._planned, pause_s)
+                await wait_for_event(self._planned, pause_s)
 
     async def _probe_one(self, node_id: NodeID, slots: asyncio.Semaphore) -> None:
         try:
@@ -296,30 +359,53 @@ class PeerHost(Part):
             self.report(node_id, True, latency_s)
 
     async def _exchange_loop(self) -> None:
-        bootstrap = [peer.node_id for peer in self._bootstrap if peer.node_id != self._key.public]
-        await self._exchange_with(bootstrap)
-        pause_s = self._config.bootstrap_retry_s
-        while bootstrap and not any(peer.proven for peer in self.table):
-            await asyncio.sleep(pause_s * _jitter())
-            pause_s = min(pause_s * 2, self._config.exchange_every_s)
-            await self._exchange_with(bootstrap)
-        self.table.probe_now(self._clock_ms(), INTRODUCTIONS_MAX)
-        self._planned.set()
-        pause_s = self._config.exchange_every_s
+        await self._join()
+        config, pause_s, waited_s = self._config, self._config.exchange_every_s, 0.0
         while True:
-            await asyncio.sleep(pause_s * _jitter())
-            candidates = self.table.candidates(self._clock_ms())
-            learned = await self._exchange_with([secrets.choice(candidates).node_id] if candidates else bootstrap)
-            pause_s = self._config.exchange_every_s if learned else min(pause_s * 2, self._config.exchange_pause_s_max)
+            tick_s = min(config.gossip_every_s, config.exchange_every_s) * _jitter()
+            await asyncio.sleep(tick_s)
+            waited_s += tick_s
+            stalest = self.table.stalest(self._clock_ms())
+            if stalest is not None or waited_s >= pause_s or (self._dht is not None and self._dht.is_isolated):
+                peers = [stalest] if stalest is not None else self._sample(1) or [peer.node_id for peer in self._bootstrap]
+                learned = any(await asyncio.gather(*map(self._exchange_with, peers)))
+                pause_s = config.exchange_every_s if learned else min(pause_s * 2, config.exchange_pause_s_max)
+                waited_s = 0.0
 
-    async def _exchange_with(self, node_ids: Sequence[NodeID]) -> int:
-        """Ask these peers whom they know. How many of those were new."""
-        answers = await asyncio.gather(*(self._ask(node_id, self._fetch_peers) for node_id in node_ids))
-        learned = 0
-        for node_id, records in zip(node_ids, answers, strict=True):
-            if records is not None:
-                learned += sum(self.offer(raw, node_id) is Verdict.ADDED for raw in records[:SHARED_PEERS_MAX])
-                self.report(node_id, True)
+    async def _join(self) -> None:
+        """Ask the bootstrap nodes and some known peers until one answers, and introduce ourselves to those it names."""
+        introduced: set[NodeID] = set()
+
+        async def join_through(node_id: NodeID) -> bool:
+            if await self._exchange_with(node_id) is None:
+                return False
+            self.table.probe_now(self._clock_ms(), INTRODUCTIONS_MAX, lambda p: not p.proven and p.node_id not in introduced)
+            introduced.update(peer.node_id for peer in self.table)
+            return True
+
+        pause_s = self._config.bootstrap_retry_s
+        while True:
+            self._learned.clear()
+            contacts = {*(peer.node_id for peer in self._bootstrap), *self._sample(JOIN_CONTACTS_MAX)}
+            if any(await asyncio.gather(*map(join_through, contacts))):
+                return
+            await asyncio.sleep(self._config.bootstrap_retry_s * _jitter())
+            await wait_for_event(self._learned, pause_s - self._config.bootstrap_retry_s)
+            pause_s = min(pause_s * 2, self._config.exchange_every_s)
+
+    def _sample(self, count: int) -> list[NodeID]:
+        """Random peers, those that answer first."""
+        peers = self.table.candidates(self._clock_ms())
+        random.shuffle(peers)
+        return [peer.node_id for peer in sorted(peers, key=lambda peer: (not peer.answers, peer.failures))[:count]]
+
+    async def _exchange_with(self, node_id: NodeID) -> int | None:
+        """Ask a peer whom it knows. How many of those were new; None if it did not answer."""
+        records = await self._ask(node_id, self._fetch_peers)
+        if records is None:
+            return None
+        learned = sum(self.offer(raw, node_id) is Verdict.ADDED for raw in records[:SHARED_PEERS_MAX])
+        self.report(node_id, True)
         return learned
 
     async def _ask(self, node_id: NodeID, question: Callable[[NodeID], Awaitable[Any]]) -> Any:
@@ -334,14 +420,10 @@ class PeerHost(Part):
             log.warning("cannot ask peer %s: %s", id_text(node_id), error)
         return None
 
-    def _join_dht(self, raw: bytes) -> None:
-        """Verified records are the way into the DHT: it is never joined through an address that nobody signed."""
-        if self._dht is None or not self._dht.running or len(self._joined_through) >= DHT_BOOTSTRAPS_MAX:
-            return
-        for address in dht_addresses(parse_record(raw, NODE, self.table.network).record):
-            if address not in self._joined_through:
-                self._joined_through.add(address)
-                self._dht.bootstrap(*address)
+    def _dht_addresses(self) -> list[Address]:
+        """From verified records: the DHT is never joined through an address that nobody signed."""
+        records = [peer.record for peer in map(self.table.get, self._sample(PINGED_MAX)) if peer and peer.record]
+        return [address for record in records if not is_private_daemon(record) for address in dht_addresses(record)]
 
 
 def _jitter() -> float:
@@ -349,7 +431,7 @@ def _jitter() -> float:
     return 0.75 + secrets.randbelow(1024) / 2048
 
 
-async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()

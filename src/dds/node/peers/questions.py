@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import Final
 
 from dds.client.find.questions import peers_of
-from dds.node.peers.host import NODE_PATH, PeerHost
+from dds.node.peers.host import PeerHost
 from dds.primitives.errors import PeerRefused, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.peers import PeerTable
 from dds.transport.client import PeerClient
-from dds.wire.discovery import SIGNED_RECORD_BYTES_MAX, parse_address
+from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX, parse_address
 
 TIMEOUT_S: Final = 5.0
 

@@ -1,26 +1,54 @@
-"""How a node behind a router is reached: ports mapped at the router, an iroh endpoint beside them.
+"""Where a node is reached: its advertised or interface addresses, ports mapped at the router, an iroh endpoint beside them.
 
-Decides what of it runs, from the configuration, and what the node's record then says. The ways themselves are port_keeper.py
-and transport/iroh_link.py. A node with neither costs nothing here. Source: docs/spec/nat.md.
+Decides what the node's record says, and notices when that changes. Port mapping and iroh are port_keeper.py and
+transport/iroh_link.py. Source: docs/spec/discovery.md, "Addresses"; docs/spec/nat.md.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 from dds.node.part import Job, Part
+from dds.primitives.errors import ConfigError, DDSError, FormatError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
+from dds.protocol.addresses import is_wildcard
 from dds.protocol.peers import PeerTable
-from dds.storage.home import NodeConfig
+from dds.runtime.supervisor import next_beat
+from dds.storage.home import NodeConfig, load_node_config
 from dds.transport.client import PeerClient
+from dds.transport.interfaces import interface_addresses
 from dds.wire.discovery import ADDRESSES_MAX, format_address, parse_address
 
 if TYPE_CHECKING:
     from dds.node.peers.port_keeper import Mapped
     from dds.transport.iroh_link import IrohLink
+
+log = logging.getLogger("dds.peers")
+
+WATCH_EVERY_S: Final = 5.0
+
+
+def checked_addresses(advertised: Sequence[str]) -> list[str]:
+    """`advertised` as a record carries it.
+
+    Raises:
+        ConfigError: nobody could dial one of them, or there are too many.
+    """
+    hint = "advertise HOST:PORT as other machines dial it, an IPv6 address in brackets"
+    try:
+        addresses = [parse_address(text.lower()) for text in advertised]
+    except FormatError as error:
+        raise ConfigError(error.message, hint=hint) from None
+    if any(is_wildcard(host) for host, _ in addresses):
+        raise ConfigError("a wildcard address cannot be advertised", hint=hint)
+    if len(addresses) > ADDRESSES_MAX:
+        raise ConfigError(f"a node advertises at most {ADDRESSES_MAX} addresses, not {len(addresses)}")
+    return [format_address(*address) for address in addresses]
 
 
 class NodeReach(Part):
@@ -30,6 +58,7 @@ class NodeReach(Part):
         self,
         key: SigningKey,
         config: NodeConfig,
+        config_file: Path,
         table: PeerTable,
         client: PeerClient,
         ports: Callable[[], tuple[int, int]],
@@ -42,6 +71,9 @@ class NodeReach(Part):
         """
         self._key, self._config, self._table, self._changed = key, config, table, changed
         self._client, self._ports = client, ports
+        self._config_file, self._config_ns = config_file, _modified_ns(config_file)
+        self._advertised = checked_addresses(config.advertised)
+        self._hosts = self._interfaces() or [_own_address(config.host)]
         self._outer: list[str] = []  # addresses at the router
         self._outer_dht: list[str] = []
         self._link = self._make_link() if config.iroh else None
@@ -73,31 +105,60 @@ class NodeReach(Part):
 
     def jobs(self) -> Mapping[str, Job]:
         if self._config.nat == "off":
-            return {}
+            return {"addresses": self._watch}
         from dds.node.peers.port_keeper import Port, PortKeeper, default_routers
 
         port, dht_port = self._ports()
         ports = (Port("TCP", port), Port("UDP", dht_port))
-        return {"ports": lambda: PortKeeper(ports, self._mapped, default_routers()).run()}
+        return {"addresses": self._watch, "ports": lambda: PortKeeper(ports, self._mapped, default_routers()).run()}
+
+    async def _watch(self) -> None:
+        while True:
+            await next_beat(WATCH_EVERY_S)
+            self.check_addresses()
+
+    def check_addresses(self) -> None:
+        """Follow `advertised` in node.toml and the interfaces. While the machine is offline its last addresses stay."""
+        before = self.addresses()
+        if (modified_ns := _modified_ns(self._config_file)) != self._config_ns:
+            self._config_ns = modified_ns
+            try:
+                self._advertised = checked_addresses(load_node_config(self._config_file).advertised)
+            except DDSError as error:
+                log.warning("the changed node.toml is ignored: %s", error.message)
+        self._hosts = self._interfaces() or self._hosts
+        if self.addresses() != before:
+            log.info("this node is now at %s", ", ".join(self.addresses()))
+            self._changed()
+
+    def _interfaces(self) -> list[str]:
+        return interface_addresses(self._config.host) if is_wildcard(self._config.host) and not self._advertised else []
 
     def _mapped(self, mapped: list[Mapped]) -> None:
         self._outer = [format_address(each.host, each.external_port) for each in mapped if each.port.protocol == "TCP"]
         self._outer_dht = [format_address(each.host, each.external_port) for each in mapped if each.port.protocol == "UDP"]
         self._changed()
 
-    def addresses(self, own: list[str]) -> list[str]:
-        """What others dial, best first: what the operator wrote, then the router's."""
-        return list(dict.fromkeys([*self._outer, *own]))[:ADDRESSES_MAX] if not self._config.advertised else own
+    def addresses(self) -> list[str]:
+        """What others dial, best first: what the operator wrote, or else the router's address and this machine's."""
+        own = [format_address(host, self._ports()[0]) for host in self._hosts]
+        return self._advertised or list(dict.fromkeys([*self._outer, *own]))[:ADDRESSES_MAX]
 
-    def dht_address(self, addresses: list[str]) -> str:
-        """Where others reach the DHT port of a node that is dialled at `addresses`."""
-        if self._outer_dht and not self._config.advertised:
+    def dht_address(self) -> str:
+        if self._outer_dht and not self._advertised:
             return self._outer_dht[0]
-        return format_address(parse_address(addresses[0])[0], self._ports()[1]) if addresses else ""
+        return format_address(parse_address(self.addresses()[0])[0], self._ports()[1])
 
     @property
     def iroh(self) -> list[str]:
         return [] if self._link is None else self._link.addresses[:ADDRESSES_MAX]
+
+
+def _modified_ns(path: Path) -> int | None:
+    try:
+        return path.stat().st_mtime_ns
+    except OSError:
+        return None
 
 
 def _own_address(host: str) -> str:

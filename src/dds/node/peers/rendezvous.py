@@ -1,0 +1,62 @@
+"""A paid node leaves its record with the ledger hosts, and asks them for registered nodes that it is not in contact with.
+
+Source: docs/spec/discovery.md, "The ledger as a rendezvous".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from dds.client.find.questions import peers_of
+from dds.node.part import Job, Part
+from dds.node.peers.host import PeerHost, wait_for_event
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, id_text
+from dds.runtime.ledger_client import LedgerClient
+from dds.runtime.registered_nodes import registered_nodes
+from dds.storage.home import NodeConfig, parse_node_address
+from dds.transport.client import PeerClient
+from dds.wire.discovery import NODE_PATH
+
+log = logging.getLogger("dds.peers")
+
+PAUSE_S_MIN: Final = 5.0  # after a start, when the node may be about to register; then it doubles
+PAUSE_S_MAX: Final = 300.0
+TIMEOUT_S: Final = 10.0
+
+
+class Rendezvous(Part):
+    def __init__(self, config: NodeConfig, peers: PeerHost, client: PeerClient, ledger: LedgerClient) -> None:
+        self._peers, self._client, self._ledger = peers, client, ledger
+        self._hosts = [parse_node_address(text) for text in config.ledger_access.hosts]
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"rendezvous": self._run}
+
+    async def _run(self) -> None:
+        pause_s, moved = PAUSE_S_MIN, self._peers.has_moved
+        while True:
+            moved.clear()
+            try:
+                others = set(await registered_nodes(self._ledger)) - {self._peers.table.own_id}
+            except DDSError as error:
+                log.debug("the registered nodes cannot be read: %s", error.message)
+            else:
+                await asyncio.gather(*(self._visit(*host, others) for host in self._hosts))
+                self._peers.registered = others
+            await wait_for_event(moved, pause_s)
+            pause_s = PAUSE_S_MIN if moved.is_set() else min(2 * pause_s, PAUSE_S_MAX)
+
+    async def _visit(self, host: NodeID, name: str, port: int, others: set[NodeID]) -> None:
+        if not self._client.known(host):
+            self._client.learn(host, [(name, port)])
+        try:
+            if not all(map(self._peers.table.is_in_contact, others)):
+                for raw in await peers_of(self._client, host, timeout_s=TIMEOUT_S):
+                    self._peers.offer(raw, host)
+            await self._client.put(host, NODE_PATH, self._peers.own_record(), timeout_s=TIMEOUT_S)
+        except DDSError as error:  # it is down or of an older release, or we are not registered yet
+            log.debug("ledger host %s does not take our record: %s", id_text(host), error.message)
