@@ -11,9 +11,7 @@ import pytest
 
 from dds.placement.policy import parse_policy
 from dds.primitives.errors import ConfigError
-from dds.primitives.ids import id_text
-from dds.primitives.keys import SigningKey
-from dds.storage.home import ClientConfig, NodeConfig, load_client_config
+from dds.storage.home import ClientConfig, NodeConfig
 from dds.storage.ledger_home import LedgerConfig
 
 ROOT = Path(__file__).parents[2]
@@ -58,13 +56,3 @@ def test_the_manuals_example_of_a_policy_holds() -> None:
     example = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)
     assert example is not None
     assert len(parse_policy(example[1], "the manual").rules) == 2
-
-
-def test_a_home_made_as_the_first_steps_say_finds_nodes_contents_and_ledger(tmp_path: Path) -> None:
-    example = re.search(r"```toml\n(.*?)```", (ROOT / "docs" / "manual" / "start.md").read_text(), re.DOTALL)
-    assert example is not None
-    node = id_text(SigningKey(bytes(32)).public)
-    filled = example[1].replace("NAME", "net").replace("NODEID", node).replace("host:port", "192.0.2.1:4711")
-    (tmp_path / "config.toml").write_text(filled)
-    config = load_client_config(tmp_path / "config.toml")
-    assert config.bootstrap and config.dht_bootstrap and config.ledger

@@ -126,7 +126,7 @@ async def test_what_is_stored_already_is_sealed_where_it_lies_once_and_within_th
 
 
 async def test_nothing_is_stored_where_nobody_would_seal_it(tmp_path: Path) -> None:
-    async with creator(tmp_path, 1, rules=5) as (paid, client, source):
+    async with creator(tmp_path, 3, rules=5) as (paid, client, source):
         with pytest.raises(InputError, match="follows rules 5"):
             await client.put(source, SEALED)
         connect(paid, ledger="")

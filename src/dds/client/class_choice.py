@@ -7,6 +7,7 @@ decide by which rules (placement/policy.py, storage/policy_file.py). Source: doc
 from __future__ import annotations
 
 import asyncio
+import io
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -16,10 +17,13 @@ from typing import BinaryIO, Final
 from dds.client.pay.offers import Offer
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
-from dds.erasure.geometry import Geometry, class_geometry, loss_probability
+from dds.erasure.geometry import SMALL_CLASS, STANDARD, Geometry, class_geometry, loss_probability
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
-from dds.primitives.errors import InputError
+from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
+from dds.placement.sizing import NODES_MIN, default_geometry, width_of
+from dds.primitives.errors import InputError, NotEnoughNodes
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
+from dds.storage.policy_file import is_built_in
 from dds.storage.source import SourceOptions, measure_dag
 from dds.storage.source_facts import STREAM, look_at
 
@@ -36,11 +40,12 @@ class Choice:
     decision: Decision | None
     where: str  # the rule file, or who chose
     said: tuple[str, ...] = ()  # of the source: what its content will not have
+    sized: str = ""  # what it survives, where the network's size chose the geometry
 
     @property
     def notes(self) -> list[str]:
         """What a put's result says of both."""
-        return [*([] if self.note is None else [self.note]), *self.said]
+        return [*filter(None, (self.note, self.sized)), *self.said]
 
     @property
     def note(self) -> str | None:
@@ -49,6 +54,12 @@ class Choice:
         if chosen is None or (chosen.class_name == FALLBACK_CLASS and not chosen.refused_class):
             return None
         return f"class {chosen.class_name} by rule {chosen.rule} ({chosen.label or 'no label'}) of {self.where}: {chosen.why}"
+
+    @property
+    def is_default(self) -> bool:
+        """Whether the creator named no class, neither for this put nor in a rule of their own."""
+        chosen = self.decision
+        return chosen is not None and chosen.class_name == FALLBACK_CLASS and (not chosen.rule or is_built_in(chosen.label))
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +124,47 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
     return Choice(chosen, facts, decision, policy.where, tuple(said))
 
 
+async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int) -> Choice:
+    """The choice on a network that has registered so many nodes of its class's role. Only the default is ever changed.
+
+    Raises:
+        NotEnoughNodes: the class does not fit, or no default does.
+    """
+    options = choice.options
+    geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
+    width = geometry.n if nodes >= geometry.n else await _width(source, choice, geometry)
+    if nodes >= (width or (geometry.n if choice.is_default else geometry.m + 1)):
+        return choice
+    small = default_geometry(nodes) if choice.is_default else None
+    if small is None:
+        what, needed = (
+            ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
+        )
+        advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "name no class to get the best that fits"
+        raise NotEnoughNodes(
+            f"{what} needs {needed} {role} nodes, and the network has {nodes}",
+            hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
+            needed=needed,
+            known=nodes,
+            role=role,
+        )
+    sized = (
+        f"class {SMALL_CLASS} ({small}) survives the loss of any {small.m} nodes; the network has {nodes} of the {STANDARD.n} "
+        "that class standard needs. As it grows, the home's daemon or 'dds tier upgrade' re-encodes the content"
+    )
+    return replace(choice, options=replace(options, class_name=SMALL_CLASS, k=small.k, m=small.m), sized=sized)
+
+
+async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:
+    """The most nodes that a segment of this put takes; None if that is not known beforehand."""
+    if isinstance(source, Path):
+        width = (await explain_put(source, choice)).nodes_per_segment
+        return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
+    if isinstance(source, io.BytesIO):
+        return width_of(geometry, packed_bytes_max(geometry, *encrypted_dag_max(source.getbuffer().nbytes, 1, "")))
+    return None
+
+
 async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
     """What would be stored, and how safely, without storing it.
 
@@ -152,7 +204,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
         losses_survived=geometry.m,
         loss_chances=loss_chances(geometry, widths),
         assumption=ASSUMPTION,
-        notes=choice.said,
+        notes=(*filter(None, [choice.sized]), *choice.said),
     )
 
 

@@ -405,11 +405,12 @@ class Client:
         return await look(self.network, self._catalog, ledger, now_ms, LIST_PATIENCE_S, health=health, own=own)
 
     async def rows_of(self, seen: Seen) -> HomeList:
+        from dds.client.move.upgrade import upgrade_notes
         from dds.client.pay.home_list import list_rows
 
         live, is_paid = None if seen.is_offline else seen.live, self._paying_ledger() is not None
         rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid)
-        return replace(rows, notes=[*seen.notes, *rows.notes])
+        return replace(rows, notes=[*seen.notes, *rows.notes, *await upgrade_notes(self._paying_ledger(), seen.terms)])
 
     async def renew(
         self,

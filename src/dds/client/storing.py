@@ -4,29 +4,32 @@ home's daemon. What callers may rely on is said at client.py's methods of the sa
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
-from dds.client.class_choice import Choice, Explanation, choose_class, explain_put
+from dds.client.class_choice import Choice, Explanation, choose_class, explain_put, fit_network
 from dds.client.find.network import Network
 from dds.client.links import link_text
 from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
+from dds.client.pay.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import OriginClient
 from dds.client.write.private import PrivateSource, name_of
 from dds.client.write.put import KeptSource, Put, Source
 from dds.content.private import Keys
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, class_geometry
 from dds.placement.policy import Facts
+from dds.placement.roles import storage_role
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, LedgerRefused, NotEnoughNodes
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.care_notes import Private
 from dds.storage.catalog import Catalog
@@ -35,11 +38,16 @@ from dds.storage.policy_file import load_policy
 from dds.storage.source import SourceOptions, measure_dag
 from dds.storage.standing_terms import StandingTerms
 
+OUTAGE_HINT: Final = (
+    "an outage never lowers the default: repeat the put when the nodes are back, or name a geometry: --class custom -k K -m M"
+)
+
 
 class Storing:
     def __init__(self, network: Network, catalog: Catalog, home: Home, claims: EscrowClaims, standing: StandingTerms) -> None:
         self.network, self._catalog, self._home = network, catalog, home
         self._claims, self._standing = claims, standing
+        self._counts = NodeCounts(network.now_ms)
 
     async def put(
         self,
@@ -87,11 +95,14 @@ class Storing:
         packed_bytes = None if desk is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
             put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=mend_for_put)
-            result = await put.run(source, total_bytes, packed_bytes)
+            with self._watching_size(options):
+                result = await put.run(source, total_bytes, packed_bytes)
         else:
             if desk is not None and not confirm(await desk.offer(packed_bytes)):
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
             result = await OriginClient(self._home, self.network.client).put(source, options, progress)
+        if options.class_name == SMALL_CLASS and options.ack == "all":
+            result = replace(result, losses_survived=options.m)
         return replace(result, link=link_text(result.content))
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:
@@ -131,7 +142,26 @@ class Storing:
         config = self._home.client_config()
         has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
         choice = await choose_class(source, options, policy, has_archive=has_archive)
-        return replace(choice, options=on_network(choice.options, config))
+        choice = replace(choice, options=on_network(choice.options, config))
+        if not config.ledger:  # without a registry, a small network cannot be told from an outage
+            return choice
+        name, k, m = choice.options.class_name, choice.options.k, choice.options.m
+        nodes = await self._counts.count(
+            self.network.ledger(config.ledger_access), storage_role(name), class_geometry(name, k, m).n
+        )
+        with self._watching_size(choice.options):
+            return await fit_network(source, choice, nodes)
+
+    @contextmanager
+    def _watching_size(self, options: PutOptions) -> Iterator[None]:
+        """After a failure for lack of nodes, the next put counts them again."""
+        try:
+            yield
+        except (NotEnoughNodes, LedgerRefused) as error:
+            self._counts.forget()
+            if options.class_name == SMALL_CLASS and isinstance(error, NotEnoughNodes):
+                error.hint = OUTAGE_HINT
+            raise
 
     def _desk(self, options: PutOptions, confirm: Confirm) -> ContractDesk | None:
         address = self._home.client_config().ledger

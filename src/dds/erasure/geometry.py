@@ -51,7 +51,9 @@ STANDARD: Final = Geometry(10, 6)
 HOT: Final = Geometry(10, 10)
 ARCHIVE: Final = Geometry(16, 16)
 ARCHIVE_SMALL: Final = Geometry(6, 6)  # archive on a network with fewer than 32 archive nodes, a devnet above all
+SMALL_GEOMETRIES: Final = (Geometry(1, 2), *(Geometry(half, half) for half in range(2, STANDARD.m + 1)))  # weakest first
 
+SMALL_CLASS: Final = "small"  # the default on a network with too few nodes for standard; upgraded as the network grows
 CUSTOM_CLASS: Final = "custom"
 ARCHIVE_CLASS: Final = "archive"
 CLASSES: Final = {"standard": STANDARD, "hot": HOT, ARCHIVE_CLASS: ARCHIVE}
@@ -72,12 +74,12 @@ def custom_geometry(k: int, m: int) -> Geometry:
 
 
 def contract_class(name: str, k: int, m: int) -> str:
-    """What the contract is called that pays for this class: each custom geometry has its own."""
-    return f"{CUSTOM_CLASS}-{k}-{m}" if name == CUSTOM_CLASS else name
+    """What the contract is called that pays for this class: each custom or small geometry has its own."""
+    return f"{name}-{k}-{m}" if name in (CUSTOM_CLASS, SMALL_CLASS) else name
 
 
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:
-    """The geometry of a storage class; `k` and `m` belong to "custom", and to "archive", which has one of two.
+    """The geometry of a storage class; `k` and `m` belong to "custom" and "small", and to "archive", which has one of two.
 
     Raises:
         InputError: no such class, or k and m where they do not belong or are out of bounds.
@@ -86,6 +88,8 @@ def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geo
         if k is None or m is None:
             raise InputError("class custom needs both k and m")
         return custom_geometry(k, m)
+    if name == SMALL_CLASS and k and m and (k, m) in SMALL_GEOMETRIES:
+        return Geometry(k, m)
     if name == ARCHIVE_CLASS and (k, m) in ARCHIVES.values():
         return Geometry(*ARCHIVES[f"{k}+{m}"])
     if k is not None or m is not None:

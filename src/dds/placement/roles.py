@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from dds.erasure.geometry import ARCHIVE_CLASS
+from dds.placement.sizing import default_geometry
 from dds.primitives.errors import NotEnoughNodes
 
 SSN: Final = "ssn"  # storage nodes
@@ -27,7 +28,7 @@ def too_few(class_name: str, needed: int, known: int) -> NotEnoughNodes:
     role = storage_role(class_name)
     return NotEnoughNodes(
         f"class {class_name} needs {needed} {role} nodes, and {known} are known",
-        hint=more_nodes(role, needed),
+        hint="; or ".join(filter(None, (more_nodes(role, needed), fitting_class(known) if role == SSN else ""))),
         needed=needed,
         known=known,
         role=role,
@@ -37,4 +38,11 @@ def too_few(class_name: str, needed: int, known: int) -> NotEnoughNodes:
 def more_nodes(role: str, needed: int) -> str:
     """What to do where a role has too few nodes."""
     devnet = f"dds devnet up --asn {needed}" if role == ASN else f"dds devnet up --nodes {needed}"
-    return f"start more (dds node init --role {role}; a new local network: {devnet}), or fewer do: --class custom -k K -m M"
+    command = f"dds node init --role {role}" if role == ASN else "dds network join INVITATION --node"
+    return f"add nodes ({command}; a new local network: {devnet})"
+
+
+def fitting_class(nodes: int) -> str:
+    """Advice on an explicit geometry for so many nodes; empty if none has any redundancy."""
+    k, m = default_geometry(nodes) or (1, nodes - 1)
+    return f"store with --class custom -k {k} -m {m}, which survives the loss of {m} node{'s' * (m != 1)}" if m > 0 else ""

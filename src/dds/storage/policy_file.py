@@ -39,6 +39,11 @@ def _built_in() -> Policy:
     return parse_policy(default_policy_text(), BUILT_IN)
 
 
+def is_built_in(label: str) -> bool:
+    """Whether a rule with this label comes with dds: a home's copy of it is no choice of its owner."""
+    return any(rule.label == label for rule in _built_in().rules)
+
+
 def read_policy(path: Path) -> Policy:
     """A rule file.
 

@@ -170,18 +170,18 @@ class Desk:
         return found
 
     async def contract(self, text: str) -> tuple[bytes, Contract]:
-        """A contract: its id, or the class of one of the wallet's own; "custom" will do for its only "custom-K-M".
+        """A contract: its id, or the class of one of the wallet's own; "custom" or "small" will do for its only such one.
 
         Raises:
             InputError: neither, or the class of several.
             NotFoundError: there is none.
         """
-        from dds.erasure.geometry import CUSTOM_CLASS
+        from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
         from dds.ledger.records import CONTRACTS, contract_id
 
         identifier = parse_id(text, "contract") if len(text) == ID_TEXT_CHARS else contract_id(self.key.public, text)
         found = await self.client.find(CONTRACTS, identifier)
-        if found is None and text == CUSTOM_CLASS and (only := await self._custom_contract()) is not None:
+        if found is None and text in (CUSTOM_CLASS, SMALL_CLASS) and (only := await self._only_contract(text)) is not None:
             return only
         if found is None:
             raise NotFoundError(
@@ -190,13 +190,11 @@ class Desk:
             )
         return identifier, found
 
-    async def _custom_contract(self) -> tuple[bytes, Contract] | None:
-        from dds.erasure.geometry import CUSTOM_CLASS
-
-        found = [each for each in await self.contracts(self.key.public) if each[1].class_name.startswith(f"{CUSTOM_CLASS}-")]
+    async def _only_contract(self, class_name: str) -> tuple[bytes, Contract] | None:
+        found = [each for each in await self.contracts(self.key.public) if each[1].class_name.startswith(f"{class_name}-")]
         if len(found) > 1:
             names = ", ".join(sorted(record.class_name for _, record in found))
-            raise InputError(f"{len(found)} contracts are of class {CUSTOM_CLASS}", hint=f"name one: {names}")
+            raise InputError(f"{len(found)} contracts are of class {class_name}", hint=f"name one: {names}")
         return found[0] if found else None
 
     async def contracts(self, publisher: bytes) -> list[tuple[bytes, Contract]]:
@@ -210,12 +208,12 @@ class Desk:
     async def contract_ids(self, publisher: bytes) -> list[bytes]:
         """The contracts that this account may have: of each class, of the geometries that this home has stored in, those that
         it has opened, and what the ledger's host still tells that it paid into."""
-        from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, contract_class
+        from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SMALL_CLASS, SMALL_GEOMETRIES, contract_class
         from dds.ledger.records import contract_id
         from dds.storage.catalog import Catalog
         from dds.storage.standing_terms import StandingTerms
 
-        names = [*CLASSES, CUSTOM_CLASS]
+        names = [*CLASSES, CUSTOM_CLASS, *(contract_class(SMALL_CLASS, *each) for each in SMALL_GEOMETRIES)]
         if self.home.catalog_file.exists():
             with Catalog(self.home.catalog_file) as catalog:
                 names += [contract_class(CUSTOM_CLASS, k, m) for k, m in sorted(catalog.geometries())]

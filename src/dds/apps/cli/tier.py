@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from dds.apps.cli import ledger_session
 from dds.apps.cli.get import split_content
 from dds.apps.cli.put import paid, parse_price_max, quote_prompt
 from dds.apps.cli.session import Session, command, fields, group, printable, progress_on, with_client
@@ -17,6 +19,8 @@ if TYPE_CHECKING:
     from dds.client.client import Client
     from dds.client.move.tier_status import TierStatus
     from dds.client.move.tiering import MovePlan, MoveResult, SegmentStanding
+    from dds.client.move.upgrade import UpgradeResult
+    from dds.client.move.upgrade_plan import Step, UpgradePlan
 
 ToClass = Literal["standard", "hot", "archive", "custom"]
 TermOption = Annotated[
@@ -31,7 +35,7 @@ YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote w
 def app() -> typer.Typer:
     """The `tier` group."""
     made = group("tier", "Classes of what this home has put: how often it is read, and moving it to the archive and back.")
-    for run_command in (status, move, run):
+    for run_command in (status, move, run, upgrade):
         command(made)(run_command)
     return made
 
@@ -155,3 +159,48 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
     )
     if failed:
         raise typer.Exit(1)
+
+
+def upgrade(session: Session, yes: YesOption = False) -> None:
+    """Re-encode what was stored while the network was small, so that it survives more losses. It stays paid for as long."""
+    from dds.client.move.upgrade import Upgrader
+    from dds.client.move.upgrade_plan import UpgradePlan
+    from dds.storage.catalog import Catalog
+
+    home = ledger_session.ledger_home(session)
+    config = home.client_config()
+
+    async def work(client: Client) -> UpgradeResult:
+        with Catalog(home.catalog_file) as catalog, progress_on(session) as report:
+            upgrader = Upgrader(client.network, catalog, home, client.network.ledger(config.ledger_access), report)
+            return await upgrader.run(lambda plan: _approve(session, plan, yes=yes or config.accept_quotes))
+
+    result = with_client(session, work)
+    data: dict[str, Sequence[object]] = {
+        "upgraded": result.upgraded,
+        "failed": [{"content": content, "error": error.to_dict()} for content, error in result.failed.items()],
+        "waiting": [{"content": note.cid, "reason": reason} for note, reason in result.waiting.items()],
+    }
+    session.result(data, ", ".join(f"{len(rows):,} {state}" for state, rows in data.items()))
+    for line in UpgradePlan(waiting=result.waiting).notes():
+        session.say(line)
+    for content, error in result.failed.items():
+        session.say(f"{cid_text(content)}: {error.message}" + (f"; {error.hint}" if error.hint else ""))
+    if result.failed:
+        raise typer.Exit(1)
+
+
+def _approve(session: Session, plan: UpgradePlan, *, yes: bool) -> list[Step]:
+    from dds.primitives.money import format_tokens
+
+    for target in dict.fromkeys(step.target for step in plan.steps):
+        size = human_bytes(sum(step.stored_bytes for step in plan.steps if step.target == target))
+        session.say(
+            f"{size} to send as {target.class_name} ({target.geometry}), which survives the loss of {target.geometry.m} nodes"
+        )
+    cost, refund = sum(step.cost for step in plan.steps), sum(step.refund for step in plan.steps)
+    session.say(
+        f"quote: about {format_tokens(cost)} for the rest of the term; {format_tokens(refund)} of unused rent comes back"
+    )
+    ledger_session.confirm(session, "Upgrade?", yes=yes)
+    return plan.steps

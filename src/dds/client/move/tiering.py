@@ -25,14 +25,16 @@ from dds.client.find.network import Network
 from dds.client.find.resolver import Found, Resolver, own_manifest
 from dds.client.find.segments import Segment, open_segment
 from dds.client.move.holding_proof import prove_holding
+from dds.client.move.manifests import copy_manifest, names_segment, note_reencoded
 from dds.client.pay.contract_desk import ContractDesk
+from dds.client.pay.home_terms import all_contents, needs_of_home
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
 from dds.client.results import Payment, Progress
 from dds.client.write.placing import Placing, Wanted
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.compression import StoredBlock
-from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, contract_class, stored_bytes, stripe_shapes
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, SMALL_CLASS, Geometry, contract_class, stored_bytes, stripe_shapes
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, CONTRACTS, NODES, SEGMENTS, Holding, contract_id, number_key
@@ -65,7 +67,7 @@ class Target:
     @property
     def is_named(self) -> bool:
         """Whether the class's name says its geometry."""
-        return self.class_name not in (CUSTOM_CLASS, ARCHIVE_CLASS)
+        return self.class_name not in (CUSTOM_CLASS, SMALL_CLASS, ARCHIVE_CLASS)
 
     @property
     def contract_name(self) -> str:
@@ -135,6 +137,7 @@ class Move:
     desk: ContractDesk | None  # None where nobody pays
     on_plan: Callable[[MovePlan], None] = lambda plan: None
     progress: Callable[[Progress], None] = lambda progress: None
+    only: SegmentID | None = None  # move just this segment; the content keeps its class
     _notes: list[str] = field(default_factory=list)
     _sent_bytes: int = 0
     _random: random.Random = field(default_factory=random.SystemRandom)
@@ -150,13 +153,11 @@ class Move:
         try:
             found = await own_manifest(self.network, resolver, self.note)
             blocks = ContentBlocks(found, resolver, fetcher)
-            parts = [await self._part(blocks, row) for row in await blocks.rows()]
+            parts = [await self._part(blocks, row) for row in await blocks.rows() if self.only in (None, row.segment_id)]
             before = self._standing(parts)
             self.on_plan(self._plan(parts, before))
             holders = await self._move_all(blocks, found, parts)
-            await asyncio.to_thread(self._note_done, holders)
-            if holders:
-                await self.network.announce(self.note.cid, holders)
+            await self._note_done(holders)
             return await self._result(parts, before)
         finally:
             resolver.close()
@@ -249,7 +250,7 @@ class Move:
             self.desk.segments = [part.shapes for part in moving]
             await self.desk.begin(sum(part.data_bytes for part in moving))
         total = sum(part.data_bytes for part in moving)
-        carrier = next((part for part in reversed(moving) if names_segment(found, part.row)), None)
+        carrier = next((part for part in reversed(moving) if names_segment(found, part.row.segment_id)), None)
         keepers: tuple[NodeID, ...] = ()
         try:
             for part in moving:
@@ -268,19 +269,30 @@ class Move:
         placing = Placing(self.network, self.catalog, self.spool_dir, self.desk, self._notes, self._count)
         sizes = sizes_by_index(part.shapes)
         wanted = Wanted(self.target.class_name, len(sizes), self.target.geometry.m, max(sizes))
-        taken = await self._old_holders(part)
+        taken, sharing = await self._old_holders(part), await self._sharing(part.row.segment_id)
         sender, reserved = await placing.open(self._source_key(part), 0, wanted, taken)
         try:
             closed = await self._send(blocks, part, sender, total)
             encoding = placing.encoding_of(closed.record)
             outcome = await placing.finish(sender, reserved, closed, encoding, manifest)
             await self._check_or_forget(closed, encoding, outcome, sender.upload_id)
+            keepers = [
+                await copy_manifest(self.network, note, part.row.segment_id, outcome.holders, wanted.m + 1) for note in sharing
+            ]
             if self.desk is not None and reserved is not None:
                 await self.desk.reencode(reserved, closed.record, closed.record.encode(), outcome.receipts)
         finally:
             await sender.cancel()
         await placing.remember(closed, outcome.holders, encoding, sender.upload_id)
+        for note, nodes in zip(sharing, keepers, strict=True):
+            await note_reencoded(self.network, self.catalog, note, nodes)
         return outcome.holders
+
+    async def _sharing(self, segment: SegmentID) -> list[ContentNote]:
+        """The home's other content that lies in this segment."""
+        others = [note for note in await asyncio.to_thread(all_contents, self.catalog) if note.cid != self.note.cid]
+        needs = await needs_of_home(self.network, self.catalog, others)
+        return [note for note in others if segment in needs.get(note.cid, ())]
 
     def _source_key(self, part: _Part) -> bytes:
         shape = f"{self.target.class_name} {self.target.geometry}"
@@ -352,11 +364,16 @@ class Move:
     def _count(self, sent: int) -> None:
         self._sent_bytes += sent
 
-    def _note_done(self, holders: Sequence[NodeID]) -> None:
+    async def _note_done(self, holders: Sequence[NodeID]) -> None:
+        if self.only is not None:
+            await note_reencoded(self.network, self.catalog, self.note, holders)
+            return
         kept = holders or self.note.holders
         if holders or self.note.class_name != self.target.class_name:
             to = Tier(self.target.class_name, *(() if self.target.is_named else self.target.geometry))
-            self.catalog.note_move(self.note.cid, to, self.network.now_ms(), kept)
+            await asyncio.to_thread(self.catalog.note_move, self.note.cid, to, self.network.now_ms(), kept)
+        if holders:
+            await self.network.announce(self.note.cid, holders)
 
     async def _result(self, parts: Sequence[_Part], before: SegmentStanding) -> MoveResult:
         moved = sum(not part.is_there for part in parts)
@@ -385,12 +402,6 @@ class Move:
         paid = None if self.desk is None else await self.desk.ledger.find(SEGMENTS, part.row.segment_id)
         kept = stored_bytes(part.shapes)
         return _Part(part.row, part.data_bytes, self.target.class_name, kept, part.shapes, paid, is_there=True)
-
-
-def names_segment(found: Found, row: SegmentRow) -> bool:
-    """Whether the manifest's root section names the segment itself: only then do its holders keep the manifest."""
-    bodies = (found.manifest.body, found.manifest.meta)
-    return any(each.segment_id == row.segment_id for body in bodies for each in body.segments)
 
 
 def batches(entries: Sequence[IndexEntry]) -> Iterator[list[IndexEntry]]:

@@ -20,7 +20,7 @@ from dds.client.find.resolver import Resolver
 from dds.client.pay.after_end import RESCUE
 from dds.client.pay.home_terms import HomeTerms, Term, contract_of, find_all, needs_by, read_books
 from dds.client.pay.renewal import RenewalResult
-from dds.erasure.geometry import CUSTOM_CLASS
+from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
 from dds.ledger.records import CONTRACTS
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID, cid_text
@@ -169,7 +169,7 @@ async def _take_over(network: Network, catalog: Catalog, adopted: Adopted, contr
     note = adopted.note
     if adopted.manifest.publisher != network.key.public:
         note = replace(note, holders=tuple(await _publish(network, adopted, contract.m)))
-    tier = TierNote(contract.k, contract.m) if note.class_name == CUSTOM_CLASS else None
+    tier = TierNote(contract.k, contract.m) if note.class_name in (CUSTOM_CLASS, SMALL_CLASS) else None
     if adopted.is_known:
         tier = await asyncio.to_thread(catalog.tier, note.cid)
     await asyncio.to_thread(catalog.add_content, note, tier)
@@ -182,10 +182,12 @@ async def _publish(network: Network, adopted: Adopted, loss_tolerance: int) -> l
     raw, wanted = mine.sign(network.key, network.name), loss_tolerance + 1
     rows = (*mine.body.segments, *mine.meta.segments)
     named = [node for row in rows for node in row.holders]
-    took = await _spread(network, raw, dict.fromkeys(named), wanted)
+    took = await spread_manifest(network, raw, dict.fromkeys(named), wanted)
     if len(took) < wanted:  # some have gone since: others hold it now
         others = [node for row in rows for _, node in await holders_among_known(network, row.segment_id)]
-        took += await _spread(network, raw, dict.fromkeys(node for node in others if node not in named), wanted - len(took))
+        took += await spread_manifest(
+            network, raw, dict.fromkeys(node for node in others if node not in named), wanted - len(took)
+        )
     if len(took) < wanted - loss_tolerance // 3:
         raise NotEnoughNodes(
             f"only {len(took)} of {wanted} nodes keep a manifest of yours: nothing was paid", hint="try again later"
@@ -193,7 +195,7 @@ async def _publish(network: Network, adopted: Adopted, loss_tolerance: int) -> l
     return took
 
 
-async def _spread(network: Network, raw: bytes, nodes: Mapping[NodeID, None], wanted: int) -> list[NodeID]:
+async def spread_manifest(network: Network, raw: bytes, nodes: Mapping[NodeID, None], wanted: int) -> list[NodeID]:
     took: list[NodeID] = []
     for node in nodes:
         if len(took) == wanted:

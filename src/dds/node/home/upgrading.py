@@ -1,0 +1,49 @@
+"""The daemon upgrades content of class small when the network has grown, within the price limit that its owner accepted."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from dds.client.move.upgrade import Upgrader, small_contents
+from dds.node.home.rounds import Rounds
+from dds.node.home.session import HomeSession
+from dds.node.part import Job, Part
+from dds.primitives.cid import cid_text
+from dds.runtime.logs import event
+from dds.storage.upgrade_journal import UpgradeJournal
+
+UPGRADE_EVERY_MS: Final = 6 * 3_600_000
+
+_log: Final = logging.getLogger("dds.home")
+
+
+class Upgrading(Part):
+    def __init__(self, session: HomeSession) -> None:
+        self._session = session
+        self.rounds = Rounds("upgrade", UPGRADE_EVERY_MS, session, self.upgrade)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"home-upgrade": self.rounds.run}
+
+    async def upgrade(self, now_ms: int) -> None:
+        """Asks nobody while the home has no content of class small.
+
+        Raises:
+            UnavailableError, RemoteError: the network or the ledger does not answer.
+        """
+        home, catalog = self._session.home, await self._session.catalog()
+        if not await asyncio.to_thread(lambda: UpgradeJournal(home.root).path.exists() or small_contents(catalog)):
+            return
+        network = await self._session.network()
+        if (ledger := self._session.ledger(network)) is None:
+            return
+        accepts_all = home.client_config().accept_quotes
+        upgrader = Upgrader(network, catalog, home, ledger)
+        result = await upgrader.run(lambda plan: [step for step in plan.steps if step.is_within_limit or accepts_all])
+        if result.upgraded:
+            event(_log, logging.INFO, "upgraded", contents=len(result.upgraded))
+        for content, error in result.failed.items():
+            event(_log, logging.WARNING, "not upgraded", content=cid_text(content), error=error)
