@@ -42,7 +42,8 @@ def put(
         ClassName,
         typer.Option(
             "--class",
-            help="auto: by the class policy (dds policy show); standard: any 10 of 16 fragments suffice; hot: 10 of 20; "
+            help="auto: by the class policy (dds policy show), narrower on a small network; "
+            "standard: any 10 of 16 fragments suffice; hot: 10 of 20; "
             "archive: 16 of 32; custom: -k and -m.",
         ),
     ] = "auto",
