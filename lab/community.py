@@ -68,6 +68,4 @@ def _hosts(lab: Lab, nodes: int | Sequence[Host], first: int) -> list[Host]:
 
 
 def _advertise(host: Host, by_name: bool) -> list[str]:
-    if by_name or not host.address:
-        return ["--advertise", host.dns_name if by_name else host.address6]
-    return []
+    return ["--advertise", host.dns_name] if by_name else []

@@ -93,6 +93,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     from dds.node.home.mending import Mending
     from dds.node.home.renewing import Renewing
     from dds.node.home.session import HomeSession
+    from dds.node.home.upgrading import Upgrading
     from dds.node.home.watching import Watching
     from dds.node.origin.part import OriginPart
     from dds.node.origin.puts import Origin, OriginParts
@@ -108,6 +109,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         mending,
         watching,
         Renewing(session, watching),
+        Upgrading(session),
         *gateway,
     ]
 

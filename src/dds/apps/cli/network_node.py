@@ -15,7 +15,7 @@ from typing import Final
 
 from dds.apps.cli.doctor_node import check_port
 from dds.apps.cli.ledger_session import with_ledger
-from dds.apps.cli.node_init import local_address
+from dds.apps.cli.node_init import dialled_host, local_address
 from dds.apps.cli.node_join import Terms, join_ledger
 from dds.apps.cli.node_standing import tell_missing
 from dds.apps.cli.session import Session, command_hint, run_async
@@ -43,10 +43,12 @@ from dds.storage.home import (
 )
 from dds.storage.keyfile import load_or_create_key
 from dds.transport.client import PeerClient
+from dds.transport.interfaces import interface_addresses
 from dds.wire.dialback import OBSERVERS_MAX, AddressSeen, SelfTestRequest
 
 NODE_PORT: Final = 4001  # TCP and UDP
 ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 - others have to reach a storage node
+DUAL_STACK: Final = "::"
 NO_SUBNET: Final = "local"  # all private addresses count as one subnet
 MEETING_POLL_S: Final = 0.2
 MEETING_POLLS_MAX: Final = 100
@@ -105,24 +107,25 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
 
 def public_host(config: NodeConfig) -> str:
     """The name or address at which others reach this machine."""
-    return parse_host_port(config.advertised[0] if config.advertised else choose_endpoint(config.host, 1, None).advertised)[0]
+    if config.advertised:
+        return parse_host_port(config.advertised[0])[0]
+    return dialled_host(config.host)
 
 
 def _with_address(config: NodeConfig, options: NodeOptions) -> NodeConfig:
-    advertise = (options.advertise or (public_host(config) if config.advertised else "")).lower()
-    names_port = "]:" in advertise or advertise.count(":") == 1
-    port = options.port or (0 if names_port else config.port)
-    endpoint = choose_endpoint(None if advertise else ALL_INTERFACES, port, advertise or None)
-    addresses = _resolve(parse_host_port(endpoint.advertised)[0])
-    is_ipv6_only = endpoint.host == ALL_INTERFACES and all(":" in address for address in addresses)
-    return replace(
-        config,
-        host="::" if is_ipv6_only else endpoint.host,
-        port=endpoint.port,
-        dht_port=endpoint.port,
-        advertised=(endpoint.advertised,),
-        subnet=next(filter(None, map(subnet_of, addresses)), NO_SUBNET),
-    )
+    """Without an advertised address, the node publishes and follows those of its interfaces."""
+    port, host = options.port or config.port, ALL_INTERFACES
+    if advertise := (options.advertise or (public_host(config) if config.advertised else "")).lower():
+        names_port = "]:" in advertise or advertise.count(":") == 1
+        endpoint = choose_endpoint(None, (options.port or 0) if names_port else port, advertise)
+        config, host, port = replace(config, advertised=(endpoint.advertised,)), endpoint.host, endpoint.port
+    own = interface_addresses(DUAL_STACK)
+    addresses = _resolve(public_host(config)) if advertise else own
+    if not addresses:
+        raise InputError("this machine has no network address", hint="to try it on this machine alone: --advertise 127.0.0.1")
+    if host == ALL_INTERFACES and any(":" in address for address in own):
+        host = DUAL_STACK
+    return replace(config, host=host, port=port, dht_port=port, subnet=next(filter(None, map(subnet_of, addresses)), NO_SUBNET))
 
 
 def _resolve(host: str) -> list[str]:
@@ -163,6 +166,8 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) ->
     write_client_config(home.config_file, replace(known, bootstrap=(own, *others)))
     pid = node_service(home).start()
     session.say(f"the node is running on TCP and UDP port {config.port}, log in {home.node.log_file}")
+    if not others and config.subnet == NO_SUBNET:
+        session.say(f"note: {public_host(config)} is not a public address; for members elsewhere, repeat with --advertise")
     if others:
         _require_reachable(session, config, run_async(_dial_back(config, key)))
     data: dict[str, object] = {"id": key.public, "pid": pid, "port": config.port}

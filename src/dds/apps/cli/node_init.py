@@ -117,7 +117,8 @@ def init(
     write_node_config(node.config_file, config, chosen={_KEYS.get(name, name) for name in session.given})
     key = load_or_create_key(node.key_file, node.store_dir)
     is_connected = connect_home(home, config, key.public)
-    address = f"{id_text(key.public)}@{config.advertised[0] if config.advertised else format_address(host, config.port)}"
+    dialled = config.advertised[0] if config.advertised else format_address(dialled_host(host), config.port)
+    address = f"{id_text(key.public)}@{dialled}"
     data = {"id": key.public, "home": str(node.root), "config": str(node.config_file), "address": address}
     session.result(data, id_text(key.public))
     if is_connected:
@@ -160,6 +161,14 @@ def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
     return True
 
 
+def dialled_host(host: str) -> str:
+    """Where others dial a server that is bound to `host`."""
+    from dds.storage.addresses import is_wildcard
+    from dds.transport.interfaces import interface_addresses
+
+    return next(iter(interface_addresses(host)), "127.0.0.1") if is_wildcard(host) else host
+
+
 def local_address(host: str, port: int) -> str:
     """Where this machine dials a server that is bound to `host`."""
     from dds.storage.addresses import is_wildcard
@@ -173,5 +182,5 @@ def _subnet(host: str, advertised: Sequence[str]) -> str:
     from dds.placement.subnet import subnet_of
     from dds.storage.home import parse_host_port
 
-    hosts = [*(parse_host_port(text)[0] for text in advertised), host]
+    hosts = [*(parse_host_port(text)[0] for text in advertised), dialled_host(host)]
     return next(filter(None, map(subnet_of, hosts)), "local")
