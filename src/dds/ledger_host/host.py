@@ -48,6 +48,7 @@ from dds.wire.ledger_api import (
     EVENTS_REQUEST_BYTES_MAX,
     IN_SYNC_QUERY,
     MESSAGE_CHARS_MAX,
+    PROVE_QUERY,
     SUBMIT_BYTES_MAX,
     SUBMIT_REPLY_BYTES_MAX,
     BlockReply,
@@ -59,9 +60,11 @@ from dds.wire.ledger_api import (
     Head,
     ProvenEntry,
     StaleHost,
+    SubmitAnswer,
     SubmitReply,
     SubmitRequest,
     TxOutcome,
+    keys_to_prove,
     sign_head,
 )
 from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
@@ -169,7 +172,8 @@ class LedgerHost:
 
     # ---- transactions
 
-    async def _submit(self, request: Request, message: SubmitRequest) -> SubmitReply:
+    async def _submit(self, request: Request, message: SubmitRequest) -> SubmitReply | SubmitAnswer:
+        keys = keys_to_prove(request.query().get(PROVE_QUERY, ""))
         self._require_sync(request)
         outcomes = await (self._settled(message.txs) if message.again else self._first(message.txs))
         room, replies = SUBMIT_REPLY_BYTES_MAX, []
@@ -178,6 +182,8 @@ class LedgerHost:
             room -= sum(map(len, reply.events)) + MESSAGE_CHARS_MAX
             replies.append(reply if room > 0 else _reply(outcome, events=False))
             self._txs.add(1, "done" if outcome.ok else "refused")
+        if keys and len(encode(answer := SubmitAnswer(replies, await self._prove(keys)))) <= SUBMIT_REPLY_BYTES_MAX:
+            return answer
         return SubmitReply(replies)
 
     async def _first(self, raws: Sequence[bytes]) -> list[Outcome]:
@@ -251,7 +257,10 @@ class LedgerHost:
 
     async def _entries(self, request: Request, message: EntriesRequest) -> EntriesReply:
         self._require_sync(request)
-        proven = await self._run(self.replica.prove_many, message.keys)
+        return await self._prove(message.keys)
+
+    async def _prove(self, keys: list[bytes]) -> EntriesReply:
+        proven = await self._run(self.replica.prove_many, keys)
         entries: list[ProvenEntry] = []
         room = ENTRIES_REPLY_BYTES_MAX
         for value, proof in proven.entries:

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
@@ -35,7 +35,6 @@ from dds.ledger.records import (
     Table,
     Upgrade,
     V,
-    number_key,
     signed_networks,
 )
 from dds.ledger.rules.rates import told_in_epochs
@@ -46,6 +45,7 @@ from dds.primitives.errors import (
     LedgerRefused,
     NotFoundError,
     PeerRefused,
+    RemoteError,
 )
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
@@ -55,6 +55,9 @@ from dds.runtime.dates import date_text
 from dds.runtime.ledger_failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink
 from dds.runtime.ledger_heads import LedgerFork, TrustedHeads, broken
 from dds.runtime.ledger_journal import Journal
+from dds.runtime.ledger_prefetch import NodeNumbers, Prefetch, Wanted
+from dds.runtime.ledger_results import LedgerEvent as LedgerEvent
+from dds.runtime.ledger_results import TxDone as TxDone
 from dds.runtime.ledger_sender import AccountSender
 from dds.runtime.ledger_survey import Survey
 from dds.runtime.logs import TOLD
@@ -77,7 +80,7 @@ from dds.wire.ledger_api import (
     EventsReply,
     EventsRequest,
     Head,
-    SubmitReply,
+    SubmitAnswer,
     SubmitRequest,
     TxOutcome,
     genesis_hash,
@@ -94,28 +97,6 @@ SENDERS_MAX: Final = 4096  # keys whose next nonce is remembered
 _told: Final = logging.getLogger(TOLD)
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class TxDone:
-    """A transaction that did what it says. `events`: what it did; `whole` is False where the host left some out."""
-
-    tx_id: bytes
-    height: int
-    events: tuple[Event, ...]
-    whole: bool = True
-    is_repeated: bool = False  # a program had sent it that was cut off
-
-
-@dataclass(frozen=True, slots=True)
-class LedgerEvent:
-    """`seq` is the cursor to go on from; `tx_id` is empty for an epoch's change."""
-
-    seq: int
-    height: int
-    tx_id: bytes
-    tx_name: str
-    event: Event
 
 
 @asynccontextmanager
@@ -170,7 +151,8 @@ class LedgerClient:
         self.upgrade = Upgrade()  # as of the last time that anything was signed
         self._names: tuple[str, ...] = (network,)  # what is signed for
         self._named_epoch: int | None = None  # as of which epoch
-        self._node_ids: dict[int, NodeID] = {}
+        self.numbers = NodeNumbers()
+        self.prefetches: list[Prefetch] = []
         self._senders: dict[bytes, AccountSender] = {}
         self.journal_dir: Path | None = None  # where what is sent is remembered
         self._journals: list[Journal] = []
@@ -246,7 +228,7 @@ class LedgerClient:
         return self._senders[account]
 
     async def _next_nonce(self, account: bytes) -> int:
-        found = await self._ask_names((ACCOUNTS, account))
+        _, found = await self._ask_names([(ACCOUNTS, account)])
         return found.nonce if found is not None else 0
 
     async def signed_networks(self) -> tuple[str, ...]:
@@ -256,20 +238,27 @@ class LedgerClient:
             UnsupportedVersion: it follows rules that this release does not know.
         """
         if self._named_epoch is None or (self._heads.newest is not None and self._heads.newest.epoch > self._named_epoch):
-            await self._ask_names((CHAIN, b""))
+            await self._ask_names([])
         return self._names
 
-    async def _ask_names(self, beside: tuple[Table[Any], bytes]) -> Any:
-        """What is signed for on this ledger, in one request with an entry that is needed anyway; that entry."""
-        wanted: list[tuple[Table[Any], bytes]] = [(UPGRADE, b""), (CHAIN, b""), beside]
+    async def find_before_signing(self, key: SigningKey, wanted: Sequence[Wanted]) -> list[Any]:
+        """The chain, the key's account and `wanted` as stored, in a request that also brings what signing needs."""
+        chain, account, *others = await self._ask_names([(ACCOUNTS, key.public), *wanted], is_shown=True)
+        self._sender_of(key).note_nonce(0 if account is None else account.nonce)
+        return [chain, account, *others]
+
+    async def _ask_names(self, beside: Sequence[Wanted], *, is_shown: bool = False) -> list[Any]:
+        """What is signed for on this ledger, in one request with entries that are needed anyway; the chain and those."""
+        wanted: list[Wanted] = [(UPGRADE, b""), (CHAIN, b""), *beside]
         found: list[Any] = []
         while len(found) < len(wanted):
-            found += await self._find(wanted[len(found) :], is_shown=False)
-        upgrade, chain, other = found
+            found += await self._find(wanted[len(found) :], is_shown=is_shown)
+        upgrade, chain, *others = found
         if chain is not None:
+            self.numbers.count = chain.nodes
             self._tell_coming(upgrade or Upgrade())
             self.upgrade, self._names, self._named_epoch = upgrade or Upgrade(), signed_networks(chain, upgrade), chain.epoch
-        return other
+        return [chain, *others]
 
     def _tell_coming(self, upgrade: Upgrade) -> None:
         """Once: until when this release will do."""
@@ -290,12 +279,17 @@ class LedgerClient:
             await self._require_current(link)  # a lagging host would deny a transaction that another has applied
             sendings += 1
             request = SubmitRequest(list(raws), again=sendings > 1)
-            reply = await link.call("/v1/ledger/txs", request, SubmitReply, SUBMIT_REPLY_BYTES_MAX, SUBMIT_TIMEOUT_S)
+            ahead, floor = next(iter(self.prefetches), None), self._heads.floor
+            path = "/v1/ledger/txs" + (ahead.query if ahead else "")
+            reply = await link.call(path, request, SubmitAnswer, SUBMIT_REPLY_BYTES_MAX, SUBMIT_TIMEOUT_S)
             if len(reply.outcomes) != len(raws):
                 raise broken(link.host, f"{len(raws)} transactions have {len(reply.outcomes)} outcomes")
             if sendings > 1 and not request.again and any(outcome.code for outcome in reply.outcomes):
                 return await send(link)  # it may have been overtaken by its own copy at another host
             self._heads.note_height(link.host, max(outcome.height for outcome in reply.outcomes))
+            if ahead and reply.proven:
+                with suppress(RemoteError):  # the outcomes stand; the entries are then asked for separately
+                    ahead.verified = self._checked(link.host, reply.proven, ahead.wanted, floor, is_shown=False), reply.proven
             return reply.outcomes
 
         return await self._ask(send, SUBMIT_HEDGE_S)
@@ -313,14 +307,12 @@ class LedgerClient:
         (found,) = await self.find_many([(table, identifier)])
         return cast("V | None", found)
 
-    async def find_many(self, wanted: Sequence[tuple[Table[Any], bytes]]) -> list[Any]:
+    async def find_many(self, wanted: Sequence[Wanted]) -> list[Any]:
         """Entries in the order asked. Those of one answer are as of one head; long lists take several answers.
 
         The ends of a segment's sponsorships are epochs, also where the ledger counts them otherwise.
         """
-        clock: list[tuple[Table[Any], bytes]] = (
-            [(CHAIN, b""), (RENT, b"")] if any(each[0] is SEGMENTS for each in wanted) else []
-        )
+        clock: list[Wanted] = [(CHAIN, b""), (RENT, b"")] if any(each[0] is SEGMENTS for each in wanted) else []
         found: list[Any] = []
         while len(found) < len(wanted):
             part = wanted[len(found) : len(found) + ENTRIES_PER_QUERY_MAX - len(clock)]
@@ -333,10 +325,10 @@ class LedgerClient:
             found += answer[len(clock) :]
         return found
 
-    async def _find(self, wanted: Sequence[tuple[Table[Any], bytes]], *, is_shown: bool = True) -> list[Any]:
+    async def _find(self, wanted: Sequence[Wanted], *, is_shown: bool = True) -> list[Any]:
         return (await self._entries(wanted, is_shown=is_shown))[0]
 
-    async def _entries(self, wanted: Sequence[tuple[Table[Any], bytes]], *, is_shown: bool) -> tuple[list[Any], EntriesReply]:
+    async def _entries(self, wanted: Sequence[Wanted], *, is_shown: bool) -> tuple[list[Any], EntriesReply]:
         request = EntriesRequest([table.key(identifier) for table, identifier in wanted])
 
         async def read(link: HostLink) -> tuple[list[Any], EntriesReply]:
@@ -346,9 +338,7 @@ class LedgerClient:
 
         return await self._ask(read, READ_HEDGE_S)
 
-    def _checked(
-        self, host: NodeID, reply: EntriesReply, wanted: Sequence[tuple[Table[Any], bytes]], floor: int, *, is_shown: bool
-    ) -> list[Any]:
+    def _checked(self, host: NodeID, reply: EntriesReply, wanted: Sequence[Wanted], floor: int, *, is_shown: bool) -> list[Any]:
         """`is_shown`: whoever uses this client learns what the entries say."""
         keys = [table.key(identifier) for table, identifier in wanted]
         head = self._heads.accept(host, reply.head, floor)
@@ -361,18 +351,18 @@ class LedgerClient:
             values.append(None if entry.value is None else self._parse(entry.value, table.kind))
             if table is UPGRADE and values[-1] is not None:
                 require_known(values[-1].version)
+            if table is NODES and values[-1] is not None:
+                self.numbers.ids[values[-1].number] = NodeID(values[-1].node_id)
         if is_shown:
             self._looked_height = max(self._looked_height, head.height)
         return values
 
     async def node_ids(self, numbers: Sequence[int]) -> list[NodeID]:
         """Of nodes that the ledger has named. A number never means another node, so each is asked for once."""
-        unknown = [number for number in numbers if number not in self._node_ids]
-        for node in await self.find_many([(NODES, number_key(number)) for number in unknown]):
-            self._node_ids[node.number] = NodeID(node.node_id)
-        return [self._node_ids[number] for number in numbers]
+        await self.find_many(self.numbers.unknown(numbers))
+        return [self.numbers.ids[number] for number in numbers]
 
-    async def proven(self, wanted: Sequence[tuple[Table[Any], bytes]]) -> tuple[list[Any], bytes]:
+    async def proven(self, wanted: Sequence[Wanted]) -> tuple[list[Any], bytes]:
         """A few entries under one head, and an EntriesReply's bytes that prove them to whoever trusts the same host."""
         values, reply = await self._entries(wanted, is_shown=True)
         if len(values) < len(wanted):

@@ -101,6 +101,11 @@ class AccountSender:
     def is_idle(self) -> bool:
         return self._task is None
 
+    def note_nonce(self, proven: int) -> None:
+        """Use the account's next nonce, just read with other entries, instead of asking for it."""
+        if self.is_idle and self._unknown is None:
+            self._nonce = max(self._nonce or 0, proven)
+
     async def send(self, bodies: Sequence[AnyBody]) -> list[Sent]:
         """Returns when all of them are final. Who is cancelled does not learn what becomes of those under way; those that
         still waited are not sent.

@@ -1,6 +1,7 @@
 """What a ledger's host and its clients say to each other (docs/spec/ledger.md, "App hash and proofs" and "Blocks").
 
     POST /v1/ledger/txs               SubmitRequest -> SubmitReply, when every transaction in it is final and durable
+    POST /v1/ledger/txs?prove=K,K     the same -> SubmitAnswer, with the entries of these keys (hex) as they are afterwards
     GET  /v1/ledger/head              a signed Head
     GET  /v1/ledger/heads/{height}    the same of a block that is kept
     POST /v1/ledger/entries           EntriesRequest -> EntriesReply: values, proofs, the signed head that they belong to
@@ -14,11 +15,12 @@ travel as their canonical bytes: this room knows no event.
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Final
 
 from msgspec import Meta
 
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX
@@ -34,6 +36,7 @@ HEAD_BYTES_MAX: Final = 1 * KIB
 SUBMIT_TXS_MAX: Final = 512  # in one request
 SUBMIT_BYTES_MAX: Final = 4 * MIB  # of one request
 SUBMIT_REPLY_BYTES_MAX: Final = 8 * MIB
+PROVE_QUERY: Final = "prove"
 MESSAGE_CHARS_MAX: Final = 512  # of a refusal
 
 OTHER_RULES: Final = "other-rules"  # the code of a transaction that is signed for the name of other rules (wire/seal.py)
@@ -136,6 +139,25 @@ class EntriesReply(Message, frozen=True):
 
     head: bytes  # signed
     entries: list[ProvenEntry]
+
+
+class SubmitAnswer(Message, frozen=True):
+    """Sent only for PROVE_QUERY. An older host ignores the query and sends a SubmitReply, which reads as one of these."""
+
+    outcomes: list[TxOutcome]
+    proven: EntriesReply | None = None
+
+
+def keys_to_prove(text: str) -> list[bytes]:
+    """The value of PROVE_QUERY.
+
+    Raises:
+        InputError: it is malformed.
+    """
+    keys = text.split(",") if text else []
+    if len(keys) > ENTRIES_PER_QUERY_MAX or not all(re.fullmatch(f"([0-9a-f]{{2}}){{1,{KEY_BYTES_MAX}}}", key) for key in keys):
+        raise InputError(f"{PROVE_QUERY} takes up to {ENTRIES_PER_QUERY_MAX} hexadecimal keys, separated by commas")
+    return [bytes.fromhex(key) for key in keys]
 
 
 class EventsRequest(Message, frozen=True):

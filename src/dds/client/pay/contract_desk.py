@@ -31,14 +31,14 @@ from dds.client.pay.stored_share import Share, share_owed, sizes_of, unpaid
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
 from dds.ledger.records import (
-    ACCOUNTS,
-    CHAIN,
     CONTRACTS,
     PARAMS,
     RESERVATIONS,
+    SEGMENTS,
     Contract,
     Reservation,
     contract_id,
+    reservation_id,
 )
 from dds.ledger.rent import quote
 from dds.placement.draw import Draw
@@ -51,6 +51,7 @@ from dds.primitives.money import format_tokens
 from dds.protocol.quote import segments_of
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.ledger_client import LedgerClient, TxDone
+from dds.runtime.ledger_prefetch import Prefetch, Wanted
 from dds.runtime.logs import TOLD
 from dds.storage.clock import wall_clock_ms
 from dds.storage.standing_terms import StandingTerms
@@ -97,6 +98,8 @@ class ContractDesk:
     _paid_price: int = 0  # of the last segment
     _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
     _escrow: PutEscrow = field(init=False)
+    _absent: SegmentID | None = None  # from the ledger at the time of the quote
+    _reservations: int = 0  # made under the contract, as far as known: the next one's id follows from it
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
     _left: LeftReservations = field(default_factory=LeftReservations)  # by earlier puts
     _under_way: set[asyncio.Task[Any]] = field(default_factory=set)  # at the ledger, whoever waits for it
@@ -117,14 +120,15 @@ class ContractDesk:
         """
         return (await self._look(data_bytes))[0]
 
-    async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = ()) -> None:
+    async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> None:
         """Quote, ask, and see to the escrow. `data_bytes` None: a stream, which is paid for segment by segment. `uploads`: who
-        got the segments that an interrupted run of the same put had begun to send.
+        got the segments that an interrupted run of the same put had begun to send. `segment`: the one that the put
+        expects to store, looked up with the quote (`was_absent`).
 
         Raises:
             InputError: the quote was declined, or cannot be paid.
         """
-        offer, contract = await self._look(data_bytes, uploads)
+        offer, contract = await self._look(data_bytes, uploads, segment)
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         if (
@@ -138,17 +142,27 @@ class ContractDesk:
             self.end()
             raise
 
+    def was_absent(self, segment: SegmentID) -> bool:
+        """Whether the quote came with a proof that the ledger lacks this segment. Holds once; `register` handles a race."""
+        absent, self._absent = self._absent, None
+        return absent == segment
+
     async def _cancel(self, reservations: Iterable[bytes]) -> None:
         """One by one: one that is closed already must not keep the others open."""
         ids = sorted(reservations)
         await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in ids])
         self._open.difference_update(ids)
 
-    async def _look(self, data_bytes: int | None, uploads: Sequence[Holders] = ()) -> tuple[Offer, Contract | None]:
+    async def _look(
+        self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
+    ) -> tuple[Offer, Contract | None]:
         identifier = contract_id(self.key.public, self.class_name)
-        params, chain, contract, account = await self.ledger.find_many(
-            [(PARAMS, b""), (CHAIN, b""), (CONTRACTS, identifier), (ACCOUNTS, self.key.public)]
-        )
+        wanted: list[Wanted] = [(PARAMS, b""), (CONTRACTS, identifier)]
+        if segment is not None:
+            wanted += [(SEGMENTS, segment), *self.ledger.numbers.ahead()]
+        chain, account, params, contract, *rest = await self.ledger.find_before_signing(self.key, wanted)
+        self._absent = segment if rest and rest[0] is None else None
+        self._reservations = 0 if contract is None else contract.reservations
         if params is None or chain is None:
             raise UnavailableError("the ledger has no parameters yet", hint="is it set up? dds ledger status")
         self.sealed &= self.class_name != ARCHIVE_CLASS  # that is sealed unasked
@@ -194,14 +208,19 @@ class ContractDesk:
         Raises:
             LedgerRefused: not enough nodes, or above the price limit.
         """
+        ahead = Prefetch(
+            [*self._ticket_entries(reservation_id(self.terms.contract, self._reservations)), *self.ledger.numbers.ahead()]
+        )
         try:
             identifier = self._take_up(m, fragment_bytes_max, begun)
             if identifier is None:
-                identifier = await self._to_the_end(self._reserve(width, m, fragment_bytes_max))
+                self._reservations += 1
+                with ahead.riding(self.ledger.prefetches):
+                    identifier = await self._to_the_end(self._reserve(width, m, fragment_bytes_max))
         except LedgerRefused as refusal:
             hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
             raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
-        reservation, ticket = await self._prove(identifier)
+        reservation, ticket = await self._prove(identifier, ahead)
         if reservation is None:
             raise UnavailableError("the ledger has no such reservation any more", hint="run the same put again")
         if reservation.price > self.terms.price:
@@ -240,8 +259,12 @@ class ContractDesk:
             return reserved.ticket
         return (await self._prove(reserved.id))[1]
 
-    async def _prove(self, identifier: bytes) -> tuple[Reservation | None, bytes]:
-        (reservation, _), ticket = await self.ledger.proven([(RESERVATIONS, identifier), (CONTRACTS, self.terms.contract)])
+    def _ticket_entries(self, identifier: bytes) -> list[Wanted]:
+        return [(RESERVATIONS, identifier), (CONTRACTS, self.terms.contract)]
+
+    async def _prove(self, identifier: bytes, ahead: Prefetch | None = None) -> tuple[Reservation | None, bytes]:
+        wanted = self._ticket_entries(identifier)
+        (reservation, _), ticket = (ahead and ahead.proven(wanted)) or await self.ledger.proven(wanted)
         return reservation, ticket
 
     async def register(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> bool:

@@ -127,6 +127,8 @@ class StoredSegments:
 
     async def twin(self, record: EncodingRecord) -> tuple[Twin, tuple[NodeID, ...]]:
         """What the ledger has under the id of a new segment, and who holds it by index, where that is as good as storing it."""
+        if self.desk is not None and self.desk.was_absent(record.segment_id):
+            return Twin.NONE, ()
         stored = await self.on_ledger(record.segment_id)
         if stored is None or stored.entry is None:
             return Twin.NONE, ()

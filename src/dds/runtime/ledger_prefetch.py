@@ -1,0 +1,65 @@
+"""Ledger entries that are requested together with a transaction, as they are after it. This saves a round trip.
+
+The ledger's client verifies them like any others. An older host sends none; the caller then asks separately.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dds.ledger.records import NODES, Table, number_key
+from dds.primitives.ids import NodeID
+from dds.wire.codec import encode
+from dds.wire.ledger_api import PROVE_QUERY, EntriesReply
+
+NODES_AHEAD_MAX: Final = 10  # node entries added to another reply: it still fits TCP's initial window
+NODES_PREFETCHED_MAX: Final = 40  # on a larger ledger, few of them would be the ones that a put needs
+
+Wanted = tuple[Table[Any], bytes]
+
+
+@dataclass(eq=False, slots=True)
+class Prefetch:
+    wanted: list[Wanted]
+    verified: tuple[list[Any], EntriesReply] | None = None
+
+    @property
+    def query(self) -> str:
+        return f"?{PROVE_QUERY}=" + ",".join(table.key(identifier).hex() for table, identifier in self.wanted)
+
+    @contextmanager
+    def riding(self, queue: list[Prefetch]) -> Iterator[None]:
+        """Wait in a ledger client's queue, whose first member goes with each submission."""
+        queue.append(self)
+        try:
+            yield
+        finally:
+            queue.remove(self)
+
+    def proven(self, wanted: Sequence[Wanted]) -> tuple[list[Any], bytes] | None:
+        """As `LedgerClient.proven`, if these are the first entries that came and all of them exist."""
+        count = len(wanted)
+        if self.verified is None or self.wanted[:count] != list(wanted):
+            return None
+        values, reply = self.verified
+        if len(values) < count or None in values[:count]:
+            return None
+        return values[:count], encode(EntriesReply(reply.head, reply.entries[:count]))
+
+
+class NodeNumbers:
+    """The proven ids of nodes, by their numbers on the ledger."""
+
+    def __init__(self) -> None:
+        self.ids: dict[int, NodeID] = {}
+        self.count = NODES_AHEAD_MAX  # registered ever; a guess until the ledger has told
+
+    def unknown(self, numbers: Sequence[int]) -> list[Wanted]:
+        return [(NODES, number_key(number)) for number in numbers if number not in self.ids]
+
+    def ahead(self) -> list[Wanted]:
+        """Entries to add to another request, so that they need none of their own later."""
+        return self.unknown(range(self.count))[:NODES_AHEAD_MAX] if self.count <= NODES_PREFETCHED_MAX else []
