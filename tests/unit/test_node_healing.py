@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from dds.client.mend import new_share
 from dds.client.results import PutOptions
+from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import SEGMENTS, Holding
 from dds.node.heal.own_client import HealParts
 from dds.node.heal.part import Healing
@@ -245,7 +245,7 @@ async def test_a_repairer_that_is_killed_in_any_phase_has_its_repair_finished(
                         case "staged":
                             cut.setattr(network.client, "put", after(network.client.put, "/v1/uploads/", die))
                         case "commit":
-                            cut.setattr(new_share, "commit_at", die)
+                            cut.setattr(ShareUpload, "commit", die)
                     with suppress(Killed):
                         await part.repair(entry)
         async with healing(paid, left) as parts:  # started anew

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.mend import new_share
+from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import NODES, Holding, Node, NodeStatus, number_key
 from dds.node.heal import own_losses
 from dds.node.heal.handing_over import TOO_FEW
@@ -182,7 +182,7 @@ async def test_a_leaving_node_that_is_killed_in_any_phase_goes_on(
                     case "staged":
                         cut.setattr(network.client, "put", then_killed(network.client.put))
                     case "commit":
-                        cut.setattr(new_share, "commit_at", die)
+                        cut.setattr(ShareUpload, "commit", die)
                 with pytest.raises(Killed):
                     await LeavingLedger(parts.files, parts.heal, parts.client, ledger).go_on()
         drawn = paid.segment(segment).successors

@@ -251,7 +251,7 @@ async def test_a_read_waits_for_nodes_that_are_all_silent_and_says_so(
     source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, asked: str
 ) -> None:
     """They are silent until the reader has said that it waits."""
-    monkeypatch.setattr("dds.client.read.fetcher.FETCH_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("dds.client.transfer.fragment.FETCH_TIMEOUT_S", 0.3)
     monkeypatch.setattr("dds.client.find.resolver.ASK_TIMEOUT_S", 0.3)
     monkeypatch.setattr("dds.client.find.patience.PAUSE_S", 0.05)
     told: list[str] = []
@@ -274,7 +274,7 @@ async def test_a_read_waits_for_nodes_that_are_all_silent_and_says_so(
 
 
 async def test_patience_with_silent_nodes_has_an_end(source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.client.read.fetcher.FETCH_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("dds.client.transfer.fragment.FETCH_TIMEOUT_S", 0.2)
     monkeypatch.setattr("dds.client.read.get.SILENCE_BORNE_S", 0.1)
     async with stored_with(tmp_path, source) as (network, nodes, content):
         for node in nodes:

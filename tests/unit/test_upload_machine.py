@@ -121,9 +121,7 @@ def test_making_a_fragment_again_is_not_the_nodes_delay() -> None:
     machine = an_upload(6, 2)
     answer_all(machine, machine.stripe_ready(0, 6, 0.0), 0.1, but=frozenset({node(5)}))
     assert sends(machine.tick(STRAGGLER_S_MIN + 0.1)) == [(5, node(100), 0)]
-    machine.preparing(5, node(100), 0)
-    assert machine.tick(60.0) == []
-    machine.departed(5, node(100), 0, 60.0)
+    assert machine.tick(60.0, on_time=[5]) == []
     assert machine.tick(60.0 + STRAGGLER_S_MIN - 0.1) == []
     assert sends(machine.tick(60.0 + STRAGGLER_S_MIN + 0.1)) == [(5, node(101), 0)]
 

@@ -24,6 +24,7 @@
     `- UnavailableError      the network cannot do it now
        |- PaymentRequired   a paid node was asked for what nobody pays for
        |- ContentRefused    a node's operator does not serve it
+       |- LinkDown           this machine reaches too few hosts to blame any of them
        |- NotFoundError      nobody known has it
        |- NotEnoughNodes     too few nodes for the geometry
        |- NotEnoughFragments fewer than k fragments could be had
@@ -197,6 +198,10 @@ class ContentRefused(UnavailableError):
 
 class NotFoundError(UnavailableError):
     code = "not-found"
+
+
+class LinkDown(UnavailableError):
+    code = "link-down"
 
 
 class NotEnoughNodes(UnavailableError):

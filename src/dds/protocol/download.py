@@ -8,14 +8,14 @@ request one fragment more than needed is on its way, since the ones asked in its
 
 Requests are bounded without a counter: a holder is asked for an index once directly, once over the first hull and once over
 the hull of everything wanted; those that failed without hanging are asked once more before the read is given up. The host
-ends every request at its own hard timeout, so a read always ends.
+ends every request that makes no progress, so a read always ends.
 
 With k = 1 every fragment is a verbatim copy and the same rules hold.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -140,10 +140,12 @@ class StripeRead:
         self._log.setdefault(attempt.fetch.index, []).append((attempt.fetch.node, why))
         return self._decide(now)
 
-    def tick(self, now: float, hedge_s: float) -> list[Effect]:
-        """Requests older than `hedge_s` no longer count on: others are asked beside them."""
+    def tick(self, now: float, hedge_s: float, on_time: Collection[int] = ()) -> list[Effect]:
+        """Hedge requests that have been lagging for `hedge_s`. `on_time`: tickets that are not lagging (scheduling.py)."""
         if self.over:
             return []
+        for ticket in on_time:
+            self._tries[ticket].started = now
         slow = [t for t in self._tries if t.state == "flying" and now - t.started > hedge_s]
         for attempt in slow:
             attempt.state, attempt.late = "slow", True

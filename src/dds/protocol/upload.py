@@ -13,7 +13,7 @@ connection for one and the same passing reason. One that refused or broke the pr
 
 The machine does not know bytes, sockets or clocks: the host performs `Send`, `Commit` and `Abandon` at once, reports back, and
 calls `tick` with its clock about every 50 ms. After `Abandon` it reports nothing more of that lane's requests; after `Failed`
-it drops whatever is in flight. Every request must end at the host's own hard timeout, reported as a failure: that is what
+it drops whatever is in flight. A request without progress must time out and be reported as a failure: that is what
 moves a lane whose node hangs while no spare is left. The machine decides nothing about receipts' validity: an invalid one is
 reported as a failure.
 """
@@ -21,7 +21,7 @@ reported as a failure.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
@@ -136,6 +136,11 @@ class _Lane:
             starts.append(self.committing_since)
         return min(starts, default=None)
 
+    def restart_clocks(self, now: float) -> None:
+        self.flying = dict.fromkeys(self.flying, now)
+        if self.committing_since is not None:
+            self.committing_since = now
+
     def idle(self) -> bool:
         return not (self.waiting or self.missed or self.flying) and (self.committed or self.committing_since is None)
 
@@ -211,18 +216,6 @@ class SegmentUpload:
         self._complete = True
         return [effect for lane in self._lanes for effect in self._advance(lane, now)]
 
-    def preparing(self, index: int, node: NodeID, stripe: int) -> None:
-        """The fragment has to be made again before it can be sent: until `departed`, the wait is ours and not the node's."""
-        lane = self._lane(index, node)
-        if lane is not None and stripe in lane.flying:
-            lane.flying[stripe] = inf
-
-    def departed(self, index: int, node: NodeID, stripe: int, now: float) -> None:
-        """The fragment that was being prepared is sent now."""
-        lane = self._lane(index, node)
-        if lane is not None and stripe in lane.flying:
-            lane.flying[stripe] = now
-
     def staged(self, index: int, node: NodeID, stripe: int, now: float) -> list[Effect]:
         lane = self._lane(index, node)
         if lane is None or stripe not in lane.flying:
@@ -258,16 +251,21 @@ class SegmentUpload:
         lane.give_up()
         return [Abandon(index, node, why), *self._ended()]
 
-    def tick(self, now: float) -> list[Effect]:
-        """Replace stragglers while there is anyone better to replace them with."""
+    def tick(self, now: float, on_time: Collection[int] = ()) -> list[Effect]:
+        """Replace stragglers while there is anyone better to replace them with.
+
+        `on_time`: indices whose node is not lagging (scheduling.py). Whatever they have waited for was on our side.
+        """
         if self._over:
             return []
-        self._count_holdups(now)
+        for index in on_time:
+            self._lanes[index].restart_clocks(now)
+        self._count_holdups(now, on_time)
         effects: list[Effect] = []
         for lane in [lane for lane in self._lanes if -inf < lane.rests_until <= now]:
             lane.rests_until = -inf
             effects += self._advance(lane, now)
-        for lane in [lane for lane in self._lanes if self._straggles(lane, now)]:
+        for lane in [lane for lane in self._lanes if lane.index not in on_time and self._straggles(lane, now)]:
             spare = self._spare_for(lane, [node for node in self._reserve if self._may_relieve(node, lane)])
             if spare is None:
                 continue
@@ -326,13 +324,13 @@ class SegmentUpload:
         self._settled.add(stripe)
         return [Settled(stripe)]
 
-    def _count_holdups(self, now: float) -> None:
+    def _count_holdups(self, now: float, on_time: Collection[int]) -> None:
         passed = now - self._ticked if self._ticked is not None else 0.0
         self._ticked = now
         busy = [lane for lane in self._lanes if not lane.idle()]
         if len(busy) <= max(1, len(self._lanes) // 4):
             for lane in busy:
-                lane.held_s += passed
+                lane.held_s += 0.0 if lane.index in on_time else passed
 
     def _straggles(self, lane: _Lane, now: float) -> bool:
         """Whether the lane's node, and not our own link, is slower than the others.

@@ -17,7 +17,8 @@ from typing import Final
 
 from dds.primitives.units import KIB
 
-PIECE_BYTES: Final = 64 * KIB  # a capped body passes in pieces of this size
+PIECE_BYTES: Final = 64 * KIB  # a capped body passes in pieces of at most this size
+PIECES_PER_S_MIN: Final = 16  # under a low cap, so that concurrent bodies all keep moving
 BURST_S: Final = 0.25  # a bucket holds what the rate gives in this time
 LOOK_AGAIN_S: Final = 0.1  # so soon work that waits for others notices that they are gone
 
@@ -49,6 +50,7 @@ class Gate:
     """One direction of a node's traffic, shared by everything that moves bytes that way."""
 
     def __init__(self, bytes_per_s: int = 0, wait_s_max: float = inf) -> None:
+        self.piece_bytes = min(max(bytes_per_s // PIECES_PER_S_MIN, KIB), PIECE_BYTES) if bytes_per_s else PIECE_BYTES
         burst = max(PIECE_BYTES, int(bytes_per_s * BURST_S))
         self._bucket = TokenBucket(bytes_per_s, burst, wait_s_max) if bytes_per_s else None
 
@@ -72,6 +74,7 @@ class GateBehind(Gate):
     def __init__(self, shared: Gate, is_needed: Callable[[], bool], bytes_per_s: int, wait_s_max: float = inf) -> None:
         super().__init__(bytes_per_s, wait_s_max)
         self._shared, self._is_needed = shared, is_needed
+        self.piece_bytes = min(self.piece_bytes, shared.piece_bytes)
 
     async def take(self, count: int) -> None:
         wait_s = self._wait_s(count) if self._is_needed() else 0.0

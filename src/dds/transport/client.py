@@ -4,7 +4,8 @@ Decides: what is accepted as an answer, which error a failure becomes. Does not 
 dialled (dialling.py), nor whether bytes are the right bytes (content hashes do).
 
 Every connection is to a NodeID, proven by key (tls.py), whatever address it goes through; the pool is keyed by NodeID. A peer
-that is slow, floods, lies about lengths, compresses or speaks nonsense costs at most the time and bytes that the caller named.
+that is slow, floods, lies about lengths, compresses or speaks nonsense costs at most the bytes that the caller named.
+`timeout_s` is time without progress (flow.py). Stored data moves through `link`, which also schedules and retries.
 
 Source: docs/spec/identity.md; RFC 9110, RFC 9112.
 """
@@ -12,25 +13,31 @@ Source: docs/spec/identity.md; RFC 9110, RFC 9112.
 from __future__ import annotations
 
 import asyncio
+import errno
 import re
+import socket
 import ssl
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import suppress
+from dataclasses import dataclass, field
 from types import TracebackType
-from typing import Final, NamedTuple, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self, TypeVar
 
 from dds.primitives.errors import FormatError, InputError, PeerProtocolError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.units import KIB, MIB
+from dds.primitives.units import KIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
 from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
-from dds.transport.limits import ERROR_BODY_BYTES_MAX, JOIN_BYTES_MAX, ClientLimits, Traffic
+from dds.transport.flow import Flow, StallTimer
+from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.lines import Lines
+from dds.transport.link import Link
 from dds.transport.loop_faults import ignore_closed_connections
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
+from dds.transport.presence import Presence
 from dds.transport.routes import NETWORK_HEADER, OCTETS
 from dds.transport.tls import client_context
 from dds.wire.api import ErrorReply
@@ -39,7 +46,8 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
-ONE_LINE_BYTES: Final = 12 * MIB  # from one peer
+PROBE_PATH: Final = "/v1/node"  # any reply will do
+_NO_ROUTE: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, socket.EAI_AGAIN)
 _NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
 _HEADER: Final = re.compile(r"[A-Za-z0-9-]+: [ -~]*")
 _PATH: Final = re.compile(r"/[!-~]*")
@@ -81,11 +89,14 @@ class PeerClient:
         self._peers: dict[NodeID, _Peer] = {}
         self._forgotten = Traffic()  # of peers that were dropped, so that totals stay true
         self._limits = limits or ClientLimits()
-        self._bandwidth = bandwidth or Bandwidth()
+        self.bandwidth = bandwidth or Bandwidth()
         self._distance, self._payer = distance, payer
         self._book = AddressBook(self._limits)
         self._network = network
         self._key = key
+        self._on_wire = 0  # requests
+        self._presence = Presence(self._book.nodes, self._probe)
+        self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
 
     async def __aenter__(self) -> Self:
         ignore_closed_connections(asyncio.get_running_loop())
@@ -96,6 +107,7 @@ class PeerClient:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        await self.link.close()
         await self._lines.close()
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
@@ -122,6 +134,9 @@ class PeerClient:
         """Traffic by peer, live."""
         return {node_id: peer.traffic for node_id, peer in self._peers.items()}
 
+    def traffic(self, node_id: NodeID) -> Traffic:
+        return self._peer(node_id).traffic
+
     def total(self) -> Traffic:
         """Traffic with all peers together, a copy."""
         total = Traffic()
@@ -132,16 +147,23 @@ class PeerClient:
     # ---- requests
 
     async def get(
-        self, node_id: NodeID, path: str, *, range: tuple[int, int] | None = None, max_bytes: int, timeout_s: float
+        self,
+        node_id: NodeID,
+        path: str,
+        *,
+        range: tuple[int, int] | None = None,
+        max_bytes: int,
+        timeout_s: float,
+        flow: Flow | None = None,
     ) -> bytes:
         """The body under `path`, of at most `max_bytes`; with `range` = (start, stop) exactly those bytes of it."""
         peer = self._peer(node_id)
         if range is None:
-            return (await self._exchange(peer, "GET", path, None, None, max_bytes, timeout_s))[1]
+            return (await self._exchange(peer, "GET", path, None, None, max_bytes, timeout_s, flow))[1]
         start, stop = range
         assert 0 <= start < stop
         headers = {"Range": f"bytes={start}-{stop - 1}"}
-        status, body = await self._exchange(peer, "GET", path, headers, None, min(max_bytes, stop - start), timeout_s)
+        status, body = await self._exchange(peer, "GET", path, headers, None, min(max_bytes, stop - start), timeout_s, flow)
         if status != 206 or len(body) != stop - start:
             raise PeerProtocolError("the answer is not the range that was asked for", peer=peer.text)
         return body
@@ -155,23 +177,41 @@ class PeerClient:
         headers: Mapping[str, str] | None = None,
         max_bytes: int = 64 * KIB,
         timeout_s: float,
+        flow: Flow | None = None,
     ) -> bytes:
         """Store `body` under `path`; returns the answer's body, of at most `max_bytes`."""
-        return (await self._exchange(self._peer(node_id), "PUT", path, headers, body, max_bytes, timeout_s))[1]
+        return (await self._exchange(self._peer(node_id), "PUT", path, headers, body, max_bytes, timeout_s, flow))[1]
 
-    async def post(self, node_id: NodeID, path: str, body: bytes | memoryview, *, max_bytes: int, timeout_s: float) -> bytes:
+    async def post(
+        self,
+        node_id: NodeID,
+        path: str,
+        body: bytes | memoryview,
+        *,
+        max_bytes: int,
+        timeout_s: float,
+        flow: Flow | None = None,
+    ) -> bytes:
         """POST raw bytes, get raw bytes: for what has a format of its own. Not repeated on a lost connection: the peer may
         have acted."""
-        return (await self._exchange(self._peer(node_id), "POST", path, None, body, max_bytes, timeout_s))[1]
+        return (await self._exchange(self._peer(node_id), "POST", path, None, body, max_bytes, timeout_s, flow))[1]
 
     async def delete(self, node_id: NodeID, path: str, *, timeout_s: float) -> None:
-        await self._exchange(self._peer(node_id), "DELETE", path, None, None, ERROR_BODY_BYTES_MAX, timeout_s)
+        await self._exchange(self._peer(node_id), "DELETE", path, None, None, ERROR_BODY_BYTES_MAX, timeout_s, None)
 
     async def call(
-        self, node_id: NodeID, path: str, message: Message, reply_type: type[Reply], *, max_bytes: int, timeout_s: float
+        self,
+        node_id: NodeID,
+        path: str,
+        message: Message,
+        reply_type: type[Reply],
+        *,
+        max_bytes: int,
+        timeout_s: float,
+        flow: Flow | None = None,
     ) -> Reply:
         """POST a wire message, get one back. Not repeated on a lost connection."""
-        body = await self.post(node_id, path, encode(message), max_bytes=max_bytes, timeout_s=timeout_s)
+        body = await self.post(node_id, path, encode(message), max_bytes=max_bytes, timeout_s=timeout_s, flow=flow)
         try:
             return decode(body, reply_type, max_bytes=max_bytes)
         except FormatError as error:
@@ -188,18 +228,23 @@ class PeerClient:
         body: bytes | memoryview | None,
         max_bytes: int,
         timeout_s: float,
+        flow: Flow | None,
     ) -> tuple[int, bytes]:
         """As `_attempt`; once more when the node wanted to be paid, and was."""
         payer = self._payer
         if payer is None:
-            return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s)
+            return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
         try:
             try:
-                status, answer = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s)
+                status, answer = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
             except PeerRefused as error:
                 if error.status != PAYMENT_REQUIRED or not await payer.pay(peer.node_id, path):
                     raise
-                status, answer = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s)
+                status, answer = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
+        except (PeerTimeout, PeerUnreachable):
+            if flow is not None and flow.partial_body:  # the caller uses it
+                payer.took(peer.node_id, path, len(flow.partial_body))
+            raise
         except asyncio.CancelledError:
             if headers is not None and "Range" in headers:
                 payer.gave_up(peer.node_id, path, max_bytes)  # it may have been read and sent
@@ -216,38 +261,71 @@ class PeerClient:
         body: bytes | memoryview | None,
         max_bytes: int,
         timeout_s: float,
+        flow: Flow | None,
     ) -> tuple[int, bytes]:
         """Status (2xx) and body of the answer; every failure translated."""
         head = _head(peer, method, path, headers, body)
         peer.traffic.requests += 1
-        done = False
+        flow, done, has_turn, waited_bytes = flow or Flow(), False, False, 0
+
+        def moved_bytes() -> int:
+            """While it waits for a connection, the peer's other requests make progress for it."""
+            nonlocal waited_bytes
+            waited_bytes = waited_bytes if has_turn else peer.moved_bytes()
+            return waited_bytes + flow.update()
+
+        timeout = asyncio.timeout(None)
+        timer = StallTimer(timeout, timeout_s, moved_bytes, lambda: self._on_wire)
         try:
-            async with asyncio.timeout(timeout_s):
+            async with timeout:
                 if self._distance is not None:
                     await asyncio.sleep(self._distance(peer.node_id))
-                async with peer.in_turn(max_bytes if headers and "Range" in headers else 0), peer.turns, self._turns:
-                    answer = await self._ask(peer, head, body, max_bytes, fresh=False)
+                async with peer.turns, self._turns:
+                    has_turn = True
+                    answer = await self._ask(peer, head, body, max_bytes, flow, fresh=False)
                     if not answer.has_begun and method != "POST":  # the peer may have closed an idle line just then
-                        answer = await self._ask(peer, head, body, max_bytes, fresh=True)
+                        answer = await self._ask(peer, head, body, max_bytes, flow, fresh=True)
             self._check(peer, answer)
             done = True
             return answer.status, answer.body()
         except TimeoutError:
-            raise PeerTimeout(f"no whole answer within {timeout_s:g} s", peer=peer.text) from None
+            raise PeerTimeout(f"no progress for {timeout_s:g} s", peer=peer.text) from None
         finally:
+            timer.cancel()
             peer.traffic.failures += not done
 
-    async def _ask(self, peer: _Peer, head: bytes, body: bytes | memoryview | None, max_bytes: int, *, fresh: bool) -> Answer:
+    async def _ask(
+        self, peer: _Peer, head: bytes, body: bytes | memoryview | None, max_bytes: int, flow: Flow, *, fresh: bool
+    ) -> Answer:
         try:
             line = await self._lines.take(peer.node_id, fresh=fresh)
         except (OSError, UnicodeError) as error:  # the latter: a host name that DNS cannot spell
+            if isinstance(error, ConnectionRefusedError):
+                self._presence.heard(peer.node_id)
             raise _unreachable(peer, error) from None
         answer = Answer(max_bytes)
+        flow.begin(line, answer, len(body or b""))
+        self.link.measured(flow.round_trip_s + (self._distance(peer.node_id) if self._distance else 0.0))
+        peer.flows.add(flow)
+        self._on_wire += 1
         try:
-            await line.exchange(head, body or b"", answer, self._bandwidth, peer.traffic)
+            await line.exchange(head, body or b"", answer, self.bandwidth, peer.traffic)
         finally:
+            self._on_wire -= 1
+            peer.flows.remove(flow)
+            flow.end()
+            peer.ended_bytes += flow.update()
             self._lines.give_back(peer.node_id, line)
+        if answer.has_begun:
+            self._presence.heard(peer.node_id)
         return answer
+
+    async def _probe(self, node_id: NodeID, timeout_s: float) -> None:
+        await self._attempt(self._peer(node_id), "GET", PROBE_PATH, None, None, ERROR_BODY_BYTES_MAX, timeout_s, None)
+
+    async def _connect(self, node_id: NodeID) -> None:
+        with suppress(OSError, UnicodeError):  # the request that follows reports it
+            self._lines.give_back(node_id, await self._lines.take(node_id))
 
     def _check(self, peer: _Peer, answer: Answer) -> None:
         if not (answer.is_whole or answer.fault):
@@ -265,26 +343,26 @@ class PeerClient:
         if peer is None:
             usual = _header_lines({"Host": host_name(node_id), NETWORK_HEADER: self._network, "Accept-Encoding": "identity"})
             turns = asyncio.Semaphore(self._limits.connections_per_peer_max)
-            peer = self._peers[node_id] = _Peer(node_id, id_text(node_id), usual, turns, asyncio.Lock(), Traffic())
+            peer = self._peers[node_id] = _Peer(node_id, id_text(node_id), usual, turns)
             if len(self._peers) > self._limits.peers_max:
                 self._forgotten.add(self._peers.pop(next(iter(self._peers))).traffic)
         return peer
 
 
-class _Peer(NamedTuple):
+@dataclass(slots=True)
+class _Peer:
     """What is worth keeping about a peer; base32 in Python costs more than the rest of a request's preparation."""
 
     node_id: NodeID
     text: str
     headers: str  # of every request
     turns: asyncio.Semaphore
-    first_line: asyncio.Lock
-    traffic: Traffic
+    traffic: Traffic = field(default_factory=Traffic)
+    flows: set[Flow] = field(default_factory=set)  # on the wire
+    ended_bytes: int = 0  # moved by earlier flows
 
-    def in_turn(self, read_bytes: int) -> AbstractAsyncContextManager[None]:
-        """Large reads follow one another on one connection at first: a handshake costs as much as moving 2 MB."""
-        is_early = self.traffic.received_bytes < ONE_LINE_BYTES
-        return self.first_line if is_early and read_bytes > JOIN_BYTES_MAX else nullcontext()
+    def moved_bytes(self) -> int:
+        return self.ended_bytes + sum(flow.update() for flow in self.flows)
 
 
 def _head(peer: _Peer, method: str, path: str, headers: Mapping[str, str] | None, body: bytes | memoryview | None) -> bytes:
@@ -316,6 +394,8 @@ def _unreachable(peer: _Peer, error: Exception) -> PeerUnreachable:
         return PeerUnreachable("no connection in time", peer=peer.text, silent=True)
     if isinstance(error, ssl.SSLError):
         return PeerUnreachable("what answers there has not this node's key", peer=peer.text, detail=str(error)[:200])
+    if isinstance(error, OSError) and error.errno in _NO_ROUTE:  # may be our own link
+        return PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, silent=True)
     if is_out_of_files(error):  # ours, whoever was asked
         found = PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, hint=OPEN_FILES_HINT)
         found.fields[OUT_OF_FILES] = True

@@ -5,7 +5,7 @@ time is an argument, and a connection is ended through the `abort` it came with.
 
 A connection is always in one phase. HANDSHAKE and FRESH (no request yet) and IDLE (between requests) are *quiet*: at a limit,
 the one that has been quiet longest makes room for a newcomer, so holding connections open locks nobody out. RECEIVING and
-SENDING move a body, at no less than a minimum rate; while other requests wait for memory, a stricter one.
+SENDING move a body without stalling, at no less than a minimum rate; while other requests wait for memory, a stricter one.
 """
 
 from __future__ import annotations
@@ -42,9 +42,16 @@ class Connection:
     moving_bytes: int = 0  # size of the body in RECEIVING and SENDING
     peer: NodeID | None = None  # known from the end of the handshake on
     give_up: Callable[[], None] | None = None  # ends the handler in HANDLING; a timer for every request would cost more
+    wire_bytes: Callable[[], int] = lambda: 0  # received and acknowledged so far
+    _progress: tuple[int, float] = (0, 0.0)  # the latest value of that, and since when
 
     def enter(self, phase: Phase, now_s: float, moving_bytes: int = 0) -> None:
         self.phase, self.since_s, self.moving_bytes = phase, now_s, moving_bytes
+
+    def stalled_s(self, now_s: float) -> float:
+        if (moved := self.wire_bytes()) != self._progress[0]:
+            self._progress = moved, now_s
+        return now_s - max(self._progress[1], self.since_s)
 
     @property
     def is_quiet(self) -> bool:
@@ -105,7 +112,8 @@ class ConnectionTable:
         for connection in self:
             lasted_s = now_s - connection.since_s
             if connection.phase in _MOVING:
-                if lasted_s > transfer_deadline_s(connection.moving_bytes, self._limits, pressed=pressed):
+                is_stalled = connection.stalled_s(now_s) > self._limits.stall_timeout_s
+                if is_stalled or lasted_s > transfer_deadline_s(connection.moving_bytes, self._limits, pressed=pressed):
                     self._counters.transfers_cut += 1
                     connection.abort()
             elif connection.phase is Phase.HANDLING:

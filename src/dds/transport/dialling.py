@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -50,6 +50,9 @@ class AddressBook:
         self._addresses[node_id] = tuple(addresses[: self._limits.addresses_per_peer_max])
         if len(self._addresses) > self._limits.peers_max:
             del self._addresses[next(iter(self._addresses))]
+
+    def nodes(self) -> Collection[NodeID]:
+        return self._addresses.keys()
 
     def known(self, node_id: NodeID) -> tuple[Address, ...]:
         return self._addresses.get(node_id, ())

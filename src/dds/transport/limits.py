@@ -33,8 +33,9 @@ class ServerLimits:
     bodies_bytes_max: int = 64 * MIB  # request and reply bodies in memory, over all connections
     waiting_max: int = 256  # requests that wait for room among the bodies; the next one is told to come back later
     waiting_timeout_s: float = 5.0
+    stall_timeout_s: float = 30.0  # a body that does not move for this long is cut
     transfer_grace_s: float = 10.0  # a body may take this long ...
-    transfer_bytes_per_s_min: int = 16 * KIB  # ... and its size at this rate
+    transfer_bytes_per_s_min: int = KIB  # ... and its size at this rate
     pressed_grace_s: float = 2.0  # the same two while others wait for room
     pressed_bytes_per_s_min: int = 256 * KIB
     handler_timeout_s: float = 60.0

@@ -11,8 +11,9 @@ from typing import cast
 
 from dds.primitives.ids import NodeID
 from dds.transport.answer import Answer
-from dds.transport.bandwidth import PIECE_BYTES, Bandwidth, Gate
+from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
+from dds.transport.tcp_info import TcpInfo, discard_unsent, tcp_info
 
 
 class Line(asyncio.Protocol):
@@ -21,6 +22,7 @@ class Line(asyncio.Protocol):
     def __init__(self) -> None:
         self.is_open = False
         self.idle_since_s = 0.0
+        self.paced_bytes: int | None = None  # of the reply, that have passed our own rate limit; None without a limit
         self._answer: Answer | None = None
         self._news = asyncio.Event()
         self._is_full = self._is_paced = False
@@ -28,17 +30,23 @@ class Line(asyncio.Protocol):
     async def exchange(self, head: bytes, body: bytes | memoryview, answer: Answer, caps: Bandwidth, traffic: Traffic) -> None:
         """Send a request, and fill `answer` until it is over."""
         self._answer, self._is_paced, is_clean = answer, not caps.down.is_open, False
+        self._traffic, self.paced_bytes = traffic, 0 if self._is_paced else None
         try:
             if self.is_open:
                 is_sent = await self._send(head, body, answer, caps.up, traffic)
                 await self._receive(answer, caps.down)
                 is_clean = is_sent and answer.may_go_on and (answer.is_success or len(body) <= JOIN_BYTES_MAX)
         finally:
-            traffic.received_bytes += answer.size
             self._answer = None
             if not is_clean:
                 answer.end()
-                self.close()
+                is_cut = self.is_open and len(body) > JOIN_BYTES_MAX
+                if is_cut:
+                    discard_unsent(self._socket)
+                self.close(at_once=is_cut)
+
+    def tcp_info(self) -> TcpInfo:
+        return tcp_info(self._socket if self.is_open else None)
 
     async def _send(self, head: bytes, body: bytes | memoryview, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
         """Whether all of it went out before the answer came."""
@@ -47,8 +55,8 @@ class Line(asyncio.Protocol):
             self._transport.writelines((head + body,) if len(body) <= JOIN_BYTES_MAX else (head, body))
             return True
         self._transport.write(head)
-        for start in range(0, len(body), PIECE_BYTES):
-            piece = memoryview(body)[start : start + PIECE_BYTES]
+        for start in range(0, len(body), gate.piece_bytes):
+            piece = memoryview(body)[start : start + gate.piece_bytes]
             await gate.take(len(piece))
             while self._is_full and not answer.is_over:
                 await self._wait()
@@ -62,9 +70,9 @@ class Line(asyncio.Protocol):
         passed = 0
         while True:
             while self._is_paced and passed < answer.size:
-                count = min(answer.size - passed, PIECE_BYTES)
+                count = min(answer.size - passed, gate.piece_bytes)
                 await gate.take(count)
-                passed += count
+                passed = self.paced_bytes = passed + count
             if self._is_paced and self.is_open:
                 self._transport.resume_reading()
             if answer.is_over:
@@ -88,13 +96,16 @@ class Line(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport, self.is_open = cast("asyncio.Transport", transport), True
+        self._socket = transport.get_extra_info("socket")
 
     def data_received(self, data: bytes) -> None:
         answer = self._answer
         if answer is None:  # nobody asked
             self.close()
             return
+        before = answer.size
         answer.feed(data)
+        self._traffic.received_bytes += answer.size - before
         if answer.is_over:
             self._news.set()
         elif self._is_paced:
@@ -148,6 +159,12 @@ class Lines:
             self._idle.setdefault(node, []).append(line)
             self._sweeping = self._sweeping or loop.call_later(self._limits.idle_timeout_s, self._sweep)
 
+    def close_idle(self) -> None:
+        for lines in self._idle.values():
+            for line in lines:
+                line.close(at_once=True)
+        self._idle.clear()
+
     def _sweep(self) -> None:
         """A line is closed between one and two idle times after its last use."""
         loop = asyncio.get_running_loop()
@@ -162,7 +179,7 @@ class Lines:
         self._is_closed = True
         if self._sweeping is not None:
             self._sweeping.cancel()
-        for line in [*self._taken, *(line for lines in self._idle.values() for line in lines)]:
+        for line in list(self._taken):
             line.close(at_once=True)
-        self._idle.clear()
+        self.close_idle()
         await asyncio.sleep(0)  # sockets are closed in the loop's next turn

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from email.utils import formatdate
+from functools import partial
 from http import HTTPStatus
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import web
 
@@ -25,12 +26,13 @@ from dds.primitives.errors import DDSError, LimitError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
-from dds.transport.bandwidth import PIECE_BYTES, Bandwidth
+from dds.transport.bandwidth import Bandwidth
 from dds.transport.bodies import BodyRoom, read_sized
 from dds.transport.connections import Connection, Phase
 from dds.transport.limits import HEADER_LINE_BYTES_MAX, HEADERS_MAX, JOIN_BYTES_MAX, ServerCounters, ServerLimits
 from dds.transport.listener import Listener
 from dds.transport.routes import NETWORK_HEADER, Body, Request, Response, Route, RouteTable, error_response, refusal
+from dds.transport.tcp_info import tcp_info
 from dds.transport.tls import peer_of, server_context
 
 READ_AHEAD_BYTES: Final = 64 * KIB  # of a body that has no room yet
@@ -71,6 +73,16 @@ class _Refusal(Exception):
         self.response = response
 
 
+class _Handshake(asyncio.Protocol):
+    """Stands in until TLS is established. No protocol is told of a failed handshake, so nothing may be registered before."""
+
+    def __init__(self, established: Callable[[asyncio.Transport], None]) -> None:
+        self._established = established
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._established(cast("asyncio.Transport", transport))
+
+
 class _HttpServer(web.Server):
     """aiohttp's protocol factory, which also knows the `Connection` behind each of its protocols."""
 
@@ -90,14 +102,16 @@ class _HttpServer(web.Server):
         self._owner = owner
         self.of: dict[web.RequestHandler, Connection] = {}
 
-    def protocol_for(self, connection: Connection) -> web.RequestHandler:
-        protocol = self()
-        self.of[protocol] = connection
-        return protocol
+    def protocol_for(self, connection: Connection) -> asyncio.Protocol:
+        return _Handshake(partial(self._take_over, connection))
 
-    def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
-        super().connection_made(handler, transport)
-        connection = self.of[handler]
+    def _take_over(self, connection: Connection, transport: asyncio.Transport) -> None:
+        handler = self()
+        self.of[handler] = connection
+        transport.set_protocol(handler)
+        handler.connection_made(transport)
+        socket = transport.get_extra_info("socket")
+        connection.wire_bytes = lambda: tcp_info(socket).moved_bytes
         connection.abort = transport.abort
         connection.peer = peer_of(transport.get_extra_info("ssl_object"))
         connection.enter(Phase.FRESH, self._owner._now())
@@ -328,8 +342,8 @@ class PeerServer:
     async def _write_pieces(self, request: web.BaseRequest, head: bytes, body: Body) -> None:
         await request.writer.write(head)
         view = memoryview(body)
-        for start in range(0, len(view), PIECE_BYTES):
-            piece = view[start : start + PIECE_BYTES]
+        for start in range(0, len(view), self._bandwidth.up.piece_bytes):
+            piece = view[start : start + self._bandwidth.up.piece_bytes]
             await self._bandwidth.up.take(len(piece))
             await request.writer.write(piece)
             await request.writer.drain()

@@ -17,8 +17,9 @@ from dds.client.find.network import Network
 from dds.client.find.questions import are_proven, leaves_of
 from dds.client.mend.holdings import look_at
 from dds.client.mend.places import assigned
+from dds.client.transfer.fragment import Downloader
 from dds.erasure.fragment_tree import matches_record
-from dds.primitives.errors import DDSError, PeerRefused
+from dds.primitives.errors import DDSError, LinkDown, PeerRefused
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
 from dds.proofs.possession import agreeing
 from dds.runtime.ledger_client import LedgerClient
@@ -124,6 +125,7 @@ class _Round:
         self.liars_needed: int | None = None
         self.is_misencoded = False
         self._root, self._nonce = record.root(), secrets.token_bytes(ID_BYTES)
+        self._downloader = Downloader(network)
         self._said: dict[int, bytes] = {}  # folds, as their holders sent them
         self._true: dict[int, bytes] = {}  # of what was read
         self._open = set(holders)  # nothing is found of them yet
@@ -190,8 +192,7 @@ class _Round:
         fold, node = Fold(fold_seed(self._network.key.public, self._nonce)), self._holders[index]
         for stripe in self._stripes:
             row = self._record.records[stripe][index]
-            path = f"/v1/fragments/{row.root.hex()}"
-            data = await self._network.client.get(node, path, range=(0, row.size), max_bytes=row.size, timeout_s=READ_TIMEOUT_S)
+            data = await self._downloader.read(self._downloader.transfer(node, row.size), row.root)
             if not await asyncio.to_thread(matches_record, row, data):
                 return Found.WRONG
             fold.add(stripe, data)
@@ -199,6 +200,8 @@ class _Round:
         return Found.READ
 
     def _failed(self, index: int, error: DDSError) -> None:
+        if isinstance(error, LinkDown):
+            raise error
         self._open.discard(index)
         self.found[index] = Found.MISSING if _refusal(error) in ("not-found", "corrupt") else Found.SILENT
 

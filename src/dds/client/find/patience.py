@@ -14,12 +14,13 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from dds.primitives.errors import DDSError, NotFoundError, PeerRefused, PeerTimeout, PeerUnreachable, UnavailableError
+from dds.transport.link import Link
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 Silence = Callable[[UnavailableError], "str | None"]  # who is silent, in words; None: that is not why it failed
 
-SILENCE_BORNE_S: Final = 60.0  # a read begins no further try after it; one under way takes 20 s at most
+SILENCE_BORNE_S: Final = 60.0  # a read begins no further try after it
 PAUSE_S: Final = 1.0  # between tries: who asks silent nodes waits for their answers anyway
 
 
@@ -42,6 +43,7 @@ class Patience:
 
     limit_s: float = 0.0
     tell: Callable[[str], None] = lambda text: None
+    link: Link | None = None  # time during which it is down does not count
 
     async def bear(self, work: Callable[[], Awaitable[T]], silence: Silence) -> T:
         """What `work` gives; it is tried again while it fails for silence.
@@ -54,7 +56,7 @@ class Patience:
             try:
                 result = await work()
             except UnavailableError as error:
-                wait.begin(error)
+                await wait.begin(error)
             else:
                 wait.end()
                 return result
@@ -74,7 +76,7 @@ class Patience:
             except UnavailableError as error:
                 if not nothing:
                     raise
-                wait.begin(error)
+                await wait.begin(error)
             await asyncio.sleep(PAUSE_S)
 
 
@@ -83,16 +85,21 @@ class _Wait:
 
     def __init__(self, patience: Patience, silence: Silence) -> None:
         self._patience, self._silence = patience, silence
-        self._until = _now() + patience.limit_s
+        self._until: float | None = None  # counted from the first failure: on a slow link one try outlasts the limit
         self._told = False
 
-    def begin(self, error: UnavailableError) -> None:
+    async def begin(self, error: UnavailableError) -> None:
         """
         Raises:
             UnavailableError: `error`, when waiting is of no use, or has been long enough.
         """
         who = self._silence(error)
-        if who is None or _now() >= self._until:
+        if who is None:
+            raise error
+        link = self._patience.link
+        if (link is not None and await link.wait_online(self._patience.tell)) or self._until is None:
+            self._until = _now() + self._patience.limit_s
+        if _now() >= self._until:
             raise error
         log.warning("waiting for %s: %s", who, error.message)
         self._patience.tell(f"waiting for {who}, {self._patience.limit_s:.0f} s at the most")

@@ -6,22 +6,17 @@ mends and what. A request that fails ends the share; whoever mends finds another
 
 from __future__ import annotations
 
-import contextlib
 import logging
 from dataclasses import dataclass, field
-from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.mend.places import Place
-from dds.client.write.committing import REPLY_BYTES_MAX, commit_at
-from dds.primitives.errors import DDSError
+from dds.client.transfer.share import ShareUpload
+from dds.primitives.errors import DDSError, LinkDown
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import UPLOAD_ID_BYTES, NodeID, SegmentRoot, UploadID, id_text
-from dds.wire.api import INLINE_BYTES_MAX, CommitRequest, StagedReply, TicketReply, TicketRequest
+from dds.primitives.ids import UPLOAD_ID_BYTES, SegmentRoot, UploadID, id_text
+from dds.wire.api import INLINE_BYTES_MAX, CommitRequest
 from dds.wire.segment import EncodingRecord
-
-BEGIN_TIMEOUT_S: Final = 5.0
-STAGE_TIMEOUT_S: Final = 30.0
 
 log = logging.getLogger(__name__)
 
@@ -29,17 +24,6 @@ log = logging.getLogger(__name__)
 def upload_of(network: Network, root: SegmentRoot) -> UploadID:
     """Of this key's mending of one encoding."""
     return UploadID(tagged_hash(b"dds/mend-upload/v1", network.key.public, root)[:UPLOAD_ID_BYTES])
-
-
-async def staged_at(network: Network, node: NodeID, upload: UploadID) -> set[bytes]:
-    """Roots of the fragments that a node has staged.
-
-    Raises:
-        RemoteError: it does not answer.
-    """
-    path = f"/v1/uploads/{upload.hex()}"
-    reply = await network.fetch(node, path, StagedReply, max_bytes=REPLY_BYTES_MAX, timeout_s=BEGIN_TIMEOUT_S)
-    return set(reply.roots)
 
 
 @dataclass(slots=True)
@@ -56,11 +40,13 @@ class NewShare:
     receipt: bytes = b""
     kept_manifest: bool = False
     _root: SegmentRoot = field(init=False)
+    _upload: ShareUpload = field(init=False)
     _staged: set[bytes] = field(default_factory=set)
     _inline: dict[int, bytes] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self._root = self.record.root()
+        self._upload = ShareUpload(self.network, self.place.node, upload_of(self.network, self._root))
 
     @property
     def _is_small(self) -> bool:
@@ -71,19 +57,11 @@ class NewShare:
         """Whether the node answers and takes it."""
         try:
             if self.place.ticket:
-                await self._show_ticket()
-            self._staged = await staged_at(self.network, self.place.node, upload_of(self.network, self._root))
+                await self._upload.show_ticket(self.record.segment_id, self.place.ticket)
+            self._staged = await self._upload.staged()
         except DDSError as error:
             self._fail(error)
         return not self.problem
-
-    async def _show_ticket(self) -> None:
-        """So that it has room that strangers cannot take; without it the node treats it as a stranger's."""
-        request = TicketRequest(self.record.segment_id, self.place.ticket)
-        with contextlib.suppress(DDSError):
-            await self.network.client.call(
-                self.place.node, "/v1/tickets", request, TicketReply, max_bytes=REPLY_BYTES_MAX, timeout_s=BEGIN_TIMEOUT_S
-            )
 
     def needs(self, stripe: int) -> bool:
         """Whether the node is to get its fragment of this stripe."""
@@ -98,10 +76,8 @@ class NewShare:
         if self._is_small:
             self._inline[stripe] = fragment
             return
-        root = self.record.records[stripe][self.place.index].root
-        path = f"/v1/uploads/{upload_of(self.network, self._root).hex()}/{root.hex()}"
         try:
-            await self.network.client.put(self.place.node, path, fragment, timeout_s=STAGE_TIMEOUT_S)
+            await self._upload.stage(self.record.records[stripe][self.place.index].root, fragment)
         except DDSError as error:
             self._fail(error)
         else:
@@ -112,10 +88,9 @@ class NewShare:
         if self.problem:
             return False
         inline = [self._inline[stripe] for stripe in sorted(self._inline)]
-        upload, index = upload_of(self.network, self._root), self.place.index
-        request = CommitRequest(upload, index, self.encoding, inline, manifest, self.place.contract)
+        request = CommitRequest(self._upload.upload, self.place.index, self.encoding, inline, manifest, self.place.contract)
         try:
-            answer = await commit_at(self.network, self.place.node, request, ticket, self.record, self._root)
+            answer = await self._upload.commit(request, ticket, self.record, self._root)
         except DDSError as error:
             self._fail(error)
             return False
@@ -124,5 +99,7 @@ class NewShare:
         return True
 
     def _fail(self, error: DDSError) -> None:
+        if isinstance(error, LinkDown):
+            raise error
         log.info("fragment %d not taken by %s: %s", self.place.index, id_text(self.place.node), error.message)
         self.problem = error.message

@@ -22,22 +22,24 @@ from typing import Final
 from dds.client.find.network import Network
 from dds.client.find.patience import may_pass
 from dds.client.mend.holdings import Holdings, Worst, keep_proven, look_at, worst_stripe
-from dds.client.mend.new_share import NewShare, staged_at, upload_of
+from dds.client.mend.new_share import NewShare, upload_of
 from dds.client.mend.places import Assigned, Place, assigned, draw_places, paid_places
+from dds.client.transfer.fragment import Downloader
+from dds.client.transfer.share import ShareUpload
+from dds.client.transfer.stripe import Piece, StripeDownload
 from dds.erasure.fragment_tree import matches_record
 from dds.erasure.reed_solomon import decode
 from dds.ledger.records import SEGMENTS
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import MIB
+from dds.protocol.download import StripeRead, Stuck, Wanted
 from dds.protocol.healing import Urgency
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
-from dds.wire.api import FOR_REPAIR
 from dds.wire.ledger import AddReceipts, HandOver
 from dds.wire.segment import FragmentRecord, StripeShape
 
-FETCH_TIMEOUT_S: Final = 20.0
 STRIPES_AT_ONCE: Final = 2  # of 10+6: some 20 MiB each while they are rebuilt
 ROUNDS_MAX: Final = 3  # after a round some of the new holders have failed, or old ones turned out to have nothing
 RESUMED_BYTES_MIN: Final = MIB  # a smaller share is sent again sooner than looked for
@@ -301,7 +303,7 @@ class _SegmentMend:
 
         async def ask(node: NodeID) -> set[bytes]:
             try:
-                return await staged_at(self.network, node, upload)
+                return await ShareUpload(self.network, node, upload).staged()
             except DDSError:
                 return set()
 
@@ -345,10 +347,8 @@ class _SegmentMend:
             have = {index: data for index, data in enumerate(own) if data is not None}
         unchecked: dict[int, NodeID] = {}  # who sent them
         while True:
-            while batch := self._to_read(shape, wanted, have):
-                for index, got in zip(batch, await gather_all([self._fetch(rows[index]) for index in batch]), strict=True):
-                    if got is not None:
-                        unchecked[index], have[index] = got
+            for piece in await self._download(shape, rows, wanted, have):
+                unchecked[piece.index], have[piece.index] = piece.node, piece.data
             try:
                 return await asyncio.to_thread(_rebuild, shape, rows, wanted, have)
             except IntegrityError:
@@ -370,54 +370,36 @@ class _SegmentMend:
         data = None if self.at_hand is None else await self.at_hand(row)
         return data if data is not None and await asyncio.to_thread(matches_record, row, data) else None
 
-    def _to_read(self, shape: StripeShape, wanted: Collection[int], have: Collection[int]) -> list[int]:
-        """Fragments to ask for now; none: what is here is enough. The wanted ones themselves where somebody has them all.
+    async def _download(
+        self, shape: StripeShape, rows: Sequence[FragmentRecord], wanted: Sequence[int], have: dict[int, bytes]
+    ) -> list[Piece]:
+        """What is needed besides `have` to rebuild `wanted`. A failed download counts as a missing fragment.
 
         Raises:
-            NotEnoughFragments
+            NotEnoughFragments, LinkDown
         """
-        lacking = [index for index in dict.fromkeys(wanted) if index not in have]
-        need = shape.k - len(have)
-        if not lacking or need <= 0:
-            return []
-        sources = [index for index in self._holdings.there if index < shape.k + shape.m and index not in have]
-        if len(lacking) <= need and set(lacking) <= set(sources):
-            return lacking
-        if len(sources) < need:
-            raise NotEnoughFragments(f"{shape.k} fragments are needed and {len(have) + len(sources)} could be had")
-        return sorted(sources, key=lambda index: (index not in lacking, self._expected_s(index), index))[:need]
-
-    def _expected_s(self, index: int) -> float:
-        return min(map(self.network.ranking.expected_s, self._holdings.holders[index]))
-
-    async def _fetch(self, row: FragmentRecord) -> tuple[NodeID, bytes] | None:
-        """One of its holders, and what it sent for the fragment. Who does not give it counts as one that has it not."""
-        ranking = self.network.ranking
-        for node in sorted(self._holdings.holders.get(row.index, []), key=ranking.expected_s):
-            data = await self._fetch_from(node, row)
-            if data is not None:
-                return node, data
-            self._holdings.drop(row.index, node)
-        return None
-
-    async def _fetch_from(self, node: NodeID, row: FragmentRecord) -> bytes | None:
-        now = asyncio.get_running_loop().time
-        started = now()
-        path = f"/v1/fragments/{row.root.hex()}{FOR_REPAIR}"
-        try:
-            data = await self.network.client.get(node, path, range=(0, row.size), max_bytes=row.size, timeout_s=FETCH_TIMEOUT_S)
-        except DDSError as error:
-            log.info("fragment %d not had from %s: %s", row.index, id_text(node), error.message)
-            self.network.ranking.struck(node, now())
+        at_hand = [Piece(index, NodeID(self.network.key.public), 0, data) for index, data in have.items()]
+        download = StripeDownload(Downloader(self.network, for_repair=True), rows, self._plan(shape, wanted, have), at_hand)
+        outcome = await download.run()
+        for (index, node), error in download.failures.items():
+            log.info("fragment %d not received from %s: %s", index, id_text(node), error.message)
+            self._holdings.drop(index, node)
             if may_pass(error):
                 self._holdings.silent.add(node)
-            return None
-        self._read_bytes += len(data)
-        if len(data) != row.size:
-            self._lied(node, row)
-            return None
-        self.network.ranking.succeeded(node, now() - started)
-        return data
+        pieces = [piece for piece in download.pieces.values() if piece.index not in have]
+        self._read_bytes += sum(len(piece.data) for piece in pieces)
+        if isinstance(outcome, Stuck):
+            raise NotEnoughFragments(f"{outcome.need} fragments are needed and {outcome.have} could be had")
+        return pieces
+
+    def _plan(self, shape: StripeShape, wanted: Sequence[int], have: Collection[int]) -> StripeRead:
+        """Copy wanted fragments that still exist, unless decoding needs fewer downloads; prefer the fastest holders."""
+        expected_s = self.network.ranking.expected_s
+        holders = {index: sorted(nodes, key=expected_s) for index, nodes in self._holdings.holders.items() if nodes}
+        lacking = frozenset(wanted).difference(have)
+        decoded = lacking if len(lacking) > shape.k - len(have) else frozenset()
+        order = sorted(holders, key=lambda index: (expected_s(holders[index][0]), index))
+        return StripeRead(shape.k, shape.m, [Wanted(i, 0, shape.slot_bytes) for i in sorted(lacking)], holders, decoded, order)
 
     # -- keeping it -------------------------------------------------------------------------------------------------------
 

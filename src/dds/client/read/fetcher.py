@@ -1,4 +1,4 @@
-"""Reads blocks out of segments: performs StripeRead's effects, checks every block against its CID, names who lied.
+"""Reads blocks out of segments: plans and decodes stripe reads, checks every block against its CID, names who lied.
 
 The order of trust (docs/spec/reading.md): a block that matches its CID is right, whoever sent it. A block that does not is
 traced: each node that gave bytes for it is asked for the leaves and paths of what it sent. Leaves that do not match the
@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -21,36 +21,27 @@ from dds.client.find.patience import NONE, Patience, may_pass
 from dds.client.find.questions import are_proven, leaves_of
 from dds.client.find.segments import Segment
 from dds.client.results import Culprit
+from dds.client.transfer.fragment import Downloader
+from dds.client.transfer.stripe import Piece, StripeDownload
 from dds.erasure.compression import decompress
 from dds.erasure.layout import Layout, SlotRange
 from dds.erasure.reed_solomon import decode
 from dds.primitives.cid import cid_text, matches
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, UnavailableError
-from dds.primitives.ids import NodeID, id_text
+from dds.primitives.ids import id_text
 from dds.primitives.units import LEAF_BYTES
-from dds.protocol.download import Cancel, Effect, Fetch, Ready, StripeRead, Stuck, Wanted
+from dds.protocol.download import Ready, StripeRead, Stuck, Wanted
 from dds.runtime.tasks import gather_all
+from dds.transport.link import Operation
 from dds.wire.segment import IndexEntry
 
 log = logging.getLogger(__name__)
 
-TICK_S: Final = 0.05
-FETCH_TIMEOUT_S: Final = 20.0
 LEAVES_TIMEOUT_S: Final = 5.0
 PIECE_CACHE_BYTES_MAX: Final = 64 << 20
 REREADS_MAX: Final = 8  # a read is tried again after each conviction; a segment has at most n liars worth trying
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
-
-
-@dataclass(slots=True)
-class Piece:
-    """Bytes that one node gave: [lo, hi) of a fragment."""
-
-    index: int
-    node: NodeID
-    lo: int
-    data: bytes
 
 
 @dataclass(slots=True)
@@ -105,6 +96,12 @@ class Fetcher:
     decoded_stripes: int = 0
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
+    downloader: Downloader = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.downloader = Downloader(self.network, Operation(waiting=self.patience.tell))
+        if self.patience.limit_s:
+            self.patience = replace(self.patience, link=self.network.client.link)
 
     async def blocks(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes]:
         """The verified blocks of `entries`, in order.
@@ -206,8 +203,53 @@ class Fetcher:
         return StripeRead(shape.k, shape.m, wanted, holders, doubtful, preference)
 
     async def _read(self, segment: Segment, number: int, machine: StripeRead) -> StripeBytes:
-        at_hand = {machine.offer(p.index, p.node, p.lo, p.lo + len(p.data)): p for p in self._at_hand(segment, number)}
-        return await _StripeHost(self, segment, number, machine, at_hand).run()
+        download = StripeDownload(self.downloader, segment.record.records[number], machine, self._at_hand(segment, number))
+        outcome = await download.run()
+        if isinstance(outcome, Stuck):
+            silent = {index for (index, _), error in download.failures.items() if may_pass(error)}
+            raise self._stuck(segment, number, outcome, len(silent))
+        return await self._decode(segment, number, outcome, download.pieces)
+
+    async def _decode(self, segment: Segment, number: int, ready: Ready, pieces: dict[int, Piece]) -> StripeBytes:
+        out = StripeBytes(pieces=[pieces[ticket] for ticket in {*ready.direct.values(), *ready.sources.values()}])
+        for slot, ticket in ready.direct.items():
+            out.slots[slot] = (pieces[ticket].lo, pieces[ticket].data)
+        if not ready.missing:
+            return out
+        self.pieces.keep(segment.encoding, number, [pieces[t] for t in ready.sources.values()])
+        have = {}
+        for index, ticket in ready.sources.items():
+            piece = pieces[ticket]
+            have[index] = memoryview(piece.data)[ready.lo - piece.lo : ready.hi - piece.lo]
+        k, m = segment.record.stripes[number].k, segment.record.stripes[number].m
+        if k * (ready.hi - ready.lo) >= DECODE_IN_THREAD_BYTES:
+            columns = await asyncio.to_thread(decode, k, m, have, ready.missing)
+        else:
+            columns = decode(k, m, have, ready.missing)
+        for slot in ready.missing:
+            out.slots[slot] = (ready.lo, columns[slot])
+        out.decoded = k > 1
+        self.decoded_stripes += out.decoded
+        return out
+
+    def _stuck(self, segment: Segment, number: int, stuck: Stuck, silent: int) -> NotEnoughFragments:
+        names = self.network.describe
+        where = []
+        for index in range(len(segment.record.records[number])):
+            rows = stuck.tried.get(index)
+            if rows is not None:
+                seen = dict.fromkeys(f"{names(node)} ({why})" for node, why in rows)  # some were asked twice
+                where.append(f"{index} at " + (", ".join(seen) or "no known node"))
+        short = stuck.need - stuck.have
+        return NotEnoughFragments(
+            f"segment {id_text(segment.segment_id)[:16]}, stripe {number}: of the {stuck.need} fragments needed "
+            f"{stuck.have} could be had, {short} too few. Not had: " + "; ".join(where),
+            hint="bring some of these nodes back, or wait for them, and run the same command again",
+            have=stuck.have,
+            need=stuck.need,
+            missing=short,
+            silent=silent,
+        )
 
     def _at_hand(self, segment: Segment, number: int) -> list[Piece]:
         """Pieces that earlier reads of the stripe fetched for decoding, and small fragments that came with the manifest."""
@@ -267,131 +309,6 @@ class Fetcher:
         if b"".join(reply.leaves)[offset : offset + len(piece.data)] != piece.data:
             return f"sent other bytes of fragment {record.root.hex()[:16]} than it can prove"
         return None
-
-
-class _StripeHost:
-    """Performs one StripeRead."""
-
-    def __init__(self, fetcher: Fetcher, segment: Segment, number: int, machine: StripeRead, at_hand: dict[int, Piece]) -> None:
-        self._fetcher, self._segment, self._number, self._machine = fetcher, segment, number, machine
-        self._network = fetcher.network
-        self._shape = segment.record.stripes[number]
-        self._tasks: dict[int, asyncio.Task[None]] = {}
-        self._pieces = at_hand  # by ticket
-        self._silent: set[int] = set()  # fragments whose holder may have answered a little later
-        self._done: asyncio.Future[Ready] = asyncio.get_running_loop().create_future()
-
-    async def run(self) -> StripeBytes:
-        ticker = self._spawn(self._tick())
-        try:
-            self._perform(self._machine.start(self._now()))
-            return await self._assemble(await self._done)
-        finally:
-            for task in (ticker, *self._tasks.values()):
-                task.cancel()
-
-    def _now(self) -> float:
-        return asyncio.get_running_loop().time()
-
-    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        task.add_done_callback(self._fail_on_fault)
-        return task
-
-    def _fail_on_fault(self, task: asyncio.Task[None]) -> None:
-        """A bug of ours must end the read: it would wait for ever for what will not be reported."""
-        error = None if task.cancelled() else task.exception()
-        if error is not None and not self._done.done():
-            self._done.set_exception(error)
-
-    def _perform(self, effects: list[Effect]) -> None:
-        for effect in effects:
-            match effect:
-                case Fetch(ticket):
-                    self._tasks[ticket] = self._spawn(self._fetch(effect))
-                case Cancel(ticket):
-                    task = self._tasks[ticket]
-                    if task is not asyncio.current_task():
-                        task.cancel()
-                case Ready():
-                    self._done.set_result(effect)
-                case Stuck():
-                    self._done.set_exception(self._stuck(effect))
-
-    async def _tick(self) -> None:
-        while not self._machine.over:
-            await asyncio.sleep(TICK_S)
-            before, hedge_s = self._machine.slow_nodes(), self._network.ranking.hedge_s()
-            effects = self._machine.tick(self._now(), hedge_s)
-            for node in self._machine.slow_nodes() - before:
-                self._network.ranking.struck(node, self._now(), hedge_s)
-            self._perform(effects)
-
-    async def _fetch(self, fetch: Fetch) -> None:
-        record = self._segment.record.records[self._number][fetch.index]
-        started = self._now()
-        try:
-            data = await self._network.client.get(
-                fetch.node,
-                f"/v1/fragments/{record.root.hex()}",
-                range=(fetch.lo, fetch.hi),  # also for all of it: a root does not bind zeros behind the end
-                max_bytes=fetch.hi - fetch.lo,
-                timeout_s=FETCH_TIMEOUT_S,
-            )
-        except DDSError as error:
-            ranking = self._network.ranking
-            ranking.struck(fetch.node, self._now(), min(self._now() - started, ranking.hedge_s()))
-            if may_pass(error):
-                self._silent.add(fetch.index)
-            self._perform(self._machine.failed(fetch.ticket, f"{error.code}: {error.message}", self._now()))
-            return
-        self._network.ranking.succeeded(fetch.node, self._now() - started)
-        if len(data) != fetch.hi - fetch.lo:
-            self._perform(self._machine.failed(fetch.ticket, f"sent {len(data)} bytes of {fetch.hi - fetch.lo}", self._now()))
-            return
-        self._pieces[fetch.ticket] = Piece(fetch.index, fetch.node, fetch.lo, data)
-        self._perform(self._machine.arrived(fetch.ticket, self._now()))
-
-    async def _assemble(self, ready: Ready) -> StripeBytes:
-        out = StripeBytes(pieces=[self._pieces[ticket] for ticket in {*ready.direct.values(), *ready.sources.values()}])
-        for slot, ticket in ready.direct.items():
-            out.slots[slot] = (self._pieces[ticket].lo, self._pieces[ticket].data)
-        if not ready.missing:
-            return out
-        self._fetcher.pieces.keep(self._segment.encoding, self._number, [self._pieces[t] for t in ready.sources.values()])
-        have = {}
-        for index, ticket in ready.sources.items():
-            piece = self._pieces[ticket]
-            have[index] = memoryview(piece.data)[ready.lo - piece.lo : ready.hi - piece.lo]
-        k, m = self._shape.k, self._shape.m
-        if k * (ready.hi - ready.lo) >= DECODE_IN_THREAD_BYTES:
-            columns = await asyncio.to_thread(decode, k, m, have, ready.missing)
-        else:
-            columns = decode(k, m, have, ready.missing)
-        for slot in ready.missing:
-            out.slots[slot] = (ready.lo, columns[slot])
-        out.decoded = k > 1
-        self._fetcher.decoded_stripes += out.decoded
-        return out
-
-    def _stuck(self, stuck: Stuck) -> NotEnoughFragments:
-        names = self._network.describe
-        where = []
-        for index in range(self._shape.k + self._shape.m):
-            rows = stuck.tried.get(index)
-            if rows is not None:
-                seen = dict.fromkeys(f"{names(node)} ({why})" for node, why in rows)  # some were asked twice
-                where.append(f"{index} at " + (", ".join(seen) or "no known node"))
-        short = stuck.need - stuck.have
-        return NotEnoughFragments(
-            f"segment {id_text(self._segment.segment_id)[:16]}, stripe {self._number}: of the {stuck.need} fragments needed "
-            f"{stuck.have} could be had, {short} too few. Not had: " + "; ".join(where),
-            hint="bring some of these nodes back, or wait for them, and run the same command again",
-            have=stuck.have,
-            need=stuck.need,
-            missing=short,
-            silent=len(self._silent),
-        )
 
 
 def _silence(error: UnavailableError) -> str | None:

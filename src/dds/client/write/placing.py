@@ -11,6 +11,7 @@ import asyncio
 import os
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from dds.client.find.network import Network
@@ -115,7 +116,7 @@ class Placing:
             NotEnoughNodes: some did not, and no others are left.
         """
         if self.desk is not None and reserved is not None:
-            sender.ticket = await self.desk.ticket(reserved)
+            sender.renew_ticket = partial(self.desk.ticket, reserved)
         return await sender.finish(closed.record, encoding, manifest)
 
     async def remember(

@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from dds.client.find.network import Network
-from dds.client.write.committing import REPLY_BYTES_MAX, commit_at
+from dds.client.transfer.share import ShareUpload
 from dds.client.write.spool import Spool
 from dds.erasure.layout import SlotRange
 from dds.erasure.reed_solomon import encode
@@ -24,6 +24,7 @@ from dds.erasure.stripes import EncodedStripe
 from dds.placement.draw import Draw
 from dds.primitives.errors import (
     DDSError,
+    LinkDown,
     LocalError,
     NotEnoughNodes,
     PeerRefused,
@@ -31,7 +32,7 @@ from dds.primitives.errors import (
     PeerUnreachable,
     UnavailableError,
 )
-from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, SegmentRoot, UploadID, id_text
+from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, SegmentRoot, UploadID, id_text
 from dds.protocol.upload import (
     Abandon,
     Commit,
@@ -45,8 +46,9 @@ from dds.protocol.upload import (
     Settled,
     enough_receipts,
 )
+from dds.transport.link import Operation
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES
-from dds.wire.api import INLINE_BYTES_MAX, CommitAnswer, CommitRequest, StagedReply
+from dds.wire.api import INLINE_BYTES_MAX, CommitAnswer, CommitRequest
 from dds.wire.ledger import stripe_runs, stripes_hash
 from dds.wire.segment import EncodingRecord, StripeShape
 
@@ -55,8 +57,6 @@ log = logging.getLogger(__name__)
 REFUSAL_CHARS_MAX: Final = 120  # of what a node says, in a message
 WINDOW_STRIPES: Final = 3  # stripes whose fragments are kept in memory: 16 MiB each at 10+6
 TICK_S: Final = 0.1
-STAGE_TIMEOUT_S: Final = 30.0
-CONTROL_TIMEOUT_S: Final = 5.0
 LACKS_STATUS: Final = 404  # at a commit: it has not all of the fragments
 BUSY_STATUS: Final = 503  # it has more to do than it can hold just now: come back later
 NODES_HINT: Final = "look at the nodes' state and logs; run the same put again to resume, or use --class custom -k K -m M"
@@ -94,6 +94,8 @@ class SegmentSender:
     ticket: bytes = b""  # proves it
     fast_m: int | None = None  # with --ack fast: the parity fragments of which floor(m/3) need not have their receipts
     there: dict[NodeID, frozenset[FragmentRoot]] = field(default_factory=dict)  # that nodes have, if it is the segment it was
+    operation: Operation = field(default_factory=Operation)
+    renew_ticket: Callable[[], Awaitable[bytes]] | None = None  # a slow upload outlasts its ticket
     enough: asyncio.Event = field(default_factory=asyncio.Event)  # so many receipts are there (with `fast_m`)
     _late: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment at a time is made again
     _machine: SegmentUpload = field(init=False)
@@ -102,7 +104,8 @@ class SegmentSender:
     _shapes: dict[int, StripeShape] = field(default_factory=dict)
     _roots: dict[int, list[FragmentRoot]] = field(default_factory=dict)
     _tasks: dict[tuple[int, NodeID], set[asyncio.Task[None]]] = field(default_factory=dict)
-    _left_out: dict[NodeID, set[int]] = field(default_factory=dict)  # stripes that were not sent, for they are `there`
+    _left_out: dict[NodeID, set[int]] = field(default_factory=dict)  # stripes that were not sent: the node has them
+    _shares: dict[NodeID, ShareUpload] = field(default_factory=dict)
     _already: dict[NodeID, asyncio.Task[set[bytes]]] = field(default_factory=dict)
     _receipts: dict[int, tuple[NodeID, bytes]] = field(default_factory=dict)
     _without_manifest: set[NodeID] = field(default_factory=set)  # hold their fragment, and did not keep the manifest
@@ -236,7 +239,7 @@ class SegmentSender:
         return asyncio.get_running_loop().time()
 
     def _perform(self, effects: list[Effect]) -> None:
-        for effect in effects:
+        for effect in effects if not self._outcome.done() else ():
             match effect:
                 case Send(index, node, stripe):
                     self._spawn(index, node, self._send(index, node, stripe))
@@ -277,6 +280,9 @@ class SegmentSender:
     def _abandon(self, index: int, node: NodeID, why: Failure) -> None:
         log.info("segment upload: node %s given up for index %d: %s", id_text(node), index, why.value)
         self.network.ranking.struck(node, self._now())
+        if (beginning := self._already.pop(node, None)) is not None:
+            beginning.cancel()
+        self._left_out.pop(node, None)
         for task in self._tasks.pop((index, node), set()):
             if task is not asyncio.current_task():
                 task.cancel()
@@ -284,57 +290,58 @@ class SegmentSender:
     async def _tick(self) -> None:
         while not self._machine.over:
             await asyncio.sleep(TICK_S)
-            self._perform(self._machine.tick(self._now()))
+            on_time = {index for index, node in enumerate(self.holders) if not self._share(node).is_lagging}
+            self._perform(self._machine.tick(self._now(), on_time))
 
     # -- requests ---------------------------------------------------------------------------------------------------------
 
+    def _share(self, node: NodeID) -> ShareUpload:
+        if node not in self._shares:
+            self._shares[node] = ShareUpload(self.network, node, self.upload_id, self.operation)
+        return self._shares[node]
+
     async def _send(self, index: int, node: NodeID, stripe: int) -> None:
         try:
-            root = self._roots[stripe][index]
-            if root in self.there.get(node, ()):
+            if await self._has_already(node, self._roots[stripe][index]):
                 self._left_out.setdefault(node, set()).add(stripe)
                 self._found_bytes += self._shapes[stripe].slot_bytes
-            elif root not in await self._staged_at(node):
-                await self._stage(index, node, stripe)
+                self.operation.moved(self._shapes[stripe].slot_bytes)
             else:
-                self._found_bytes += self._shapes[stripe].slot_bytes
-        except LocalError as error:  # our disk, not the node
-            self._fail_locally(error)
+                await self._stage(index, node, stripe)
         except DDSError as error:
             self._fail(index, node, error)
         else:
             self._perform(self._machine.staged(index, node, stripe, self._now()))
 
     async def _stage(self, index: int, node: NodeID, stripe: int) -> None:
-        fragment = await self._fragment(stripe, index, node)
-        path = f"/v1/uploads/{self.upload_id.hex()}/{self._roots[stripe][index].hex()}"
-        await self.network.client.put(node, path, fragment, timeout_s=STAGE_TIMEOUT_S)
+        fragment = await self._fragment(stripe, index)
+        await self._share(node).stage(self._roots[stripe][index], fragment)
         self._count(len(fragment))
 
-    async def _staged_at(self, node: NodeID) -> set[bytes]:
-        """Roots that a broken put left at the node; asked once, and only when resuming."""
-        if not self.resume:
-            return set()
+    async def _has_already(self, node: NodeID, root: FragmentRoot) -> bool:
+        if root in self.there.get(node, ()):
+            return True
         if node not in self._already:
-            self._already[node] = asyncio.create_task(self._ask_staged(node))
-        return await asyncio.shield(self._already[node])  # one lane's end must not cancel it for the next
+            self._already[node] = asyncio.create_task(self._begin(node))
+        staged = await asyncio.shield(self._already[node])  # shared by the lane's requests
+        return root in staged or (self.resume and not staged and await self._share(node).holds(root))
 
-    async def _ask_staged(self, node: NodeID) -> set[bytes]:
-        path = f"/v1/uploads/{self.upload_id.hex()}"
-        with contextlib.suppress(DDSError):
-            reply = await self.network.fetch(node, path, StagedReply, max_bytes=REPLY_BYTES_MAX, timeout_s=CONTROL_TIMEOUT_S)
-            return set(reply.roots)
+    async def _begin(self, node: NodeID) -> set[bytes]:
+        """Before a node's first fragment. Returns the roots that an earlier attempt staged there."""
+        share = self._share(node)
+        if self.ticket:
+            await share.show_ticket(self.contract[:ID_BYTES], self.ticket)
+        if self.resume or any(node == earlier for _, earlier, _ in self._machine.replaced):
+            with contextlib.suppress(PeerRefused):
+                return await share.staged()
         return set()
 
-    async def _fragment(self, number: int, index: int, node: NodeID) -> bytes:
+    async def _fragment(self, number: int, index: int) -> bytes:
         stripe = self._stripes.get(number)
         if stripe is not None:
             return stripe.fragments[index]
-        self._machine.preparing(index, node, number)
         async with self._late:
-            fragment = await asyncio.to_thread(self._make_again, number, index)
-        self._machine.departed(index, node, number, self._now())
-        return fragment
+            return await asyncio.to_thread(self._make_again, number, index)
 
     def _make_again(self, number: int, index: int) -> bytes:
         """One fragment of a stripe that has left memory: a data slot as it was spooled, or one parity row."""
@@ -346,18 +353,17 @@ class SegmentSender:
         return encode(shape.k, shape.m, slots)[index - shape.k]
 
     async def _commit(self, index: int, node: NodeID) -> None:
+        if self.renew_ticket is not None:  # the ledger's failure is not the node's
+            self.ticket = await self.renew_ticket()
         try:
             try:
                 reply = await self._commit_once(index, node)
             except PeerRefused as error:
-                if error.status != LACKS_STATUS or self.there.pop(node, None) is None:
+                if error.status != LACKS_STATUS or not (self.there.pop(node, None) or node in self._left_out):
                     raise
                 for stripe in sorted(self._left_out.pop(node, ())):  # it has let go since, or this is another segment after all
                     await self._stage(index, node, stripe)
                 reply = await self._commit_once(index, node)
-        except LocalError as error:  # our disk, not the node
-            self._fail_locally(error)
-            return
         except DDSError as error:
             self._fail(index, node, error)
             return
@@ -372,7 +378,7 @@ class SegmentSender:
         held_back = [stripe for stripe in self._held_back.values() if index < len(stripe.fragments)]
         inline = [bytes(each.fragments[index]) for each in held_back if each.records[index].root not in there]
         request = CommitRequest(self.upload_id, index, closing.encoding, inline, closing.manifest, self.contract)
-        answer = await commit_at(self.network, node, request, self.ticket, closing.record, closing.root)
+        answer = await self._share(node).commit(request, self.ticket, closing.record, closing.root)
         self._count(sum(map(len, inline)))
         return answer
 
@@ -382,6 +388,9 @@ class SegmentSender:
         self._news.set()
 
     def _fail(self, index: int, node: NodeID, error: DDSError) -> None:
+        if isinstance(error, LocalError | LinkDown):  # our disk or our link, not the node
+            self._fail_locally(error)
+            return
         log.info("segment upload: %s failed for index %d: %s: %s", id_text(node), index, error.code, error.message)
         self._was_out_of_files |= OUT_OF_FILES in error.fields
         failure = failure_of(error)

@@ -1,0 +1,112 @@
+"""Uploads one share of a segment to one node: shows the ticket, stages fragments, commits, and checks the receipt.
+
+Does not decide which node gets the share, nor what follows from a failure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+from dds.client.find.network import Network
+from dds.primitives.errors import IntegrityError, PeerProtocolError, PeerRefused
+from dds.primitives.ids import FragmentRoot, NodeID, SegmentRoot, UploadID
+from dds.primitives.units import KIB
+from dds.transport.flow import Flow
+from dds.transport.link import Operation, Transfer
+from dds.wire.api import FULL_ANSWER, CommitAnswer, CommitRequest, PaidCommitRequest, StagedReply, TicketReply, TicketRequest
+from dds.wire.codec import Message, decode
+from dds.wire.receipts import open_receipt
+from dds.wire.segment import EncodingRecord
+
+T = TypeVar("T")
+M = TypeVar("M", bound=Message)
+
+WRITE_TIMEOUT_S: Final = 30.0  # without progress; includes the node's fsync
+CONTROL_TIMEOUT_S: Final = 5.0
+REPLY_BYTES_MAX: Final = 64 * KIB
+
+
+@dataclass(slots=True)
+class ShareUpload:
+    """Methods raise RemoteError or FormatError for the node's faults, and LinkDown for ours."""
+
+    network: Network
+    node: NodeID
+    upload: UploadID
+    operation: Operation | None = None
+    _transfers: set[Transfer] = field(default_factory=set)
+
+    @property
+    def is_lagging(self) -> bool:
+        return any(transfer.is_lagging for transfer in self._transfers)
+
+    async def show_ticket(self, paid_by: bytes, ticket: bytes) -> None:
+        """Claim the staging space that a node keeps for paying writers. A refusal is no error: the commit decides."""
+        with suppress(PeerRefused, PeerProtocolError):
+            await self._call("/v1/tickets", TicketRequest(paid_by, ticket), TicketReply, 0, CONTROL_TIMEOUT_S)
+
+    async def staged(self) -> set[bytes]:
+        """Roots of the fragments that an interrupted run left under this upload."""
+        return set(decode(await self._get(f"/v1/uploads/{self.upload.hex()}"), StagedReply, max_bytes=REPLY_BYTES_MAX).roots)
+
+    async def holds(self, root: FragmentRoot) -> bool:
+        """Whether the node serves the fragment. What an interrupted run committed is no longer listed as staged."""
+        with suppress(PeerRefused):
+            return bool(await self._get(f"/v1/fragments/{root.hex()}", (0, 1)))
+        return False
+
+    async def stage(self, root: FragmentRoot, fragment: bytes) -> None:
+        put, path = self.network.client.put, f"/v1/uploads/{self.upload.hex()}/{root.hex()}"
+        await self._run(len(fragment), lambda flow: put(self.node, path, fragment, timeout_s=WRITE_TIMEOUT_S, flow=flow))
+
+    async def commit(self, request: CommitRequest, ticket: bytes, record: EncodingRecord, root: SegmentRoot) -> CommitAnswer:
+        """The node's answer, with a verified receipt. `ticket` proves payment, and is empty where nobody pays."""
+        path = ("/v1/commit/paid" if ticket else "/v1/commit") + FULL_ANSWER
+        message = PaidCommitRequest(request, ticket) if ticket else request
+        size = sum(map(len, (*request.inline, request.encoding, request.manifest or b"")))
+        answer = await self._call(path, message, CommitAnswer, size, WRITE_TIMEOUT_S)
+        _check_receipt(self.network, answer.receipt, self.node, request, record, root)
+        return answer
+
+    async def _get(self, path: str, span: tuple[int, int] | None = None) -> bytes:
+        get = self.network.client.get
+        return await self._run(
+            0, lambda flow: get(self.node, path, range=span, max_bytes=REPLY_BYTES_MAX, timeout_s=CONTROL_TIMEOUT_S, flow=flow)
+        )
+
+    async def _call(self, path: str, message: Message, kind: type[M], size_bytes: int, timeout_s: float) -> M:
+        call = self.network.client.call
+        return await self._run(
+            size_bytes,
+            lambda flow: call(self.node, path, message, kind, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s, flow=flow),
+        )
+
+    async def _run(self, size_bytes: int, attempt: Callable[[Flow], Awaitable[T]]) -> T:
+        transfer = Transfer(self.node, size_bytes, self.operation, is_upload=True)
+        self._transfers.add(transfer)
+        try:
+            return await self.network.client.link.run(transfer, attempt)
+        finally:
+            self._transfers.remove(transfer)
+
+
+def _check_receipt(
+    network: Network, raw: bytes, node: NodeID, request: CommitRequest, record: EncodingRecord, root: SegmentRoot
+) -> None:
+    receipt = open_receipt(raw, network.name)
+    held = [each for _, each in record.fragments_of(request.index)]
+    claim = (
+        *(receipt.node_id, receipt.segment_id, receipt.segment_root, receipt.index),
+        *(receipt.fragment_bytes, receipt.leaf_count),
+    )
+    due = (
+        *(node, record.segment_id, root, request.index),
+        *(sum(each.size for each in held), sum(each.leaf_count for each in held)),
+    )
+    if claim != due:
+        raise IntegrityError("a receipt for something else than was sent", expected=str(due), actual=str(claim))
+    if receipt.contract != request.contract or 0 < receipt.expires_ms <= network.now_ms():
+        raise IntegrityError("a receipt for another contract than the upload's, or that is over already")

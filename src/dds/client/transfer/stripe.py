@@ -1,0 +1,107 @@
+"""Performs one StripeRead (protocol/download.py): downloads the ranges that it asks for, and tells it which are lagging."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dds.client.transfer.fragment import Downloader
+from dds.primitives.errors import DDSError, LinkDown
+from dds.primitives.ids import NodeID
+from dds.protocol.download import Cancel, Effect, Fetch, Ready, StripeRead, Stuck
+from dds.runtime.tasks import cancel_all
+from dds.transport.link import TICK_S, Transfer
+from dds.wire.segment import FragmentRecord
+
+REPAIR_HEDGE_S_MIN: Final = 5.0  # nodes hold repair reads back while they serve readers, and no reader waits for a repair
+
+
+@dataclass(slots=True)
+class Piece:
+    """Bytes that one node gave of a fragment, from offset `lo`."""
+
+    index: int
+    node: NodeID
+    lo: int
+    data: bytes
+
+
+class StripeDownload:
+    """`rows`: the stripe's fragments by index. `at_hand`: pieces that need not be downloaded."""
+
+    def __init__(
+        self, downloader: Downloader, rows: Sequence[FragmentRecord], machine: StripeRead, at_hand: Iterable[Piece] = ()
+    ) -> None:
+        self.pieces = {machine.offer(p.index, p.node, p.lo, p.lo + len(p.data)): p for p in at_hand}  # by ticket
+        self.failures: dict[tuple[int, NodeID], DDSError] = {}  # by fragment index and holder
+        self._downloader, self._rows, self._machine, self._ranking = downloader, rows, machine, downloader.network.ranking
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._transfers: dict[int, Transfer] = {}
+        self._now = asyncio.get_running_loop().time
+        self._done: asyncio.Future[Ready | Stuck] = asyncio.get_running_loop().create_future()
+
+    async def run(self) -> Ready | Stuck:
+        """
+        Raises:
+            LinkDown
+        """
+        ticker = self._spawn(self._tick())
+        try:
+            self._perform(self._machine.start(self._now()))
+            return await self._done
+        finally:
+            ticker.cancel()
+            await cancel_all(task for task in self._tasks.values() if not task.done())  # each journals what it has received
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        task.add_done_callback(self._fail_on_fault)
+        return task
+
+    def _fail_on_fault(self, task: asyncio.Task[None]) -> None:
+        """A failure on our side ends the read: the machine would wait for ever for a report."""
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not self._done.done():
+            self._done.set_exception(error)
+
+    def _perform(self, effects: list[Effect]) -> None:
+        for effect in effects if not self._done.done() else ():
+            match effect:
+                case Fetch(ticket):
+                    self._transfers[ticket] = self._downloader.transfer(effect.node, effect.hi - effect.lo)
+                    self._tasks[ticket] = self._spawn(self._fetch(effect))
+                case Cancel(ticket):
+                    self._tasks[ticket].cancel()
+                case Ready() | Stuck():
+                    self._done.set_result(effect)
+
+    async def _tick(self) -> None:
+        while not self._machine.over:
+            await asyncio.sleep(TICK_S)
+            hedge_s = max(self._ranking.hedge_s(), REPAIR_HEDGE_S_MIN * self._downloader.for_repair)
+            before = self._machine.slow_nodes()
+            on_time = {ticket for ticket, transfer in self._transfers.items() if not transfer.is_lagging}
+            effects = self._machine.tick(self._now(), hedge_s, on_time)
+            for node in self._machine.slow_nodes() - before:
+                self._ranking.struck(node, self._now(), max(hedge_s, self._waited_s(node)))
+            self._perform(effects)
+
+    def _waited_s(self, node: NodeID) -> float:
+        started = [each.request for each in self._transfers.values() if each.admitted.is_set()]
+        return max((self._now() - request.progressed_s for request in started if request.node == node), default=0.0)
+
+    async def _fetch(self, fetch: Fetch) -> None:
+        try:
+            data = await self._downloader.read(self._transfers[fetch.ticket], self._rows[fetch.index].root, fetch.lo)
+        except LinkDown:
+            raise
+        except DDSError as error:
+            self._ranking.struck(fetch.node, self._now(), min(self._waited_s(fetch.node), self._ranking.hedge_s()))
+            self.failures[fetch.index, fetch.node] = error
+            self._perform(self._machine.failed(fetch.ticket, f"{error.code}: {error.message}", self._now()))
+        else:
+            self.failures.pop((fetch.index, fetch.node), None)
+            self.pieces[fetch.ticket] = Piece(fetch.index, fetch.node, fetch.lo, data)
+            self._perform(self._machine.arrived(fetch.ticket, self._now()))

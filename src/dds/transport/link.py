@@ -1,0 +1,177 @@
+"""A client's own link: runs every transfer of stored data when the scheduler admits it, and again after an interruption.
+
+Decides which failures are retried. Does not decide how many transfers run or which are lagging (protocol/scheduling.py), nor
+whether the link works (presence.py). Source: docs/spec/transfers.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from dds.primitives.errors import PeerTimeout, PeerUnreachable
+from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
+from dds.protocol.scheduling import Request, Scheduler
+from dds.transport.flow import Flow
+from dds.transport.presence import Presence
+
+T = TypeVar("T")
+
+TICK_S: Final = 0.05
+PROBE_AFTER_TICKS: Final = 3  # of unexplained silence; then one more host is asked at each tick
+RETRIES_MAX: Final = 2  # of one transfer whose connection failed while the link worked
+OUTAGES_MAX: Final = 16  # that one transfer waits for
+WORKING_BYTES_MIN: Final = 64 * KIB  # a connection that moved this much before it broke is worth another one
+ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
+ROUND_TRIP_S_MAX: Final = 3.0  # of one sample: a peer can delay its acknowledgements
+
+
+@dataclass(eq=False, slots=True)
+class Operation:
+    """A put, get or repair. Operations share the link equally."""
+
+    moved: Callable[[int], None] = lambda count: None  # told of bytes as they cross the link
+    waiting: Callable[[str], None] = lambda text: None  # told what it waits for, then ""
+
+
+class Transfer:
+    """One request that is safe to repeat, with `size_bytes` to send or to receive."""
+
+    def __init__(self, node: NodeID, size_bytes: int, operation: Operation | None = None, *, is_upload: bool = False) -> None:
+        self.request = Request(node, size_bytes, operation)
+        self.operation, self.is_upload = operation or Operation(), is_upload
+        self.flow = Flow()
+        self.admitted = asyncio.Event()
+        self.first_byte_s: float | None = None  # after it was admitted
+        self.reported_bytes = 0
+
+    @property
+    def is_lagging(self) -> bool:
+        return self.request.is_lagging
+
+
+class Link:
+    """`connect` opens an idle connection to a node, `disconnect` closes all idle ones."""
+
+    def __init__(
+        self, presence: Presence, connect: Callable[[NodeID], Coroutine[Any, Any, None]], disconnect: Callable[[], None]
+    ) -> None:
+        self.up, self.down = Scheduler(), Scheduler()
+        self.round_trip_s = 0.0  # smoothed over all peers, with queueing delay
+        self.heard_at = presence.heard_at
+        self._presence, self._connect, self._disconnect = presence, connect, disconnect
+        self._transfers: dict[Request, Transfer] = {}
+        self._connecting: dict[NodeID, asyncio.Task[None]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._silent_ticks = 0
+
+    async def run(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
+        """The result of `attempt`, which makes the request with the flow that it is given.
+
+        Raises:
+            RemoteError: the node's fault. LinkDown: ours.
+        """
+        request, scheduler = transfer.request, self._scheduler(transfer)
+        self._transfers[request] = transfer
+        scheduler.add(request)
+        self._admit(scheduler)
+        self._timer = self._timer or asyncio.get_running_loop().call_later(TICK_S, self._tick)
+        try:
+            if not transfer.admitted.is_set():
+                self._connect_ahead(request)
+                await transfer.admitted.wait()
+            if request.node in self._connecting:
+                await asyncio.wait([self._connecting[request.node]])
+            return await self._attempts(transfer, attempt)
+        finally:
+            del self._transfers[request]
+            self._sample(transfer)
+            scheduler.remove(request, _now())
+            self._admit(scheduler)
+
+    async def wait_online(self, tell: Callable[[str], None] = lambda text: None) -> bool:
+        """See `Presence.wait_online`. Idle connections are dropped after an outage: our address may have changed."""
+        if was_down := await self._presence.wait_online(tell):
+            self._disconnect()
+        return was_down
+
+    def measured(self, round_trip_s: float) -> None:
+        weight = ROUND_TRIP_SMOOTHING if self.round_trip_s else 1.0
+        self.round_trip_s += weight * (min(round_trip_s, ROUND_TRIP_S_MAX) - self.round_trip_s)
+
+    async def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        for task in self._connecting.values():
+            task.cancel()
+        await asyncio.gather(*self._connecting.values(), self._presence.close(), return_exceptions=True)
+
+    async def _attempts(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
+        request, retries, outages = transfer.request, 0, 0
+        while True:
+            before = transfer.flow.update()
+            try:
+                return await attempt(transfer.flow)
+            except (PeerTimeout, PeerUnreachable) as error:
+                is_silent = isinstance(error, PeerTimeout) or bool(error.fields.get("silent"))
+                was_working = transfer.flow.update() - before >= WORKING_BYTES_MIN
+                is_blameless = is_silent and not request.is_lagging
+                if (is_silent and await self.wait_online(transfer.operation.waiting)) or request.saw_blackout:
+                    outages += 1
+                    self._scheduler(transfer).restarted(request, _now())
+                elif is_blameless or (was_working and not is_silent):
+                    retries += 1
+                else:
+                    raise
+                if retries > RETRIES_MAX or outages > OUTAGES_MAX:
+                    raise
+
+    def _scheduler(self, transfer: Transfer) -> Scheduler:
+        return self.up if transfer.is_upload else self.down
+
+    def _admit(self, scheduler: Scheduler) -> None:
+        for request in scheduler.admit(_now()):
+            self._transfers[request].admitted.set()
+
+    def _connect_ahead(self, request: Request) -> None:
+        """A new node's handshakes overlap the wait in the queue."""
+        node = request.node
+        is_first = not any(other.node == node and other is not request for other in self._transfers)
+        if is_first and not self.heard_at(node) and node not in self._connecting:
+            self._connecting[node] = asyncio.create_task(self._connect(node))
+            self._connecting[node].add_done_callback(lambda _: self._connecting.pop(node))
+
+    def _sample(self, transfer: Transfer) -> None:
+        flow, request = transfer.flow, transfer.request
+        flow.update()
+        moved = flow.sent_bytes if transfer.is_upload else flow.received_bytes
+        if moved == transfer.reported_bytes:
+            return
+        if transfer.first_byte_s is None:
+            transfer.first_byte_s = _now() - request.started_s
+        self._presence.heard(request.node)
+        self._scheduler(transfer).moved(request, moved, _now())
+        new, transfer.reported_bytes = min(moved, request.size_bytes) - transfer.reported_bytes, moved
+        if new > 0:
+            transfer.operation.moved(new)
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self._transfers else None
+        for transfer in self._transfers.values():
+            if transfer.flow.is_on_wire:
+                self._sample(transfer)
+                if transfer.is_upload:  # the kernel measures round trips only while it sends
+                    self.measured(transfer.flow.round_trip_s)
+        for scheduler in (self.up, self.down):
+            scheduler.tick(_now(), self._presence.heard_s, self.round_trip_s)
+            self._admit(scheduler)
+        self._silent_ticks = self._silent_ticks + 1 if self.up.wants_probe or self.down.wants_probe else 0
+        if self._silent_ticks >= PROBE_AFTER_TICKS:
+            self._presence.probe(1)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

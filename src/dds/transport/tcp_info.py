@@ -1,0 +1,40 @@
+"""The kernel's counters of a TCP connection. Send buffers hold megabytes, so only acknowledgements show an upload's progress.
+
+Source: tcp(7), `struct tcp_info` of Linux 4.1 and later. Elsewhere all counters are zero.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import sys
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+_LAYOUT: Final = struct.Struct("=68xI48xQQ")  # tcpi_rtt, tcpi_bytes_acked, tcpi_bytes_received
+_NO_LINGER: Final = struct.pack("ii", 1, 0)
+
+
+class TcpInfo(NamedTuple):
+    round_trip_us: int = 0  # smoothed, with queueing delay
+    acked_bytes: int = 0
+    received_bytes: int = 0
+
+    @property
+    def moved_bytes(self) -> int:
+        return self.acked_bytes + self.received_bytes
+
+
+def tcp_info(connection: socket.socket | None) -> TcpInfo:
+    """Zeros once the connection is closed."""
+    if sys.platform == "linux" and connection is not None:
+        with suppress(OSError, ValueError, struct.error):
+            return TcpInfo(*_LAYOUT.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAYOUT.size)))
+    return TcpInfo()
+
+
+def discard_unsent(connection: socket.socket | None) -> None:
+    """Make closing reset the connection. Otherwise the kernel goes on sending what it has buffered."""
+    if connection is not None:
+        with suppress(OSError, ValueError):
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
