@@ -88,9 +88,13 @@ async def test_neither_home_nor_node_nor_ledger_goes_through_a_table_for_a_post(
 
 async def test_further_connections_are_made_only_to_a_node_that_much_is_read_from():
     async with serving() as served, client_of(served.port) as client:
+
+        def read(flow):
+            return client.get(SERVER, "/data", range=(0, MIB), max_bytes=MIB, timeout_s=HANG_S, flow=flow)
+
         counts = []
         for _ in range(4):
-            reads = [client.get(SERVER, "/data", range=(0, MIB), max_bytes=MIB, timeout_s=HANG_S) for _ in range(4)]
+            reads = [client.link.run(client.download(SERVER, MIB), read) for _ in range(4)]
             assert await asyncio.gather(*reads) == [DATA] * 4
             counts.append(served.server.counters.connections_accepted)
         assert counts == [1, 1, 1, 4]

@@ -37,6 +37,7 @@ from dds.client import client as core
 from dds.client.links import parse_link
 from dds.client.results import Progress, PutOptions
 from dds.content.names import default_name
+from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.money import format_tokens, parse_tokens
@@ -70,11 +71,13 @@ def _silent(progress: Progress) -> None:
 class Client:
     """One session with the network: `async with Client() as client`. What it does may run side by side."""
 
-    def __init__(self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"") -> None:
+    def __init__(
+        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | int = 0
+    ) -> None:
         """`home`: where keys and settings lie, else $DDS_HOME, else ~/.dds. `region`: read as from there. `grant`: a signed
-        one, whose sponsor pays for what is read."""
+        one, whose sponsor pays for what is read. `limit_rate`: bytes a second in each direction, or a text such as "2Mbit"."""
         self._root = home_path(None if home is None else Path(home))
-        self._region, self._grant = region, grant
+        self._region, self._grant, self._bytes_per_s_max = region, grant, parse_rate(limit_rate)
         self._stack = AsyncExitStack()
         self._core: core.Client | None = None
         self._home: Home | None = None
@@ -90,6 +93,7 @@ class Client:
             raise ConfigError(f"{self._root} is not connected to a network: there is no such directory", hint=CONNECT_HINT)
         self._home = Home.open(self._root)
         self._core = await self._stack.enter_async_context(core.open_client(self._home, region=self._region, grant=self._grant))
+        self._core.network.client.limit_rate(self._bytes_per_s_max)
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -125,13 +125,15 @@ class LoopThread:
 class SyncClient:
     """Connected when it is made, until `close` or the end of `with`."""
 
-    def __init__(self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"") -> None:
+    def __init__(
+        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | int = 0
+    ) -> None:
         """As of `Client`.
 
         Raises:
             ConfigError: the home is not set up. UnavailableError: the network does not answer.
         """
-        client = Client(home, region=region, grant=grant)
+        client = Client(home, region=region, grant=grant, limit_rate=limit_rate)
         self._client, self._thread = client, LoopThread()
         try:
             self._run(client.__aenter__())

@@ -14,6 +14,7 @@ from typing import Final
 from dds.primitives.errors import InputError
 
 DIGITS_MAX: Final = 18  # of a number, before its point and behind it
+RATE_BYTES_PER_S_MIN: Final = 16_000  # below it, nodes take concurrent transfers for stalled
 EPOCH_UNITS: Final = ("", "epoch", "epochs")
 YEAR_MS: Final = 365 * 86_400_000 + 21_600_000
 _SPANS_TOLD: Final = ((YEAR_MS, "y"), (86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"))
@@ -62,6 +63,26 @@ def parse_size(text: str) -> int:
     if unit not in _SIZES or (scale > 1 and _SIZES[unit] == 1):
         raise InputError(f"not a size: {text[:40]!r}", hint="for example 20GiB, 1.5TB, 512MiB or a number of bytes")
     return number * _SIZES[unit] // scale
+
+
+def parse_rate(rate: str | int) -> int:
+    """`500k`, `1.5 MB/s`, `2Mbit`, `2 Mbps`, `2 Mb/s` -> bytes a second; 0 is no limit.
+
+    Raises:
+        InputError: not a rate, or below RATE_BYTES_PER_S_MIN.
+    """
+    text = str(rate).strip()
+    size, in_bits = re.subn(r"((?i:bits?(/s)?)|bps|b/s)$", "b", text)
+    try:
+        count = parse_size(re.sub(r"(?i)(/s|ps)$", "", size))
+    except InputError:
+        raise InputError(f"not a rate: {text[:40]!r}", hint="for example 500k, 1.5MB/s or 2Mbit") from None
+    bytes_per_s = count // 8 if in_bits else count
+    if count and bytes_per_s < RATE_BYTES_PER_S_MIN:
+        raise InputError(
+            f"the rate {text!r} is too low: {bytes_per_s:,} bytes a second", hint="the minimum is 16kB/s (128kbit)"
+        )
+    return bytes_per_s
 
 
 def is_decimal_size(text: str) -> bool:

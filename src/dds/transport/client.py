@@ -26,15 +26,15 @@ from typing import Final, Protocol, Self, TypeVar
 from dds.primitives.errors import FormatError, InputError, PeerProtocolError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.units import KIB
+from dds.primitives.units import KIB, MIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
 from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
-from dds.transport.flow import Flow, StallTimer
+from dds.transport.flow import Flow, stall_timeout
 from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.lines import Lines
-from dds.transport.link import Link
+from dds.transport.link import Link, Operation, Transfer
 from dds.transport.loop_faults import ignore_closed_connections
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
 from dds.transport.presence import Presence
@@ -46,6 +46,10 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
+# Nearby, a handshake costs as much CPU time as moving 2 MB, so the first large reads from a node share one connection.
+NEARBY_ROUND_TRIP_S: Final = 0.005
+ONE_CONNECTION_BYTES: Final = 12 * MIB
+LARGE_READ_BYTES: Final = 128 * KIB
 PROBE_PATH: Final = "/v1/node"  # any reply will do
 _NO_ROUTE: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, socket.EAI_AGAIN)
 _NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
@@ -89,7 +93,7 @@ class PeerClient:
         self._peers: dict[NodeID, _Peer] = {}
         self._forgotten = Traffic()  # of peers that were dropped, so that totals stay true
         self._limits = limits or ClientLimits()
-        self.bandwidth = bandwidth or Bandwidth()
+        self._bandwidth = bandwidth or Bandwidth()
         self._distance, self._payer = distance, payer
         self._book = AddressBook(self._limits)
         self._network = network
@@ -134,15 +138,26 @@ class PeerClient:
         """Traffic by peer, live."""
         return {node_id: peer.traffic for node_id, peer in self._peers.items()}
 
-    def traffic(self, node_id: NodeID) -> Traffic:
-        return self._peer(node_id).traffic
-
     def total(self) -> Traffic:
         """Traffic with all peers together, a copy."""
         total = Traffic()
         for traffic in (self._forgotten, *(peer.traffic for peer in self._peers.values())):
             total.add(traffic)
         return total
+
+    def download(self, node_id: NodeID, size_bytes: int, operation: Operation | None = None) -> Transfer:
+        """A download for `link.run`."""
+        transfer, is_early = (
+            Transfer(node_id, size_bytes, operation),
+            self._peer(node_id).traffic.received_bytes < ONE_CONNECTION_BYTES,
+        )
+        if is_early and size_bytes > LARGE_READ_BYTES and self.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
+            transfer.request.per_node_max = 1
+        return transfer
+
+    def limit_rate(self, bytes_per_s: int) -> None:
+        """Cap each direction from now on; 0 lifts the cap."""
+        self._bandwidth = Bandwidth.capped(up_bytes_per_s=bytes_per_s, down_bytes_per_s=bytes_per_s)
 
     # ---- requests
 
@@ -274,10 +289,8 @@ class PeerClient:
             waited_bytes = waited_bytes if has_turn else peer.moved_bytes()
             return waited_bytes + flow.update()
 
-        timeout = asyncio.timeout(None)
-        timer = StallTimer(timeout, timeout_s, moved_bytes, lambda: self._on_wire)
         try:
-            async with timeout:
+            async with stall_timeout(timeout_s, moved_bytes, lambda: self._on_wire):
                 if self._distance is not None:
                     await asyncio.sleep(self._distance(peer.node_id))
                 async with peer.turns, self._turns:
@@ -291,7 +304,6 @@ class PeerClient:
         except TimeoutError:
             raise PeerTimeout(f"no progress for {timeout_s:g} s", peer=peer.text) from None
         finally:
-            timer.cancel()
             peer.traffic.failures += not done
 
     async def _ask(
@@ -305,11 +317,12 @@ class PeerClient:
             raise _unreachable(peer, error) from None
         answer = Answer(max_bytes)
         flow.begin(line, answer, len(body or b""))
-        self.link.measured(flow.round_trip_s + (self._distance(peer.node_id) if self._distance else 0.0))
+        added_s = self._distance(peer.node_id) if self._distance else 0.0
+        self.link.measured(flow.round_trip_s + added_s, flow.base_round_trip_s + added_s)
         peer.flows.add(flow)
         self._on_wire += 1
         try:
-            await line.exchange(head, body or b"", answer, self.bandwidth, peer.traffic)
+            await line.exchange(head, body or b"", answer, self._bandwidth, peer.traffic)
         finally:
             self._on_wire -= 1
             peer.flows.remove(flow)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final
 
 from dds.primitives.units import KIB
@@ -21,7 +22,7 @@ class Flow:
 
     def __init__(self) -> None:
         self.sent_bytes = self.received_bytes = 0
-        self.round_trip_s = 0.0
+        self.round_trip_s = self.base_round_trip_s = 0.0
         self.partial_body = b""  # of a range whose latest attempt broke off
         self._line: Line | None = None
 
@@ -33,6 +34,7 @@ class Flow:
         self._line, self._answer, self._body_bytes = line, answer, body_bytes
         self._start, self._sent_before, self._received_before = line.tcp_info(), self.sent_bytes, self.received_bytes
         self.round_trip_s = self._start.round_trip_us / 1e6
+        self.base_round_trip_s = min(self._start.base_round_trip_us / 1e6, self.round_trip_s)
 
     def update(self) -> int:
         """Read the connection's counters; returns the bytes moved in both directions."""
@@ -55,9 +57,20 @@ class Flow:
         self.received_bytes = max(self.received_bytes, self._received_before + received)
 
 
-class StallTimer:
-    """Expires `timeout` when `moved_bytes()` has not grown by this request's share of the minimum rate for `timeout_s`."""
+@asynccontextmanager
+async def stall_timeout(
+    timeout_s: float, moved_bytes: Callable[[], int], concurrent: Callable[[], int] = lambda: 1
+) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, but it restarts whenever `moved_bytes()` has grown by one request's share of the minimum rate."""
+    async with asyncio.timeout(None) as timeout:
+        timer = _StallTimer(timeout, timeout_s, moved_bytes, concurrent)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
+
+class _StallTimer:
     def __init__(
         self, timeout: asyncio.Timeout, timeout_s: float, moved_bytes: Callable[[], int], concurrent: Callable[[], int]
     ) -> None:

@@ -33,8 +33,13 @@ ROUND_TRIP_S_MAX: Final = 3.0  # of one sample: a peer can delay its acknowledge
 class Operation:
     """A put, get or repair. Operations share the link equally."""
 
-    moved: Callable[[int], None] = lambda count: None  # told of bytes as they cross the link
+    progress: Callable[[int], None] = lambda moved_bytes: None
     waiting: Callable[[str], None] = lambda text: None  # told what it waits for, then ""
+    moved_bytes: int = 0  # that have crossed the link, or that an interrupted run had moved
+
+    def moved(self, count: int) -> None:
+        self.moved_bytes += count
+        self.progress(self.moved_bytes)
 
 
 class Transfer:
@@ -47,6 +52,7 @@ class Transfer:
         self.admitted = asyncio.Event()
         self.first_byte_s: float | None = None  # after it was admitted
         self.reported_bytes = 0
+        self.failure: Exception | None = None  # of the operation's progress callback
 
     @property
     def is_lagging(self) -> bool:
@@ -61,6 +67,7 @@ class Link:
     ) -> None:
         self.up, self.down = Scheduler(), Scheduler()
         self.round_trip_s = 0.0  # smoothed over all peers, with queueing delay
+        self.base_round_trip_s = 0.0  # the same without it
         self.heard_at = presence.heard_at
         self._presence, self._connect, self._disconnect = presence, connect, disconnect
         self._transfers: dict[Request, Transfer] = {}
@@ -85,22 +92,27 @@ class Link:
                 await transfer.admitted.wait()
             if request.node in self._connecting:
                 await asyncio.wait([self._connecting[request.node]])
-            return await self._attempts(transfer, attempt)
+            result = await self._attempts(transfer, attempt)
         finally:
             del self._transfers[request]
             self._sample(transfer)
             scheduler.remove(request, _now())
             self._admit(scheduler)
+        if transfer.failure is not None:
+            raise transfer.failure
+        return result
 
-    async def wait_online(self, tell: Callable[[str], None] = lambda text: None) -> bool:
+    async def wait_online(self, tell: Callable[[str], None] = lambda text: None, silent_s: float = 0.0) -> bool:
         """See `Presence.wait_online`. Idle connections are dropped after an outage: our address may have changed."""
-        if was_down := await self._presence.wait_online(tell):
+        if was_down := await self._presence.wait_online(tell, silent_s):
             self._disconnect()
         return was_down
 
-    def measured(self, round_trip_s: float) -> None:
+    def measured(self, round_trip_s: float, base_s: float | None = None) -> None:
         weight = ROUND_TRIP_SMOOTHING if self.round_trip_s else 1.0
         self.round_trip_s += weight * (min(round_trip_s, ROUND_TRIP_S_MAX) - self.round_trip_s)
+        if base_s is not None:
+            self.base_round_trip_s += weight * (min(base_s, ROUND_TRIP_S_MAX) - self.base_round_trip_s)
 
     async def close(self) -> None:
         if self._timer is not None:
@@ -112,14 +124,15 @@ class Link:
     async def _attempts(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
         request, retries, outages = transfer.request, 0, 0
         while True:
-            before = transfer.flow.update()
+            before, began_s = transfer.flow.update(), _now()
             try:
                 return await attempt(transfer.flow)
             except (PeerTimeout, PeerUnreachable) as error:
                 is_silent = isinstance(error, PeerTimeout) or bool(error.fields.get("silent"))
                 was_working = transfer.flow.update() - before >= WORKING_BYTES_MIN
                 is_blameless = is_silent and not request.is_lagging
-                if (is_silent and await self.wait_online(transfer.operation.waiting)) or request.saw_blackout:
+                was_down = is_silent and await self.wait_online(transfer.operation.waiting, _now() - began_s)
+                if was_down or request.saw_blackout:
                     outages += 1
                     self._scheduler(transfer).restarted(request, _now())
                 elif is_blameless or (was_working and not is_silent):
@@ -156,7 +169,10 @@ class Link:
         self._scheduler(transfer).moved(request, moved, _now())
         new, transfer.reported_bytes = min(moved, request.size_bytes) - transfer.reported_bytes, moved
         if new > 0:
-            transfer.operation.moved(new)
+            try:
+                transfer.operation.moved(new)
+            except Exception as error:  # the caller's code: it fails its own operation, not the link
+                transfer.failure = error
 
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self._transfers else None

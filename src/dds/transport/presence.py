@@ -17,7 +17,7 @@ from dds.primitives.ids import NodeID
 OUTAGE_S_MAX: Final = 300.0  # a router restarts within this time
 PROBED_MAX: Final = 8  # hosts at once; half of them the most recently heard
 PROBE_TIMEOUT_S: Final = 4.0
-PROBE_INTERVAL_S: Final = 1.0  # between probes of one host
+PROBE_INTERVAL_S: Final = 0.5  # between probes of one host
 QUORUM_MAX: Final = 3  # hosts that show the link to work; one or two may be on this side of the router
 HOSTS_REMEMBERED_MAX: Final = 1024
 
@@ -52,13 +52,15 @@ class Presence:
         for node in [*reversed(recent), *random.sample(others, min(room, len(others)))][:room]:
             self._probes[node] = asyncio.create_task(self._ask(node))
 
-    async def wait_online(self, tell: Callable[[str], None] = lambda text: None) -> bool:
+    async def wait_online(self, tell: Callable[[str], None] = lambda text: None, silent_s: float = 0.0) -> bool:
         """Return once enough hosts answer; True if there was an outage to wait for. `tell` is given a sentence, then "".
+
+        `silent_s`: how long the failed request was on the wire. Hosts heard during its last moments count.
 
         Raises:
             LinkDown: the outage lasted longer than OUTAGE_S_MAX.
         """
-        since_s, known = asyncio.get_running_loop().time(), len(self._known())
+        since_s, known = asyncio.get_running_loop().time() - min(silent_s, PROBE_INTERVAL_S), len(self._known())
         quorum = min(QUORUM_MAX, (known + 1) // 2)
         if await self._hears(quorum, since_s, PROBE_TIMEOUT_S):
             return False

@@ -1,6 +1,6 @@
 """The kernel's counters of a TCP connection. Send buffers hold megabytes, so only acknowledgements show an upload's progress.
 
-Source: tcp(7), `struct tcp_info` of Linux 4.1 and later. Elsewhere all counters are zero.
+Source: tcp(7), `struct tcp_info` of Linux 4.6 and later. Elsewhere all counters are zero.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-_LAYOUT: Final = struct.Struct("=68xI48xQQ")  # tcpi_rtt, tcpi_bytes_acked, tcpi_bytes_received
+_LAYOUT: Final = struct.Struct("=68xI48xQQ12xI")  # tcpi_rtt, tcpi_bytes_acked, tcpi_bytes_received, tcpi_min_rtt
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
@@ -19,6 +19,7 @@ class TcpInfo(NamedTuple):
     round_trip_us: int = 0  # smoothed, with queueing delay
     acked_bytes: int = 0
     received_bytes: int = 0
+    base_round_trip_us: int = 0  # the shortest seen
 
     @property
     def moved_bytes(self) -> int:

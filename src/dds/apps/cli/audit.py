@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def register(app: typer.Typer) -> None:
-    command(app)(audit)
+    command(app, transfers=True)(audit)
 
 
 def audit(

@@ -37,8 +37,8 @@ class Reporter:
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "import")(import_)
-    command(app)(export)
+    command(app, "import", transfers=True)(import_)
+    command(app, transfers=True)(export)
 
 
 def import_(

@@ -30,7 +30,7 @@ _RANGE = re.compile(r"(?:bytes=)?([0-9]{0,19})-([0-9]{0,19})", re.ASCII)
 
 
 def register(app: typer.Typer) -> None:
-    command(app)(get)
+    command(app, transfers=True)(get)
 
 
 def get(

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def register(app: typer.Typer) -> None:
-    command(app)(repair)
+    command(app, transfers=True)(repair)
 
 
 def repair(

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import typer
 
 from dds.apps.cli import exits
-from dds.primitives.amounts import is_decimal_size
+from dds.primitives.amounts import is_decimal_size, parse_rate
 from dds.primitives.amounts import parse_size as parse_size
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError
@@ -41,6 +41,9 @@ if TYPE_CHECKING:
 HomeOption = Annotated[Path | None, typer.Option("--home", metavar="DIR", help="Home directory [default: $DDS_HOME or ~/.dds]")]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON, for machines.")]
 VerboseOption = Annotated[bool, typer.Option("--verbose", "-v", help="Say more on standard error.")]
+RateOption = Annotated[
+    str, typer.Option("--limit-rate", metavar="RATE", show_default=False, help="Limit each direction: 500k, 1.5MB/s, 2Mbit.")
+]
 T = TypeVar("T")
 
 CONNECT_HINT = "start a local one with 'dds devnet up', or give the home of one with --home or DDS_HOME"
@@ -55,6 +58,7 @@ class Session:
     verbose: bool = False
     quiet: bool = False  # of commands that can be: no messages but errors
     given: frozenset[str] = frozenset()  # the command's own parameters that were written out, and not left to their defaults
+    bytes_per_s_max: int = 0  # --limit-rate; 0: none
 
     def open_home(self, *, create: bool = False) -> Home:
         """
@@ -133,21 +137,29 @@ def fields(result: object) -> dict[str, object]:
     return made
 
 
-def command(app: typer.Typer, name: str | None = None, *, hidden: bool = False) -> Callable[[Callable[..., None]], None]:
-    """Register `run(session, ...)` as a command: its own parameters as typer reads them, and the common options."""
+def command(
+    app: typer.Typer, name: str | None = None, *, hidden: bool = False, transfers: bool = False
+) -> Callable[[Callable[..., None]], None]:
+    """Register `run(session, ...)` as a command: its own parameters as typer reads them, and the common options.
+
+    `transfers`: it moves stored data, and takes --limit-rate.
+    """
 
     def register(run: Callable[..., None]) -> None:
         def invoke(ctx: typer.Context, home: Path | None, json: bool, verbose: bool, **values: Any) -> None:
             outer: Session = ctx.find_root().obj or Session()
             try:
+                rate = parse_rate(values.pop("limit_rate", 0))
                 told = Session(home or outer.home, json or outer.json, verbose or outer.verbose, given=_given(ctx, values))
-                run(told, **values)
+                run(dataclasses.replace(told, bytes_per_s_max=rate), **values)
             except KeyboardInterrupt:  # both would be dealt with by typer, in its own way
                 raise exits.Interrupted from None
             except BrokenPipeError:
                 raise exits.ReaderGone from None
 
         own = list(inspect.signature(run, eval_str=True).parameters.values())[1:]
+        if transfers:
+            own.append(inspect.Parameter("limit_rate", inspect.Parameter.KEYWORD_ONLY, default="0", annotation=RateOption))
         context = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
         parameters = [item.replace(kind=inspect.Parameter.KEYWORD_ONLY) for item in (context, *own, *_common_parameters())]
         invoke.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
@@ -242,6 +254,7 @@ def with_client(
 
     async def work() -> T:
         async with open_client(home, region=region, grant=grant) as client:
+            client.network.client.limit_rate(session.bytes_per_s_max)
             return await use(client)
 
     result = run_async(work(), verbose=session.verbose)

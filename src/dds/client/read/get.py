@@ -41,8 +41,10 @@ from dds.content.reader import DagReader, read_file, read_tree
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
+from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import finished
+from dds.storage.download_journal import DownloadJournal
 from dds.storage.named_path import open_output, takes_stream
 from dds.storage.sink import StreamWriter, TreeWriter
 from dds.wire.manifest import SegmentRow
@@ -50,6 +52,7 @@ from dds.wire.manifest import SegmentRow
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
+PROGRESS_INTERVAL_S: Final = 1.0
 READER_POLL_S: Final = 0.05  # between looks at a named pipe that nobody reads yet
 
 
@@ -63,6 +66,7 @@ class Reading:
     progress: Callable[[Progress], None] = lambda progress: None
     size_max: int | None = None  # bytes of files; more is refused before any is written
     key: Key = field(default=b"", repr=False)  # of a private content
+    journals: Path | None = None  # the directory that lets an interrupted get resume
     fetcher: Fetcher = field(init=False)
     resolver: Resolver = field(init=False)
     _started: float = field(default_factory=time.monotonic)
@@ -109,8 +113,7 @@ class Reading:
                 await self._write(blocks, self._reader(root, byte_range), writer, guard)
                 await finished(asyncio.to_thread(writer.commit))
 
-        await self._each_source(path, attempt)
-        return self._result()
+        return await self._resumably(path, byte_range, attempt)
 
     async def to_stream(self, stream: BinaryIO, path: str, byte_range: tuple[int, int | None] | None) -> GetResult:
         """Write a file's bytes to `stream`. What was written before a failure is right, but not all."""
@@ -125,8 +128,7 @@ class Reading:
             guard = SizeGuard(NO_ROOM_NEEDED, self.size_max, blocks.content_bytes, not path, byte_range)
             await self._write(blocks, reader, StreamWriter(stream), guard)
 
-        await self._each_source(path, attempt)
-        return self._result()
+        return await self._resumably(path, byte_range, attempt)
 
     async def entries(self, path: str) -> list[Entry]:
         """A directory's entries in stored order, also those that nobody has; a file or symbolic link shows as itself."""
@@ -216,6 +218,25 @@ class Reading:
 
     # -- sources, one after the other -------------------------------------------------------------------------------------
 
+    async def _resumably(
+        self, path: str, byte_range: tuple[int, int | None] | None, attempt: Callable[[BlockSource, Ref], Awaitable[None]]
+    ) -> GetResult:
+        """`_each_source` with a journal of what is downloaded, which is kept unless the get succeeds."""
+        journal, is_done = None, False
+        if self.journals is not None:
+            start, stop = byte_range or (0, None)
+            name = sha256(self.content + os.fsencode(f"{start}:{stop}:{path}")).hex()
+            journal = self.fetcher.downloader.journal = DownloadJournal(self.journals / name)
+            if self.journals.is_dir():
+                await asyncio.to_thread(journal.load)
+        try:
+            await self._each_source(path, attempt)
+            is_done = True
+        finally:
+            if journal is not None:
+                journal.close(keep=not is_done)
+        return self._result()
+
     async def _each_source(self, path: str, attempt: Callable[[BlockSource, Ref], Awaitable[None]]) -> None:
         """Run `attempt` on the first manifest or origin that works."""
         names = split_path(path)
@@ -254,6 +275,11 @@ class Reading:
         if not isinstance(writer, StreamWriter):
             self._written = self._files = 0
             self._left_out.clear()
+        downloader = self.fetcher.downloader
+        shown = _Shown(self.progress, total, self._written, downloader.operation.moved_bytes)
+        downloader.operation.progress = shown.received
+        if downloader.journal is not None:
+            downloader.journal.output_bytes = total or 0
         where: list[bytes] = []  # names of the open files and directories
         async with WriteBehind(writer) as out:
             async for event in drive(reader, blocks.fetch):
@@ -271,12 +297,12 @@ class Reading:
                 match event:
                     case Data(data):
                         self._written += len(data)
-                        self.progress(Progress("fetching", self._written, total))
+                        shown.wrote(self._written)
                     case OpenFile() | Symlink():
                         self._files += 1
                         self._file_bytes = event.size if isinstance(event, OpenFile) else 0
-                        if total is None and isinstance(event, OpenFile) and isinstance(writer, TreeWriter):
-                            total = event.size if self._kind == "file" else None
+                        if shown.total is None and isinstance(event, OpenFile) and isinstance(writer, TreeWriter):
+                            shown.total = event.size if self._kind == "file" else None
                     case _:
                         pass
 
@@ -293,6 +319,25 @@ class Reading:
             edge_bytes=self._sources.edge_bytes,
             left_out=list(self._left_out),
         )
+
+
+@dataclass(slots=True)
+class _Shown:
+    """A get's progress. Blocks are written in batches that take minutes on a slow link, so arriving bytes count meanwhile."""
+
+    report: Callable[[Progress], None]
+    total: int | None
+    done: int
+    received_before: int
+    at_s: float = field(default_factory=time.monotonic)
+
+    def wrote(self, count: int) -> None:
+        self.done, self.at_s = max(self.done, count), time.monotonic()
+        self.report(Progress("fetching", self.done, self.total))
+
+    def received(self, count: int) -> None:
+        if self.total is not None and time.monotonic() - self.at_s >= PROGRESS_INTERVAL_S:
+            self.wrote(min(count - self.received_before, self.total - 1))
 
 
 async def _open_output(out: Path) -> BinaryIO:

@@ -8,7 +8,6 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.primitives.ids import FragmentRoot, NodeID
-from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import finished
 from dds.storage.download_journal import DownloadJournal
 from dds.transport.flow import Flow
@@ -17,10 +16,6 @@ from dds.wire.api import FOR_REPAIR
 
 FETCH_TIMEOUT_S: Final = 20.0  # without progress
 JOURNAL_AFTER_S: Final = 0.5  # a range that arrives sooner, queue included, costs less to download again than to write twice
-# Nearby, a handshake costs as much CPU time as moving 2 MB, so the first large reads from a node share one connection.
-NEARBY_ROUND_TRIP_S: Final = 0.005
-ONE_CONNECTION_BYTES: Final = 12 * MIB
-LARGE_READ_BYTES: Final = 128 * KIB
 
 
 @dataclass(slots=True)
@@ -35,11 +30,7 @@ class Downloader:
 
     def transfer(self, node: NodeID, size_bytes: int) -> Transfer:
         """A handle for `read`, which shows whether the node is lagging."""
-        client, transfer = self.network.client, Transfer(node, size_bytes, self.operation)
-        is_nearby = client.link.round_trip_s < NEARBY_ROUND_TRIP_S
-        if is_nearby and size_bytes > LARGE_READ_BYTES and client.traffic(node).received_bytes < ONE_CONNECTION_BYTES:
-            transfer.request.per_node_max = 1
-        return transfer
+        return self.network.client.download(node, size_bytes, self.operation)
 
     async def read(self, transfer: Transfer, root: FragmentRoot, lo: int = 0) -> bytes:
         """Exactly the transfer's size, from offset `lo`.
