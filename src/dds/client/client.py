@@ -468,7 +468,7 @@ class Client:
     def _reading(
         self, content: CID, progress: Callable[[Progress], None], size_max: int | None = None, key: Key = b""
     ) -> Reading:
-        return Reading(self.network, content, self._holders(content), progress, size_max, key)
+        return Reading(self.network, content, self._holders(content), progress, size_max, key, self._home.downloads_dir)
 
     def _holders(self, content: CID) -> Sequence[NodeID]:
         """Of its manifest, as this home remembers them."""

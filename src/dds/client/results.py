@@ -40,7 +40,7 @@ def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    phase: str  # "reading", "sending", "committing", "fetching", ...
+    phase: str  # "reading", "sending", "uploading", "committing", "fetching", ...
     done_bytes: int
     total_bytes: int | None = None
     detail: str = ""  # of phase "waiting": for what, in words; empty when it is there
@@ -104,6 +104,7 @@ class GetResult:
     edge_bytes: int = 0  # of blocks that came from edge caches
     paid: int = 0  # base units promised to nodes for reading, in this session
     left_out: list[LeftOut] = field(default_factory=list)
+    resumed_bytes: int = 0  # that an interrupted run had downloaded
 
 
 @dataclass(frozen=True, slots=True)

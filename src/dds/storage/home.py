@@ -8,6 +8,7 @@
       known-nodes      whom this home can ask: nodes that answered its daemon lately (storage/known_nodes.py)
       commands.sock    where commands are handed to a process that has the program loaded (apps/cli/warm.py)
       spool/           data space of uploads in progress
+      downloads/       what interrupted gets had received (storage/download_journal.py)
       terms/           how long puts are paid for where nobody says otherwise (storage/standing_terms.py)
       policy.toml      which class a put gets, where somebody has written one (storage/policy_file.py)
       names/           what names under /ipns/ stand for, as the gateway's operator says (gateway/names.py)
@@ -338,6 +339,10 @@ class Home:
     @property
     def names_dir(self) -> Path:
         return self.root / "names"
+
+    @property
+    def downloads_dir(self) -> Path:
+        return self.root / "downloads"
 
     @property
     def spool_dir(self) -> Path:

@@ -7,8 +7,9 @@ whether the link works (presence.py). Source: docs/spec/transfers.md.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
@@ -22,6 +23,7 @@ T = TypeVar("T")
 
 TICK_S: Final = 0.05
 PROBE_AFTER_TICKS: Final = 3  # of unexplained silence; then one more host is asked at each tick
+PROGRESS_INTERVAL_S: Final = 0.5
 RETRIES_MAX: Final = 2  # of one transfer whose connection failed while the link worked
 OUTAGES_MAX: Final = 16  # that one transfer waits for
 WORKING_BYTES_MIN: Final = 64 * KIB  # a connection that moved this much before it broke is worth another one
@@ -36,10 +38,13 @@ class Operation:
     progress: Callable[[int], None] = lambda moved_bytes: None
     waiting: Callable[[str], None] = lambda text: None  # told what it waits for, then ""
     moved_bytes: int = 0  # that have crossed the link, or that an interrupted run had moved
+    _reported_s: float = field(default_factory=time.monotonic)
 
     def moved(self, count: int) -> None:
         self.moved_bytes += count
-        self.progress(self.moved_bytes)
+        if time.monotonic() - self._reported_s >= PROGRESS_INTERVAL_S:
+            self._reported_s = time.monotonic()
+            self.progress(self.moved_bytes)
 
 
 class Transfer:

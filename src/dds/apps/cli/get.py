@@ -164,6 +164,8 @@ def summary(result: GetResult) -> list[str]:
         f"{what}{human_bytes(result.content_bytes)} in {result.seconds:.1f} s ({speed}), "
         f"{human_bytes(result.moved_bytes)} moved, every byte verified"
     ]
+    if result.resumed_bytes:
+        lines.append(f"resumed: {human_bytes(result.resumed_bytes)} had been downloaded already")
     if result.edge_bytes:
         lines.append(f"{human_bytes(result.edge_bytes)} came from an edge cache")
     if result.decoded_stripes:

@@ -32,7 +32,7 @@ PRIVATE_NOTE: Final = (
 
 
 def register(app: typer.Typer) -> None:
-    command(app)(put)
+    command(app, transfers=True)(put)
 
 
 def put(

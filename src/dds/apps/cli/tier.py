@@ -36,7 +36,7 @@ def app() -> typer.Typer:
     """The `tier` group."""
     made = group("tier", "Classes of what this home has put: how often it is read, and moving it to the archive and back.")
     for run_command in (status, move, run, upgrade):
-        command(made)(run_command)
+        command(made, transfers=run_command is not status)(run_command)
     return made
 
 

@@ -52,7 +52,6 @@ from dds.wire.manifest import SegmentRow
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-PROGRESS_INTERVAL_S: Final = 1.0
 READER_POLL_S: Final = 0.05  # between looks at a named pipe that nobody reads yet
 
 
@@ -317,6 +316,7 @@ class Reading:
             decoded_stripes=self.fetcher.decoded_stripes,
             culprits=list(self.fetcher.culprits),
             edge_bytes=self._sources.edge_bytes,
+            resumed_bytes=self.fetcher.downloader.resumed_bytes,
             left_out=list(self._left_out),
         )
 
@@ -329,14 +329,13 @@ class _Shown:
     total: int | None
     done: int
     received_before: int
-    at_s: float = field(default_factory=time.monotonic)
 
     def wrote(self, count: int) -> None:
-        self.done, self.at_s = max(self.done, count), time.monotonic()
+        self.done = max(self.done, count)
         self.report(Progress("fetching", self.done, self.total))
 
     def received(self, count: int) -> None:
-        if self.total is not None and time.monotonic() - self.at_s >= PROGRESS_INTERVAL_S:
+        if self.total is not None:
             self.wrote(min(count - self.received_before, self.total - 1))
 
 

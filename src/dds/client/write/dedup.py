@@ -33,6 +33,7 @@ from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.runtime.tasks import gather_all
 from dds.storage.catalog import Catalog, Location
+from dds.transport.flow import stall_timeout
 from dds.wire.discovery import SegmentHook
 from dds.wire.manifest import SegmentRow
 from dds.wire.segment import EncodingRecord, decode_index, encode_index
@@ -45,7 +46,7 @@ OFF: Final = "off"
 MODES: Final = (NETWORK, HOME, OFF)
 
 LEARN_TIMEOUT_S: Final = 5.0  # a segment's record, who holds it, its index
-READ_BACK_TIMEOUT_S: Final = 15.0  # of one batch, some 10 MiB
+READ_BACK_TIMEOUT_S: Final = 15.0  # without progress
 FIND_PATIENCE_S: Final = 0.06  # a put is held up so long by questions that nobody answers, all together,
 FIND_PATIENCE_SHARE: Final = 0.02  # and by this share of its duration
 VET_PATIENCE_S: Final = 2.0  # and so long by answers that come to nothing
@@ -252,7 +253,7 @@ class Reuse:
         segment = known.segment
         entries = [entry for block in blocks if (entry := segment.entry_of(block)) is not None]
         try:
-            async with asyncio.timeout(READ_BACK_TIMEOUT_S):
+            async with stall_timeout(READ_BACK_TIMEOUT_S, lambda: self._fetcher.downloader.operation.moved_bytes):
                 await self._fetcher.blocks(segment, sorted(entries, key=lambda entry: entry.offset))
         except (DDSError, TimeoutError) as error:
             self._give_up(known, f"cannot be read back: {error}")

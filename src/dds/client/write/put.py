@@ -48,6 +48,7 @@ from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.block_file import BlockFile
 from dds.storage.catalog import Catalog, ContentNote, TierNote
 from dds.storage.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.transport.link import Operation
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest, SegmentRow
 from dds.wire.segment import EncodingRecord
 
@@ -248,6 +249,7 @@ class Put:
             notes=self._notes,
             stored=stored,
             block_bytes=block_bytes,
+            operation=Operation(self._uploaded, lambda text: self.progress(Progress("waiting", 0, detail=text))),
         )
 
     def _start_of(self, segment: int) -> int:
@@ -365,6 +367,11 @@ class Put:
             "dds renew pays for it longer"
         )
         return until_ms
+
+    def _uploaded(self, moved_bytes: int) -> None:
+        """Fragment bytes on the link. Their total is known once the source has been read."""
+        queued = self._segments.queued_bytes
+        self._report("uploading", min(moved_bytes, queued), None if self._built is None else queued)
 
     def _report(self, phase: str, done: int, total: int | None) -> None:
         self.progress(Progress(phase, done, total))

@@ -33,11 +33,13 @@ from dds.protocol.hooks import hooks_of
 from dds.protocol.quote import fragment_bytes_max, taken_bytes
 from dds.runtime.tasks import cancel_all
 from dds.storage.catalog import Catalog
+from dds.transport.link import Operation
 from dds.wire.manifest import SegmentRow
 from dds.wire.segment import EncodingRecord
 
 SEGMENTS_IN_FLIGHT_MAX: Final = 2
 KEPT_BYTES_MIN: Final = 16 * MIB  # sent for a segment: less is sent again sooner than money is missed
+KEPT_S_MIN: Final = 3.0  # the same in time on the link, where that is less
 SEGMENTS_UNFINISHED_MAX: Final = 4  # with --ack fast, those that lack only their last receipts are counted too
 
 
@@ -74,6 +76,8 @@ class NewSegments:
     finishing: dict[int, asyncio.Task[SentSegment]] = field(default_factory=dict)
     hooks: list[NewHook] = field(default_factory=list)
     short: NotEnoughNodes | None = None  # of a segment with enough receipts, but not all
+    operation: Operation = field(default_factory=Operation)
+    queued_bytes: int = 0  # of all fragments so far
     sent_bytes: int = 0
     encoded_bytes: int = 0
     _journal: dict[int, tuple[bytes, int]] = field(default_factory=dict)  # segment -> what names its upload in the catalog
@@ -84,6 +88,7 @@ class NewSegments:
     async def add(self, segment: int, stripe: EncodedStripe, last: bool) -> None:
         if segment not in self.senders:
             self.senders[segment] = await self._open(segment, stripe, last)
+        self.queued_bytes += sum(map(len, stripe.fragments))
         await self.senders[segment].add(stripe, last=last)
 
     async def _open(self, segment: int, stripe: EncodedStripe, last: bool) -> SegmentSender:
@@ -93,6 +98,7 @@ class NewSegments:
         wanted = Wanted(self.options.class_name, width, m, self._fragment_bytes_max(stripe, last))
         ended = next((each for each in self.ended if each.begins_with(stripe)), None)
         sender, reserved = await self._placing.open(self.source_key, start, wanted, ended=ended)
+        sender.operation = self.operation
         if reserved is not None:
             self._reserved[segment] = reserved
         return sender
@@ -243,7 +249,8 @@ class NewSegments:
         if isinstance(error, NotEnoughNodes):
             return set()
         open_ones = [(sender, self._reserved.get(number)) for number, sender in self.senders.items()]
-        return {paid.id for sender, paid in open_ones if paid is not None and sender.there_bytes >= KEPT_BYTES_MIN}
+        least = min(KEPT_BYTES_MIN, max(MIB, KEPT_S_MIN * self.network.client.link.up.bytes_per_s))
+        return {paid.id for sender, paid in open_ones if paid is not None and sender.there_bytes >= least}
 
     async def cancel(self) -> None:
         """End whatever is under way; what nodes have staged is left for a resumed put."""
