@@ -13,7 +13,7 @@ from dds.devnet.guard import guard
 from dds.runtime.ports import free_ports
 from dds.storage.fsck import fsck
 from tests.e2e.devnet_cli import Program
-from tests.homes.make import CLASS, contents, write
+from tests.homes.make import CLASS, PRIVATE, contents, write
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("homes")]
 
@@ -48,7 +48,7 @@ def test_whatever_an_earlier_release_stored_opens_whole(archive: Path, tmp_path:
     assert stores and all(fsck(store, deep=True).clean for store in stores)
     with guard(dds.home):
         dds.run("devnet", "up")
-        for name, files in contents().items():
+        for name, files in (contents() | ({"private": PRIVATE} if "private" in put else {})).items():
             dds.run("get", put[name], "-o", tmp_path / name)
             assert files_of(tmp_path / name) == files
         assert dds.json("audit", put["large"])["proven"] == 3

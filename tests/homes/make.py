@@ -9,6 +9,7 @@ every run; the archive's `contents.json` says under which ContentIDs.
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import subprocess
@@ -20,8 +21,10 @@ from typing import Any
 
 from tests.vectors.keystream import keystream
 
-SHAPE = ("--nodes", "3", "--regions", "3", "--operators", "3", "--epoch", "60", "--ledger", "embedded")
-CLASS = ("--class", "custom", "-k", "2", "-m", "1", "--term", "90000000")  # 171 years of such epochs
+SHAPE = ("--nodes", "3", "--regions", "3", "--operators", "3", "--ledger", "embedded")
+CLASS = ("--class", "custom", "-k", "2", "-m", "1")
+TERM_S = 90_000_000 * 60  # 171 years
+PRIVATE = {"diary.txt": b"only for those who have the link", "photos/one": keystream("a private photo", 5_000)}
 
 
 def contents() -> dict[str, dict[str, bytes]]:
@@ -47,7 +50,8 @@ def write(at: Path, files: dict[str, bytes]) -> Path:
     return at
 
 
-def main(checkout: Path, archive: Path) -> None:
+def main(checkout: Path, archive: Path, epoch_s: int, *, private: bool) -> None:
+    term = "--term", TERM_S // epoch_s
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory) / "home"
 
@@ -56,12 +60,14 @@ def main(checkout: Path, archive: Path) -> None:
             command = [sys.executable, "-m", "dds.apps.cli.main", "--json", *map(str, argv)]
             return json.loads(subprocess.run(command, env=environment, check=True, stdout=subprocess.PIPE).stdout or b"null")
 
-        dds("devnet", "up", *SHAPE)
+        dds("devnet", "up", *SHAPE, "--epoch", epoch_s)
         try:
             put = {}
             for name, files in contents().items():
                 source = write(Path(directory) / name, files)
-                put[name] = [dds("put", *CLASS, source)["content"] for _ in range(2 if name == "tree" else 1)]
+                put[name] = [dds("put", *CLASS, *term, source)["content"] for _ in range(2 if name == "tree" else 1)]
+            if private:
+                put["private"] = [dds("put", *CLASS, *term, "--private", write(Path(directory) / "private", PRIVATE))["link"]]
         finally:
             dds("devnet", "down")
         (home / "contents.json").write_text(json.dumps({name: ids[0] for name, ids in put.items()}))
@@ -78,4 +84,10 @@ def _plain(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]))
+    parser = argparse.ArgumentParser()
+    parser.add_argument("checkout", type=Path)
+    parser.add_argument("archive", type=Path)
+    parser.add_argument("--epoch", type=int, default=60, metavar="SECONDS")
+    parser.add_argument("--private", action="store_true", help="also put private content")
+    arguments = parser.parse_args()
+    main(arguments.checkout.resolve(), arguments.archive, arguments.epoch, private=arguments.private)

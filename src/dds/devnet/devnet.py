@@ -369,6 +369,7 @@ class Devnet:
         ports = free_ports(shape.total + PORTS_MAX)
         members = [self._new_member(place, port) for place, port in zip(laid, ports, strict=False)]
         ledger = self._lay_out_ledger(network, members, ports[shape.total :], shape, capacity_bytes)
+        further = self._ledger.addresses()[1:]
         peers = tuple(f"{member.id}@{member.address}" for member in members)
         hosts = tuple(member.address for member in members)
         for member in members:
@@ -383,6 +384,7 @@ class Devnet:
                 subnet=member.subnet,
                 roles=member.roles,
                 ledger=ledger,
+                ledger_hosts=further,
                 settle_epochs=SETTLE_EPOCHS,
                 capacity_bytes=capacity_bytes,
                 trash_window_s=TRASH_WINDOW_S,
@@ -393,7 +395,7 @@ class Devnet:
             if "ecn" in member.roles:
                 config = replace(config, free_read_bytes_per_day=EDGE_FREE_READ_BYTES_PER_DAY)
             write_node_config(self.node_home(member.name).config_file, config)
-        own = ClientConfig(network, peers, hosts, ledger=ledger, accept_quotes=True)
+        own = ClientConfig(network, peers, hosts, ledger=ledger, ledger_hosts=further, accept_quotes=True)
         own = replace(
             own,
             region=HOME_REGION,

@@ -8,8 +8,9 @@ Source: docs/spec/ledger.md, "Checkpoints".
 from __future__ import annotations
 
 import os
+import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -43,13 +44,14 @@ def take(
     writer: CheckpointWriter,
     *,
     is_stopping: Callable[[], bool] = lambda: False,
+    snapshot: sqlite3.Connection | None = None,
 ) -> int:
-    """Write the ledger as it is now; its height. May run in any thread, beside blocks.
+    """Write the ledger as it is now, or as an open `snapshot` of it; its height. May run in any thread, beside blocks.
 
     Raises:
         UnavailableError: `is_stopping` said so; the file is not finished.
     """
-    with store.snapshot() as db:
+    with store.snapshot() if snapshot is None else nullcontext(snapshot) as db:
         head = StoredHead(*db.execute("SELECT height, time_ms, root, genesis FROM head").fetchone())
         events = db.execute("SELECT max((SELECT coalesce(max(seq), 0) FROM events), (SELECT pruned_seq FROM kept))").fetchone()
         sizes = db.execute("SELECT bucket, count(*), sum(length(key) + length(value)) FROM state GROUP BY bucket")

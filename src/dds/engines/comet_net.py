@@ -1,8 +1,7 @@
-"""A local net of CometBFT validators: their files, their processes, found by pid.
+"""The files and the command line of CometBFT nodes.
 
-Decides the configuration that DDS wants of CometBFT (block and transaction sizes, empty blocks so that time goes on, nothing
-indexed, nothing bound but loopback) and the genesis document that follows from ours. For tests and the devnet; an operator
-among strangers makes keys with CometBFT itself and takes the same settings (docs/manual/engines.md).
+Decides the configuration that DDS needs (block and transaction sizes, empty blocks so that time advances, no index, RPC on
+loopback only) and the genesis document that follows from ours.
 Source: CometBFT v0.38, docs/core/configuration.md.
 """
 
@@ -26,6 +25,8 @@ from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.primitives.units import MIB
+from dds.storage.fileops import write_atomic
+from dds.wire.discovery import format_address
 from dds.wire.ledger import TX_BYTES_MAX
 
 BINARY_VARIABLE: Final = "DDS_COMETBFT"
@@ -49,12 +50,15 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class CometNode:
-    """One validator in `home`. Ports are on 127.0.0.1; `proxy_app` is where it finds its application."""
+    """One validator in `home`. Its RPC is on 127.0.0.1; `proxy_app` is where it finds its application."""
 
     home: Path
     p2p_port: int
     rpc_port: int
     proxy_app: str
+    p2p_host: str = "127.0.0.1"
+    log_level: str = "info"
+    signed_file: str = "data/priv_validator_state.json"
 
     @property
     def rpc(self) -> str:
@@ -84,19 +88,29 @@ def lay_out(nodes: Sequence[CometNode], genesis: Genesis, *, genesis_time_ms: in
     """
     keys = [SigningKey(secrets.token_bytes(SEED_BYTES)) for _ in nodes]
     peer_keys = [SigningKey(secrets.token_bytes(SEED_BYTES)) for _ in nodes]
-    peers = [f"{_address(key)}@127.0.0.1:{node.p2p_port}" for node, key in zip(nodes, peer_keys, strict=True)]
-    document = _genesis_document(genesis, [key.public for key in keys], genesis_time_ms)
+    peers = [f"{peer_id(key.public)}@127.0.0.1:{node.p2p_port}" for node, key in zip(nodes, peer_keys, strict=True)]
+    document = genesis_document(genesis, [key.public for key in keys], genesis_time_ms)
     for number, node in enumerate(nodes):
         if node.home.exists():
             raise ConfigError(f"{node.home} is there already")
-        for name in ("config", "data"):
-            (node.home / name).mkdir(mode=0o700, parents=True)
         others = [peer for at, peer in enumerate(peers) if at != number]
-        _write(node.home / "config/config.toml", _config(node, others, genesis.params.epoch_ms, timing))
-        _write(node.home / "config/genesis.json", json.dumps(document, indent=1))
-        _write(node.home / "config/node_key.json", json.dumps({"priv_key": _private(peer_keys[number])}))
-        _write(node.home / "config/priv_validator_key.json", json.dumps(_validator_key(keys[number])))
-        _write(node.home / "data/priv_validator_state.json", '{"height": "0", "round": 0, "step": 0}')
+        write_files(node, config_text(node, others, genesis.params.epoch_ms, timing), document, keys[number], peer_keys[number])
+
+
+def write_files(node: CometNode, config: str, document: object, key: SigningKey, peer_key: SigningKey) -> None:
+    """Write or refresh a node's files. The record of what it has signed is never reset: it prevents double signing."""
+    for name in ("config", "data"):
+        (node.home / name).mkdir(mode=0o700, parents=True, exist_ok=True)
+    files = {
+        "config/config.toml": config,
+        "config/genesis.json": json.dumps(document, indent=1),
+        "config/node_key.json": json.dumps({"priv_key": _private(peer_key)}),
+        "config/priv_validator_key.json": json.dumps(_validator_key(key)),
+    }
+    if not (node.home / node.signed_file).exists():
+        files[node.signed_file] = '{"height": "0", "round": 0, "step": 0}'
+    for name, text in files.items():
+        write_atomic(node.home / name, text.encode())
 
 
 def command(home: Path, binary: Path) -> list[str]:
@@ -125,19 +139,20 @@ def empty_block_ms(epoch_ms: int) -> int:
     return min(max(epoch_ms // BLOCKS_PER_EPOCH_MIN, least), most)
 
 
-def _config(node: CometNode, peers: Sequence[str], epoch_ms: int, timing: Timing) -> str:
+def config_text(node: CometNode, peers: Sequence[str], epoch_ms: int, timing: Timing) -> str:
     """What differs from CometBFT's defaults."""
     return f"""\
 proxy_app = "{node.proxy_app}"
 moniker = "{node.home.name}"
-log_level = "info"
+log_level = "{node.log_level}"
+priv_validator_state_file = "{node.signed_file}"
 
 [rpc]
 laddr = "tcp://127.0.0.1:{node.rpc_port}"
 pprof_laddr = ""
 
 [p2p]
-laddr = "tcp://127.0.0.1:{node.p2p_port}"
+laddr = "tcp://{format_address(node.p2p_host, node.p2p_port)}"
 persistent_peers = "{",".join(peers)}"
 addr_book_strict = false
 allow_duplicate_ip = true
@@ -162,7 +177,7 @@ indexer = "null"
 """
 
 
-def _genesis_document(genesis: Genesis, validators: Sequence[bytes], time_ms: int) -> dict[str, object]:
+def genesis_document(genesis: Genesis, validators: Sequence[bytes], time_ms: int) -> dict[str, object]:
     return {
         "genesis_time": datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
         "chain_id": chain_id(genesis),
@@ -181,7 +196,7 @@ def _genesis_document(genesis: Genesis, validators: Sequence[bytes], time_ms: in
 
 
 def _validator_key(key: SigningKey) -> dict[str, object]:
-    return {"address": _address(key).upper(), "pub_key": _public(key.public), "priv_key": _private(key)}
+    return {"address": peer_id(key.public).upper(), "pub_key": _public(key.public), "priv_key": _private(key)}
 
 
 def _public(key: bytes) -> dict[str, str]:
@@ -192,11 +207,5 @@ def _private(key: SigningKey) -> dict[str, str]:
     return {"type": "tendermint/PrivKeyEd25519", "value": base64.b64encode(key.seed + key.public).decode()}
 
 
-def _address(key: SigningKey) -> str:
-    return sha256(key.public)[:20].hex()
-
-
-def _write(path: Path, text: str) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "w") as file:
-        file.write(text)
+def peer_id(public: bytes) -> str:
+    return sha256(public)[:20].hex()

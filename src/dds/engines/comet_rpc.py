@@ -71,13 +71,13 @@ class CometRpc:
                 known.add(answer.id)
         return known
 
-    async def ask(self, method: str) -> Any:
-        """The result of a call without parameters.
+    async def ask(self, method: str, params: dict[str, object] | None = None) -> Any:
+        """The result of one call.
 
         Raises:
             UnavailableError: no answer, or an error.
         """
-        (answer,) = await self._post([_call(0, method, {})])
+        (answer,) = await self._post([_call(0, method, params or {})])
         if answer.error is not None:
             raise UnavailableError(f"CometBFT: {method}: {answer.error.message}: {answer.error.data}")
         return answer.result

@@ -90,8 +90,8 @@ class EmbeddedEngine:
         Raises:
             ConfigError: this machine's clock is far ahead of the last block, and nobody said that it is right.
         """
-        epoch_ms = self._replica.params.epoch_ms
-        self._now_ms = self._given_ms or LedgerTime(self._replica.time_ms, epoch_ms=epoch_ms, today=self._today)
+        epoch_ms, home = self._replica.params.epoch_ms, self._replica.store.path.parent
+        self._now_ms = self._given_ms or LedgerTime(self._replica.time_ms, epoch_ms=epoch_ms, today=self._today, home=home)
         self._loop = asyncio.get_running_loop()
         self._wake, self._full = asyncio.Event(), asyncio.Event()
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="ledger")

@@ -16,9 +16,11 @@ Source: docs/manual/engines.md, "The clock".
 from __future__ import annotations
 
 import logging
+import shlex
 import time
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
+from pathlib import Path
 from typing import Final
 
 from dds.primitives.errors import ConfigError
@@ -50,10 +52,12 @@ class LedgerTime:
         *,
         epoch_ms: int,
         today: date | None = None,
+        home: Path | None = None,
         clock_ms: Callable[[], int] = wall_clock_ms,
         passed_ms: Callable[[], float] = passed_ms,
     ) -> None:
         """`last_ms`: the last block's time, or the genesis' (0: it names none). `today`: the day that the operator says it is.
+        `home`: the host's directory, for the command that an error suggests.
 
         Raises:
             ConfigError: the clock is far ahead of the last block, or not on the operator's day.
@@ -62,7 +66,7 @@ class LedgerTime:
         now_ms = clock_ms()
         self._leap_ms_max = LEAP_MS_MAX if epoch_ms > TRIAL_EPOCH_MS_MAX else None
         if last_ms and self._is_leap(now_ms - last_ms):
-            _check_day(last_ms, now_ms, today)
+            _check_day(last_ms, now_ms, today, home)
         self._at_ms: float = max(last_ms, now_ms)
         self._read_ms = passed_ms()
         self._told = False  # that the clock is not followed
@@ -97,7 +101,7 @@ class LedgerTime:
             )
 
 
-def _check_day(last_ms: int, now_ms: int, today: date | None) -> None:
+def _check_day(last_ms: int, now_ms: int, today: date | None, home: Path | None) -> None:
     """
     Raises:
         ConfigError: the operator has not said that it is the clock's day.
@@ -108,7 +112,7 @@ def _check_day(last_ms: int, now_ms: int, today: date | None) -> None:
             f"the ledger's time is {_text(last_ms)}, and this machine's clock says {_text(now_ms)}, "
             f"{(now_ms - last_ms) // DAY_MS} days later",
             hint="if the clock is wrong, set it: all that is paid for until then would end. If it is right, say once which day "
-            "it is: dds ledger run --today YYYY-MM-DD",
+            "it is: dds ledger run --today YYYY-MM-DD" + (f" --home {shlex.quote(str(home))}" if home else ""),
         )
     if abs(datetime(today.year, today.month, today.day, 12, tzinfo=UTC) - now) > SAME_DAY:
         raise ConfigError(f"today is {today}, and this machine's clock says {_text(now_ms)}", hint="set the clock")

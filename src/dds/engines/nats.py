@@ -291,7 +291,7 @@ class NatsEngine:
             raise CorruptError(
                 f"block {block.height} of host {key.hex()[:16]} follows root {block.parent.hex()[:16]}, and this ledger has "
                 f"{self._replica.root.hex()[:16]}: one of the two is damaged, or they run different rules",
-                hint="compare the releases; then begin again from an empty directory: the log is replayed",
+                hint="compare the releases; then move ledger.sqlite away, and restore this host from another",
             )
         return block
 

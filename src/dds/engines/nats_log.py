@@ -37,7 +37,8 @@ from nats.js.api import (
 from nats.js.errors import APIError, NotFoundError
 
 from dds.engines.nats_link import FAILURES, NatsLink
-from dds.primitives.errors import ConfigError, CorruptError, UnavailableError
+from dds.engines.port import LeftBehind
+from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.wire.ledger_block import ENTRY_BYTES_MAX
 
@@ -303,7 +304,7 @@ class NatsLog:
             await self._link.jetstream.get_msg(self.stream, sequence)
         except NotFoundError as error:
             if error.err_code == NO_MESSAGE:
-                raise CorruptError(
+                raise LeftBehind(
                     f"entry {sequence} of the ledger's log {self.stream} is gone",
                     hint="this host was away for longer than the log goes back: move its ledger.sqlite away, and begin with "
                     "another host's checkpoint: dds ledger restore NODEID@host:port",

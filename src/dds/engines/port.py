@@ -11,10 +11,15 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from dds.engines.outcome import Outcome
+from dds.primitives.errors import CorruptError
 from dds.wire.ledger_api import Head
 
 if TYPE_CHECKING:
     from dds.engines.replica import Replica
+
+
+class LeftBehind(CorruptError):
+    """The next block that this member needs has been pruned."""
 
 
 class Engine(Protocol):

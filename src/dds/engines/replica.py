@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sqlite3
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
@@ -82,6 +82,7 @@ class Replica:
         self._tree = BucketTree(store.bucket, store.leaves())
         self._state, self._scratch = State(self._tree), State(self._tree)
         self._pending: _Pending | None = None
+        self.on_durable: Callable[[StoredHead], None] = lambda _: None  # in the committing thread, before the block is visible
 
     @classmethod
     def open(
@@ -232,6 +233,7 @@ class Replica:
         pending = self._pending
         assert pending is not None, "no block is applied"
         self._store.commit(pending.head, pending.staged.changes, pending.staged.leaves(), pending.record, pending.txs)
+        self.on_durable(pending.head)
         with self._lock:
             self._tree.keep(pending.staged)
             self._head = pending.head

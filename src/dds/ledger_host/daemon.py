@@ -12,27 +12,31 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import date
+from functools import cache
 from pathlib import Path
 from typing import Final
 
 from dds import __version__
+from dds.engines.port import Engine
 from dds.ledger_host.engines import open_engine
 from dds.ledger_host.host import LedgerHost
-from dds.ledger_host.keeping import Keeper
+from dds.ledger_host.keeping import Keeper, checkpoint_period_ms
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ids import id_text
 from dds.primitives.text import printable
 from dds.runtime.logs import event, log_to_file, stop_logging
 from dds.runtime.ready import announce
 from dds.runtime.signals import stop_requests
+from dds.runtime.tasks import cancel_all
 from dds.storage.checkpoint_file import CheckpointShelf
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import Ports, keep_ports, private_directory
 from dds.storage.keyfile import load_or_create_key
-from dds.storage.ledger_home import LedgerHome, LedgerState
+from dds.storage.ledger_home import LedgerConfig, LedgerHome, LedgerState
+from dds.transport.routes import Route
 from dds.wire.discovery import format_address
 
 _log: Final = logging.getLogger("dds.ledger")
@@ -75,11 +79,7 @@ async def run_ledger(home: LedgerHome, *, ready: Callable[[], None], today: date
     log = log_to_file(home.log_file, home.config().log_level)
     try:
         with stop_requests() as asked:
-            async with AsyncExitStack() as stack:
-                host = await _start(home, stack, today)
-                ready()
-                await asked.wait()
-                event(_log, logging.INFO, "stopping", host=id_text(host.node_id))
+            await _run_until(asked, home, cache(ready), today)  # a member may start over; its starter is told once
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "ledger failed", error=error)
@@ -88,11 +88,40 @@ async def run_ledger(home: LedgerHome, *, ready: Callable[[], None], today: date
         stop_logging(log)
 
 
-async def _start(home: LedgerHome, stack: AsyncExitStack, today: date | None) -> LedgerHost:
-    config, genesis, key = home.config(), home.genesis(), load_or_create_key(home.key_file, home.store_file)
+async def _run_until(asked: asyncio.Event, home: LedgerHome, ready: Callable[[], None], today: date | None) -> None:
+    @asynccontextmanager
+    async def serving(config: LedgerConfig, routes: Sequence[Route] = ()) -> AsyncIterator[Engine]:
+        async with AsyncExitStack() as stack:
+            host = await _start(home, config, routes, stack, today)
+            stack.callback(event, _log, logging.INFO, "stopping", host=id_text(host.node_id))
+            ready()
+            yield host.engine
+
+    config = home.config()
+    if not config.members:
+        async with serving(config):
+            await asked.wait()
+        return
+    from dds.ledger_host.cluster.member import run_member
+
+    member = asyncio.create_task(run_member(home, serving))
+    member.add_done_callback(lambda _: asked.set())
+    try:
+        await asked.wait()
+    finally:
+        await cancel_all([member])
+    if not member.cancelled():
+        member.result()
+
+
+async def _start(
+    home: LedgerHome, config: LedgerConfig, routes: Sequence[Route], stack: AsyncExitStack, today: date | None
+) -> LedgerHost:
+    genesis, key = home.genesis(), load_or_create_key(home.key_file, home.store_file)
     engine = await asyncio.to_thread(open_engine, config, home.store_file, genesis, key, today=today)
-    keeper = Keeper(engine.replica, genesis, key, CheckpointShelf(home.checkpoints_dir), config.keep_ms)
-    host = LedgerHost(key, engine, genesis, keeper=keeper)
+    shelf = CheckpointShelf(home.checkpoints_dir)
+    keeper = Keeper(engine.replica, genesis, key, shelf, config.keep_ms, checkpoint_period_ms(config.keep_ms))
+    host = LedgerHost(key, engine, genesis, keeper=keeper, routes=routes)
     port = await host.start(stack, config.host, config.port)
     if port != config.port:  # chosen at the first start, kept from now on: others remember it
         keep_ports(home.config_file, Ports(port))

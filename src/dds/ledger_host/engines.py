@@ -5,6 +5,7 @@ Decides nothing but that. Engines are imported when they are asked for: one host
 
 from __future__ import annotations
 
+import os
 from datetime import date
 from pathlib import Path
 from typing import Final
@@ -56,3 +57,11 @@ def _open_nats(config: LedgerConfig, path: Path, genesis: Genesis, key: SigningK
     sequencers = [parse_id(text, "sequencer") for text in config.nats_sequencers] or [key.public]
     log = NatsLog(config.nats_servers, genesis.network)
     return NatsEngine(Replica.open(path, genesis, engine=config.engine), key, sequencers, log)
+
+
+def abci_address(host: Path, port: int) -> str:
+    """Where the host listens for its validator: a socket that only its user can dial, if a socket can have that name."""
+    from dds.engines.abci_server import SOCKET_PATH_BYTES_MAX
+
+    path = host / ABCI_SOCKET
+    return f"unix://{path}" if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX else f"tcp://127.0.0.1:{port}"

@@ -91,6 +91,7 @@ class LedgerHost:
         *,
         limits: ServerLimits | None = None,
         keeper: Keeper | None = None,
+        routes: Sequence[Route] = (),
     ) -> None:
         """`keeper`: takes checkpoints, and lets old blocks go; without one the host keeps all and has no checkpoint."""
         self.node_id, self.engine, self.metrics = NodeID(key.public), engine, Registry()
@@ -103,7 +104,7 @@ class LedgerHost:
         self.server = PeerServer(
             key,
             network=genesis.network,
-            routes=[*self._routes(), *rendezvous_routes(genesis.network, self._is_registered)],
+            routes=[*self._routes(), *routes, *rendezvous_routes(genesis.network, self._is_registered)],
             limits=limits or ServerLimits(bodies_bytes_max=BODIES_BYTES_MAX),
         )
 

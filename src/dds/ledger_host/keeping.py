@@ -4,7 +4,7 @@ Decides when, by the ledger's own time, and up to where; how is ledger_pruning.p
 window and two checkpoints are newer, so there is always one to begin with and every block after it. Between two pieces of
 pruning the disk is the ledger's for as long as the piece took.
 
-    every 3 hours       a checkpoint; the first with the first block
+    every 3 hours       a checkpoint of the first block of the period, the same on every host; more often in a short window
     the last two stay   whoever fetches the older one can finish
     of older ones       a few in even distances, for who applies a part of the history anew
 
@@ -15,9 +15,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sqlite3
 import threading
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,6 +38,8 @@ from dds.wire.ledger_api import open_head, sign_head
 from dds.wire.ledger_checkpoint import HEAD_PART, CheckpointOffer, KeptReply
 
 CHECKPOINT_EVERY_MS: Final = 3 * 3_600_000
+SHORTER_PERIODS_MS: Final = (600_000, 10_000)  # each divides the one before, so hosts with different windows share heights
+PERIODS_MIN: Final = 4  # in a window: nothing is pruned until two checkpoints are newer
 LATEST: Final = 2  # checkpoints that stay whatever their distance
 SPREAD: Final = 8  # older ones are at least this part of the window apart
 LOOK_S: Final = 30.0  # between two looks at what there is to do
@@ -43,6 +48,20 @@ PAUSE_S_MIN: Final = 0.002  # after a piece of pruning
 LetGo = Callable[[int], Awaitable[None]]
 
 _log: Final = logging.getLogger("dds.ledger.keeping")
+
+
+def checkpoint_period_ms(keep_ms: int | None) -> int:
+    periods = (CHECKPOINT_EVERY_MS, *SHORTER_PERIODS_MS)
+    return next((period for period in periods if keep_ms is None or PERIODS_MIN * period <= keep_ms), periods[-1])
+
+
+@dataclass(frozen=True, slots=True)
+class _Pinned:
+    """An open snapshot of the store, until its checkpoint is written."""
+
+    head: StoredHead
+    db: sqlite3.Connection
+    opened: ExitStack
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,14 +73,31 @@ class Keeper:
     key: SigningKey
     shelf: CheckpointShelf
     keep_ms: int | None = KEEP_MS_DEFAULT
+    period_ms: int = CHECKPOINT_EVERY_MS
+    _pinned: deque[_Pinned] = field(default_factory=deque)  # at most one; threads hand it over
     _stopping: threading.Event = field(default_factory=threading.Event)
 
     async def run(self, let_go: LetGo) -> None:
         """Until it is cancelled. `let_go` is told up to where blocks are pruned."""
+        before, self.replica.on_durable = self.replica.on_durable, self.pin
         try:
             await self._run(let_go)
         finally:
+            self.replica.on_durable = before
+            self._unpin()
             self._stopping.set()  # a checkpoint that is being written is given up: nobody waits for its end
+
+    def pin(self, head: StoredHead) -> None:
+        """Hold the state of the first block of a period: state sync can combine only snapshots of one height."""
+        if head.time_ms // self.period_ms > self.replica.time_ms // self.period_ms:
+            self._unpin()
+            with suppress(DDSError):  # the block is durable all the same, and `take_due` falls back to a later one
+                opened = ExitStack()
+                self._pinned.append(_Pinned(head, opened.enter_context(self.replica.store.snapshot()), opened))
+
+    def _unpin(self) -> None:
+        with suppress(IndexError):
+            self._pinned.pop().opened.close()
 
     async def _run(self, let_go: LetGo) -> None:
         trouble = ""
@@ -77,7 +113,7 @@ class Keeper:
                 trouble = error.message
             except Exception:  # a bug of ours: the ledger itself goes on
                 _log.exception("unexpected error; old blocks stay")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(min(LOOK_S, self.period_ms / 1000))
 
     async def once(self) -> int:
         """All that there is to do now; the last block that is pruned, 0: none had to go."""
@@ -104,19 +140,33 @@ class Keeper:
         known = [(offer.height, offer.time_ms) for offer in self.offers() if offer.height <= height]
         whole = {each for each, _ in known}  # one from before the ledger was set back to an older copy is of another history
         self.shelf.remove(each for each in self.shelf.heights() if each not in whole)
-        if not height or (known and (height <= known[-1][0] or time_ms < known[-1][1] + CHECKPOINT_EVERY_MS)):
-            return
+        try:
+            pinned = self._pinned.pop()
+        except IndexError:
+            if height and (not known or (height > known[-1][0] and time_ms >= known[-1][1] + self.period_ms)):
+                self._take(known, height, time_ms, None)
+        else:
+            with pinned.opened:
+                if pinned.head.height not in whole:
+                    self._take(known, pinned.head.height, pinned.head.time_ms, pinned.db)
+
+    def _take(self, known: list[tuple[int, int]], height: int, time_ms: int, snapshot: sqlite3.Connection | None) -> None:
         private_directory(self.shelf.directory)
         self.shelf.clear_unfinished()
         began_s = time.monotonic()
         with written(self.shelf.path(height)) as writer:
             height = take(
-                self.replica.store, genesis_bytes(self.genesis), self._signed, writer, is_stopping=self._stopping.is_set
+                self.replica.store,
+                genesis_bytes(self.genesis),
+                self._signed,
+                writer,
+                is_stopping=self._stopping.is_set,
+                snapshot=snapshot,
             )
             writer.path = self.shelf.path(height)  # blocks may have come meanwhile
         _log.info("checkpoint of block %d taken in %.1f s", height, time.monotonic() - began_s)
         known.append((height, time_ms))
-        self.shelf.remove(superfluous(known, time_ms, self.keep_ms or KEEP_MS_DEFAULT))
+        self.shelf.remove(superfluous(sorted(known), time_ms, self.keep_ms or KEEP_MS_DEFAULT))
 
     def _signed(self, head: StoredHead) -> bytes:
         return sign_head(self.key, self.replica.head_of(head))

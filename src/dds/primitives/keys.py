@@ -7,6 +7,7 @@ network is worthless for another.
 
 from __future__ import annotations
 
+from nacl import bindings
 from nacl.bindings import crypto_sign, crypto_sign_open, crypto_sign_seed_keypair
 from nacl.exceptions import CryptoError
 
@@ -60,3 +61,24 @@ def verify(public: bytes, signature: bytes, message: bytes) -> bool:
 
 def verify_tagged(public: bytes, signature: bytes, tag: bytes, network: str, payload: bytes) -> bool:
     return verify(public, signature, signed_message(tag, network, payload))
+
+
+def encrypt_to(public: bytes, message: bytes) -> bytes:
+    """A libsodium sealed box that only the owner of an Ed25519 key can open.
+
+    Raises:
+        ValueError: `public` is no such key.
+    """
+    try:
+        return bindings.crypto_box_seal(message, bindings.crypto_sign_ed25519_pk_to_curve25519(public))
+    except CryptoError:
+        raise ValueError("not an Ed25519 public key") from None
+
+
+def decrypt_with(key: SigningKey, box: bytes) -> bytes | None:
+    """What `encrypt_to` was given; None if the box is damaged or for another key."""
+    public = bindings.crypto_sign_ed25519_pk_to_curve25519(key.public)
+    try:
+        return bindings.crypto_box_seal_open(box, public, bindings.crypto_sign_ed25519_sk_to_curve25519(key.seed + key.public))
+    except CryptoError:
+        return None

@@ -144,13 +144,15 @@ def launch(argv: list[str], *, console: Path, environment: Mapping[str, str] | N
     return os.posix_spawn(argv[0], argv, {**os.environ, **(environment or {})}, file_actions=actions, setsid=True)
 
 
-def spawn(module: str, root: Path, *, console: Path, environment: Mapping[str, str] | None = None) -> tuple[int, int]:
+def spawn(
+    module: str, root: Path, *options: str, console: Path, environment: Mapping[str, str] | None = None
+) -> tuple[int, int]:
     """Start `python -m module --home ROOT`, as `launch` does.
 
     Returns:
         the pid, and the read end of its readiness pipe, which the caller closes.
     """
-    argv = [sys.executable, "-m", module, "--home", str(root), "--ready-fd", str(READY_FD)]
+    argv = [sys.executable, "-m", module, "--home", str(root), "--ready-fd", str(READY_FD), *options]
     return launch_telling(argv, console=console, environment=environment)
 
 

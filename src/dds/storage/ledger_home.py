@@ -6,6 +6,7 @@
       ledger.key      the host's Ed25519 seed, 0600: its NodeID is what clients pin
       ledger.sqlite   state, blocks and events
       checkpoints/    the whole state at some heights: what others begin with
+      cluster.key, nats/, cometbft/   of a replicated ledger (ledger_host/cluster)
       ledger.log, state.json, ports.json
 
 Decides names and limits; does not decide what an engine does with its options.
@@ -25,11 +26,12 @@ from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.errors import ConfigError, FormatError
 from dds.storage.config_file import load_config, write_config
 from dds.storage.fileops import write_atomic
-from dds.storage.home import Host, Port, kept_ports, private_directory
+from dds.storage.home import Host, LedgerHosts, Port, kept_ports, private_directory
 from dds.storage.keyfile import load_or_create_key
 
 SERVERS_MAX: Final = 16
 CHECKPOINTS_NAME: Final = "checkpoints"  # beside the ledger's file
+FETCHED_NAME: Final = "fetched.checkpoint"  # from another host; an interrupted download is resumed
 FOR_EVER: Final = "for ever"
 KEEP_DEFAULT: Final = "90 days"
 KEEP_MS_DEFAULT: Final = 90 * 86_400_000
@@ -68,6 +70,9 @@ class LedgerConfig:
     abci_listen: Listen = ""  # CometBFT's proxy_app; by default unix://ROOT/abci.sock
     abci_rpc: Url = "http://127.0.0.1:26657"  # CometBFT's rpc.laddr, as http
     keep: Keep = KEEP_DEFAULT  # blocks and events, after which they are pruned
+    members: LedgerHosts = ()  # all hosts, this one too; if set, the host runs its own NATS server or CometBFT node
+    validators: Annotated[int, msgspec.Meta(ge=0, le=SERVERS_MAX)] = 0  # of engine abci: the first so many members vote
+    program: Annotated[str, msgspec.Meta(max_length=4096, description="the path of a program")] = ""  # nats-server or cometbft
 
     @property
     def keep_ms(self) -> int | None:
@@ -104,6 +109,11 @@ class LedgerHome:
     @property
     def key_file(self) -> Path:
         return self.root / "ledger.key"
+
+    @property
+    def cluster_key_file(self) -> Path:
+        """The secret that the NATS servers of one ledger share."""
+        return self.root / "cluster.key"
 
     @property
     def store_file(self) -> Path:

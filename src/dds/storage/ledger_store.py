@@ -156,7 +156,7 @@ class LedgerStore:
         self._lock = threading.Lock()  # of the connection that reads
         self._writing = threading.Lock()  # a block and a piece of pruning take turns
         with disk_errors(f"opening the ledger {path}"):
-            self._guard = _lock_file(path.with_name(path.name + ".lock"))
+            self._guard = lock_file(path.with_name(path.name + ".lock"))
             try:
                 path.touch(mode=FILE_MODE)
                 self._writer = _connect(path, factory)
@@ -371,7 +371,7 @@ def _compact(db: sqlite3.Connection) -> None:
         db.execute("VACUUM")
 
 
-def _lock_file(path: Path) -> BinaryIO:
+def lock_file(path: Path) -> BinaryIO:
     """Held until it is closed, or its process ends."""
     file = open(path, "ab", opener=_open_private)  # noqa: SIM115 - the store closes it
     try:

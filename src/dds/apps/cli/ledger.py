@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli import ledger_host, ledger_past
+from dds.apps.cli import ledger_host, ledger_members, ledger_past
 from dds.apps.cli.ledger_blocks import block_line, block_progress, blocks_to, copy_before, copy_of_file
 from dds.apps.cli.ledger_hosts import HostRow, host_rows, host_table, require_no_fork
 from dds.apps.cli.ledger_session import Desk, with_ledger
@@ -42,6 +42,9 @@ def app() -> typer.Typer:
     command(made)(ledger_past.restore)
     command(made)(ledger_past.archive)
     command(made, "init")(ledger_host.init)
+    command(made)(ledger_members.prepare)
+    command(made)(ledger_members.join)
+    command(made)(ledger_members.invite)
     command(made, "run")(ledger_host.run)
     return made
 

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
+from dds.apps.cli.ledger_members import found_cluster
 from dds.apps.cli.ledger_session import account_named
 from dds.apps.cli.session import Session, command_hint
 from dds.primitives.errors import ConfigError, InputError
@@ -47,11 +48,22 @@ def init(
     advertise: Annotated[
         str | None, typer.Option(metavar="HOST[:PORT]", help="The address that others dial. [default: --host and --port]")
     ] = None,
+    engine: Annotated[
+        Literal["embedded", "nats", "abci"], typer.Option(help="One host; three or more on NATS; four or more on CometBFT.")
+    ] = "embedded",
+    peer: Annotated[
+        list[str] | None, typer.Option(metavar="NODEID@host:port", help="Another host, from its 'ledger prepare'; repeatable.")
+    ] = None,
+    keep: Annotated[str, typer.Option(metavar="TIME", help="How long blocks and events are kept, or 'for ever'.")] = "90 days",
 ) -> None:
-    """Make a ledger in this home and connect the home to it; 'dds ledger run' serves it. Prints its address."""
+    """Make a ledger in this home and connect the home to it; 'dds ledger run' serves it.
+
+    Prints its address or, with --peer, the ticket for 'dds ledger join' on the other hosts.
+    """
     from dds.ledger.genesis import genesis_bytes, new_genesis
     from dds.ledger_host.endpoint import choose_endpoint
-    from dds.storage.ledger_home import LedgerConfig, create_ledger_home
+    from dds.storage.config_file import checked
+    from dds.storage.ledger_home import Keep, LedgerConfig, create_ledger_home
     from dds.wire.ledger_api import genesis_hash
 
     if epoch is not None and not devnet:
@@ -67,7 +79,10 @@ def init(
     genesis = new_genesis(name, _params(epoch if epoch is not None else EPOCH_S, devnet=devnet), _accounts(home, fund))
     _check(genesis)
     endpoint = choose_endpoint(host, port, advertise)
-    config = LedgerConfig(host=endpoint.host, port=endpoint.port)
+    config = LedgerConfig(engine, endpoint.host, endpoint.port, keep=checked(keep, Keep))
+    if peer or engine != "embedded":
+        found_cluster(session, home, config, genesis, endpoint.advertised, peer or [])
+        return
     made = create_ledger_home(home.root / "ledger", genesis, config)
     address = f"{_host_id(made)}@{endpoint.advertised}"
     _connect(home, name, address)
@@ -93,6 +108,9 @@ def run(
     day = [] if today is None else ["--today", _day(today)]
     made = ledger_host_home(session)
     made.config()  # fails with its hint before the process is another one
+    if not (made.genesis_file.exists() or made.store_file.exists()):
+        hint = "after 'ledger prepare' comes 'dds ledger join TICKET'; from a backup, 'dds ledger restore FILE'"
+        raise ConfigError(f"{made.genesis_file} is missing", hint=hint)
     session.say(f"the ledger of {made.genesis().network}, log in {made.log_file}")
     sys.stdout.flush()
     os.execv(sys.executable, [sys.executable, "-m", DAEMON, "--home", str(made.root), *day])  # noqa: S606 - our own program

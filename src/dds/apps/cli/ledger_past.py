@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from dds.storage.ledger_home import LedgerHome
     from dds.wire.ledger_api import Head
 
-FETCHED_NAME: Final = "fetched.checkpoint"  # in the ledger's directory; what broke off is gone on with
 LINES_AT_ONCE: Final = 64  # of an archive, between two syncs
 
 
@@ -76,6 +75,7 @@ def restore(
 ) -> None:
     """Begin this home's ledger with a checkpoint, where it has none: after a disk was lost, or as a further host."""
     from dds.storage.home import parse_node_address, private_directory
+    from dds.storage.ledger_home import FETCHED_NAME
 
     is_remote = "@" in source and not Path(source).exists()
     home = session.open_home(create=True)
@@ -87,7 +87,7 @@ def restore(
     if made.config_file.exists() and made.config().engine == "abci":
         raise ConfigError(
             "CometBFT has to have the blocks that belong to the state",
-            hint="let it fetch both: statesync in its config.toml (docs/manual/engines.md)",
+            hint="'dds ledger run' fetches both for a member; else set statesync in config.toml (docs/manual/engines.md)",
         )
     if is_remote:
         node_id, _, _ = parse_node_address(source)

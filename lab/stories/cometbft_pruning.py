@@ -1,0 +1,8 @@
+"""Ledger hosts on CometBFT return and join after old blocks were pruned."""
+
+from lab.ledgers import pruning
+from lab.network import Lab
+
+
+def run(lab: Lab) -> None:
+    pruning(lab, "abci", 4)

@@ -1,0 +1,154 @@
+"""A member's own CometBFT node, and state sync for one whose next block the others have pruned.
+
+The host's key is also the node's validator and peer key, so a member is fully described by NODEID@host:port. All that DDS
+signs begins with a tag, which no CometBFT message does. State sync starts from a block hash that more than a third of the
+validators name, so at least one honest one.
+
+Source: docs/manual/engines.md, "CometBFT"; CometBFT v0.38, statesync/stateprovider.go.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from dds.engines import comet_net
+from dds.engines.comet_rpc import CometRpc
+from dds.engines.port import Engine, LeftBehind
+from dds.ledger_host.cluster.light_rpc import block_hash, bridge, relay_route
+from dds.ledger_host.cluster.membership import Member
+from dds.ledger_host.cluster.sidecar import Sidecar, supervised
+from dds.ledger_host.engines import abci_address
+from dds.primitives.errors import UnavailableError
+from dds.primitives.keys import SigningKey
+from dds.runtime.ports import free_ports
+from dds.storage.clock import wall_clock_ms
+from dds.storage.fileops import disk_errors, write_atomic
+from dds.storage.ledger_home import LedgerConfig, LedgerHome
+from dds.transport.client import PeerClient
+from dds.transport.routes import Route
+
+TIMING: Final = comet_net.Timing(propose_ms=3000, vote_ms=1000, commit_ms=1000)  # CometBFT's defaults
+LOG_LEVEL: Final = "statesync:info,*:error"
+SIGNED_FILE: Final = "config/priv_validator_state.json"  # outside data/, which may be discarded
+SYNC_FAILED: Final = "State sync failed"  # CometBFT logs this, and then idles
+SYNC_STEP: Final = "Applied snapshot chunk"
+SYNC_STALL_MS_MAX: Final = 600_000
+TRUST_PERIOD: Final = "876000h"  # the validators never change, so trust does not expire
+
+
+@dataclass(frozen=True, slots=True)
+class Anchor:
+    """A block from which the light client verifies a snapshot."""
+
+    height: int
+    block_hash: bytes
+    witnesses: Sequence[Member]
+
+
+def agreed_anchor(height: int, hashes: Mapping[Member, bytes], validators: Sequence[Member]) -> Anchor | None:
+    for candidate in hashes.values():
+        witnesses = [member for member in validators if hashes.get(member) == candidate]
+        if 3 * len(witnesses) > len(validators):
+            return Anchor(height, candidate, witnesses)
+    return None
+
+
+class CometSidecar(Sidecar):
+    def __init__(self, files: LedgerHome, key: SigningKey, peers: PeerClient) -> None:
+        super().__init__(files, key, peers)
+        self._home = files.root / "cometbft"
+        self._syncing = self._home / "syncing"  # exists until a block follows the snapshot: CometBFT cannot resume a sync
+        self._validators = self.members[: self.config.validators]
+        self._anchor: Anchor | None = None
+        self._give_up_ms = 0
+        self._last_height = 0
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[LedgerConfig]:
+        anchor, self._anchor = self._anchor, None
+        if anchor is None and self._syncing.exists():
+            raise LeftBehind("state sync was interrupted")
+        rpc_port, abci_port = free_ports(2)
+        application = abci_address(self.files.root, abci_port)
+        node = comet_net.CometNode(
+            self._home, self.config.port + 1, rpc_port, application, self.config.host, LOG_LEVEL, SIGNED_FILE
+        )
+        async with AsyncExitStack() as stack:
+            self._rpc = CometRpc(node.rpc)
+            stack.push_async_callback(self._rpc.close)
+            self._configure(node, await self._state_sync(anchor, stack) if anchor else "")
+            async with supervised(comet_net.command(self._home, self.program), self._home, self._on_line):
+                yield replace(self.config, abci_listen=application, abci_rpc=node.rpc)
+
+    def _configure(self, node: comet_net.CometNode, state_sync: str) -> None:
+        params = self.genesis.params
+        peers = [f"{comet_net.peer_id(member.node_id)}@{member.replication_address}" for member in self.others]
+        config = comet_net.config_text(node, peers, params.epoch_ms, TIMING) + state_sync
+        document = comet_net.genesis_document(self.genesis, [each.node_id for each in self._validators], params.genesis_ms)
+        comet_net.write_files(node, config, document, self.key, self.key)
+
+    async def _state_sync(self, anchor: Anchor, stack: AsyncExitStack) -> str:
+        self._give_up_ms = wall_clock_ms() + SYNC_STALL_MS_MAX
+        urls = [await stack.enter_async_context(bridge(self.peers, member.node_id)) for member in anchor.witnesses]
+        return f"""
+[statesync]
+enable = true
+rpc_servers = "{",".join(urls)}"
+trust_height = {anchor.height}
+trust_hash = "{anchor.block_hash.hex()}"
+trust_period = "{TRUST_PERIOD}"
+discovery_time = "5s"
+"""
+
+    def _on_line(self, line: str) -> None:
+        if SYNC_FAILED in line:
+            self._give_up_ms = 0
+        elif SYNC_STEP in line:
+            self._give_up_ms = wall_clock_ms() + SYNC_STALL_MS_MAX
+
+    def routes(self) -> Sequence[Route]:
+        return [relay_route(self._rpc, {member.node_id for member in self.others})]
+
+    async def is_left_behind(self, engine: Engine) -> bool:
+        replica = engine.replica
+        if self._syncing.exists():
+            if not replica.height:
+                return wall_clock_ms() > self._give_up_ms
+            if replica.height >= replica.store.kept().first_height:
+                self._syncing.unlink()
+        height, before = replica.height, self._last_height
+        self._last_height = height
+        if height != before:
+            return False
+        kept = await self.ask_others(self.kept_by)
+        is_credible = 3 * sum(member in kept for member in self._validators) > len(self._validators)
+        return is_credible and all(reply.first_height > replica.height + 1 for reply in kept.values())
+
+    async def resynchronize(self) -> None:
+        self._anchor = await self._find_anchor()
+        if not self._syncing.exists():
+            self.set_store_aside()
+        write_atomic(self._syncing, b"")
+        with disk_errors(f"discarding the old state in {self.files.root}"), suppress(FileNotFoundError):
+            for suffix in ("", "-wal", "-shm"):  # of a sync that was interrupted
+                self.files.store_file.with_name(self.files.store_file.name + suffix).unlink(missing_ok=True)
+            shutil.rmtree(self._home / "data")
+
+    async def _find_anchor(self) -> Anchor:
+        """At the newest checkpoint that enough validators vouch for."""
+        kept = await self.ask_others(self.kept_by)
+        for height in sorted({reply.checkpoints[-1].height for reply in kept.values() if reply.checkpoints}, reverse=True):
+            hashes = await self.ask_others(partial(self._block_hash, height))
+            if anchor := agreed_anchor(height, hashes, self._validators):
+                return anchor
+        raise UnavailableError(
+            "too few validators vouch for a snapshot", hint="more than a third must be running and list this host as a member"
+        )
+
+    async def _block_hash(self, height: int, member: Member) -> bytes:
+        return await block_hash(self.peers, member.node_id, height)

@@ -1,0 +1,143 @@
+"""The NATS server or CometBFT node beside a ledger host: what both have in common.
+
+Runs the program, restarts it when it exits, and copies its output into the host's log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+from dds.engines.port import Engine
+from dds.ledger_host.cluster.membership import Member, checked_members
+from dds.ledger_host.cluster.setup import program_of
+from dds.primitives.errors import ConfigError, FormatError, RemoteError, UnavailableError
+from dds.primitives.keys import SigningKey
+from dds.primitives.units import MIB
+from dds.runtime import processes
+from dds.runtime.ledger_failover import READ_TIMEOUT_S
+from dds.runtime.supervisor import supervise
+from dds.runtime.tasks import cancel_all, finished, gather_all
+from dds.storage.fileops import disk_errors
+from dds.storage.ledger_home import LedgerConfig, LedgerHome
+from dds.transport.client import PeerClient
+from dds.transport.routes import Route
+from dds.wire.codec import decode
+from dds.wire.discovery import format_address
+from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, KeptReply
+
+STOP_GRACE_S: Final = 10.0
+CHECK_EVERY_S: Final = 5.0
+LINE_BYTES_MAX: Final = 16 * MIB  # CometBFT may log a whole block
+LOGGED_BYTES_MAX: Final = 1000
+REPLACED_NAME: Final = "replaced.sqlite"
+
+T = TypeVar("T")
+_log: Final = logging.getLogger("dds.ledger.cluster")
+
+
+class Sidecar(ABC):
+    def __init__(self, files: LedgerHome, key: SigningKey, peers: PeerClient) -> None:
+        self.files, self.key, self.peers = files, key, peers
+        self.config, self.genesis = files.config(), files.genesis()
+        self.members = checked_members(self.config.engine, self.config.members)
+        self.others = [member for member in self.members if member.node_id != key.public]
+        if len(self.others) == len(self.members):
+            raise ConfigError(f"{files.key_file} is the key of no member of this ledger", hint="restore it from its backup")
+        (self.own,) = set(self.members) - set(self.others)
+        self.program = program_of(self.config)
+        self.listen = format_address(self.config.host, self.config.port + 1)
+        for member in self.others:
+            peers.learn(member.node_id, [(member.host, member.port)])
+
+    @abstractmethod
+    def running(self) -> AbstractAsyncContextManager[LedgerConfig]:
+        """Configure and run the program; gives the configuration with which an engine reaches it."""
+
+    @abstractmethod
+    def routes(self) -> Sequence[Route]:
+        """What the host serves to other members."""
+
+    @abstractmethod
+    async def is_left_behind(self, engine: Engine) -> bool:
+        """Whether the blocks that this host needs next have been pruned."""
+
+    @abstractmethod
+    async def resynchronize(self) -> None:
+        """Arrange to continue from the others' state. Neither engine nor program is running.
+
+        Raises:
+            UnavailableError, RemoteError: not possible at present; nothing was changed.
+        """
+
+    async def until_left_behind(self, engine: Engine) -> None:
+        while not await self.is_left_behind(engine):  # noqa: ASYNC110 - other hosts are polled
+            await asyncio.sleep(CHECK_EVERY_S)
+
+    async def ask_others(self, ask: Callable[[Member], Awaitable[T]]) -> dict[Member, T]:
+        """The answers of those that give one."""
+        answers: dict[Member, T] = {}
+
+        async def one(member: Member) -> None:
+            with suppress(RemoteError, FormatError):
+                answers[member] = await ask(member)
+
+        await gather_all([one(member) for member in self.others])
+        return answers
+
+    async def kept_by(self, member: Member) -> KeptReply:
+        raw = await self.peers.get(member.node_id, "/v1/ledger/kept", max_bytes=KEPT_BYTES_MAX, timeout_s=READ_TIMEOUT_S)
+        return decode(raw, KeptReply, max_bytes=KEPT_BYTES_MAX)
+
+    def set_store_aside(self) -> None:
+        """Keep the old database: it may hold history that no other host has."""
+        store = self.files.store_file
+        with disk_errors(f"moving {store} aside"):
+            for suffix in ("-shm", "-wal", "") if store.exists() else ():
+                target = store.with_name(REPLACED_NAME + suffix)
+                target.unlink(missing_ok=True)
+                with suppress(FileNotFoundError):
+                    store.with_name(store.name + suffix).rename(target)
+
+
+@asynccontextmanager
+async def supervised(argv: Sequence[str], home: Path, on_line: Callable[[str], None] = lambda _: None) -> AsyncIterator[None]:
+    """Keep a program running whose directory is `home`. One that a killed host left there is ended first."""
+    await asyncio.to_thread(lambda: processes.terminate(processes.find([home]).values(), grace_s=STOP_GRACE_S))
+    task = asyncio.create_task(supervise(home.name, lambda: _run(argv, home.name, on_line)))
+    try:
+        yield
+    finally:
+        await cancel_all([task])
+
+
+async def _run(argv: Sequence[str], name: str, on_line: Callable[[str], None]) -> None:
+    pipes, line = asyncio.subprocess, ""
+    process = await asyncio.create_subprocess_exec(
+        *argv, stdin=pipes.DEVNULL, stdout=pipes.PIPE, stderr=pipes.STDOUT, limit=LINE_BYTES_MAX, start_new_session=True
+    )
+    assert process.stdout is not None
+    try:
+        async for raw in process.stdout:
+            if text := raw[:LOGGED_BYTES_MAX].decode(errors="replace").strip():
+                line = text
+                _log.info("%s: %s", name, line)
+                on_line(line)
+        raise UnavailableError(f"{name} exited with status {await process.wait()}: {line}")
+    finally:
+        await finished(_end(process))
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        process.terminate()
+        try:
+            await asyncio.wait_for(process.communicate(), STOP_GRACE_S)
+        except TimeoutError:
+            process.kill()
+            await process.wait()
