@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from dds.client.find.network import Network
+from dds.client.find.newcomers import find_newcomers
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.offers import Reserved
 from dds.client.write.ended_segments import EndedSegment
@@ -72,6 +73,7 @@ class Placing:
         if self.desk is not None:
             reserved = await self.desk.reserve(wanted.width, wanted.m, wanted.fragment_bytes_max, begun)
             order, bends, resumed = without(reserved.draw, taken), list(reserved.bends), note
+            await find_newcomers(self.network, order.chosen)
         else:
             order, resumed = self._draw(wanted, note, taken)
             bends = [bend.describe(wanted.m) for bend in order.bends]
