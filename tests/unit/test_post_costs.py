@@ -6,7 +6,7 @@ import re
 import sqlite3
 from contextlib import closing
 
-from dds.client.find import resolver
+from dds.client.find import manifest_search
 from dds.client.pay.contract_desk import open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import accept
@@ -32,13 +32,13 @@ def post(directory, number):
 
 
 async def test_a_small_network_gives_a_post_in_one_answer_without_the_dht(tmp_path, monkeypatch):
-    for module in (resolver, sources):
+    for module in (manifest_search, sources):
         monkeypatch.setattr(module, "HEAD_START_S", HANG_S)
     async with sites(tmp_path, 6) as nodes, reader(nodes) as network, reader(nodes) as stranger:
         content = (await put(network, tmp_path / "home", post(tmp_path, 1), OPTIONS)).content
         assert await read(stranger, content, tmp_path / "out") == post(tmp_path, 1).read_bytes()
         traffic = stranger.client.total()
-        assert traffic.requests - traffic.failures == 1 and stranger._dht is None
+        assert traffic.requests - traffic.failures == 1 and stranger._guest._task is None
         for _ in range(50):
             await read(stranger, content, tmp_path / "out")
         assert sum(each.requests > each.failures for each in stranger.client.counters.values()) == 3  # all of its copies

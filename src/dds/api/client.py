@@ -94,6 +94,11 @@ class Client:
         self._home = Home.open(self._root)
         self._core = await self._stack.enter_async_context(core.open_client(self._home, region=self._region, grant=self._grant))
         self._core.network.client.limit_rate(self._bytes_per_s_max)
+        try:
+            await self._core.network.connections.open()
+        except BaseException:
+            await self.__aexit__()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -481,16 +481,18 @@ class Client:
 
 
 @asynccontextmanager
-async def open_client(home: Home, *, region: str | None = None, grant: bytes = b"") -> AsyncIterator[Client]:
+async def open_client(
+    home: Home, *, region: str | None = None, grant: bytes = b"", via_daemon: bool = False
+) -> AsyncIterator[Client]:
     """A session of this home, as if it stood in `region`, where that is given. `grant`: a signed grant whose sponsor pays for
-    what is read.
+    what is read. `via_daemon`: for a short session, use the open connections of the home's daemon if it runs.
 
     Raises:
         ConfigError: the home is not set up, or the grant is another's. UnavailableError: no bootstrap node answers.
         LimitError: this process may not have enough files and connections open.
         InputError: no name of a region. FormatError, IntegrityError: no genuine grant of this network.
     """
-    async with open_session(home, region, grant) as (network, catalog):
+    async with open_session(home, region, grant, via_daemon=via_daemon) as (network, catalog):
         client = Client(network, catalog, home)
         try:
             yield client

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -13,12 +14,15 @@ from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.storage.catalog import Catalog
 from dds.storage.home import ClientConfig, Home, in_region
 from dds.storage.known_nodes import load_known_nodes
+from dds.transport.borrowing import socket_name
 from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_freed_memory
 from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
 
 
 @asynccontextmanager
-async def open_session(home: Home, region: str | None, grant: bytes) -> AsyncIterator[tuple[Network, Catalog]]:
+async def open_session(
+    home: Home, region: str | None, grant: bytes, *, via_daemon: bool
+) -> AsyncIterator[tuple[Network, Catalog]]:
     """Arguments and errors: see `open_client`."""
     config = home.client_config()
     if region is not None:
@@ -29,9 +33,11 @@ async def open_session(home: Home, region: str | None, grant: bytes) -> AsyncIte
     try:
         key = _identity(home, catalog)
         known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
+        may_borrow = via_daemon and sys.platform == "linux" and not (config.iroh or config.simulated_rtt_ms)
+        daemon = socket_name(home.root, key, config.network) if may_borrow else ""
         async with (
             open_purse(key, config, home, grant) as purse,
-            open_network(key, config, purse, remembered=known, cache=home.known_nodes_file) as network,
+            open_network(key, config, purse, remembered=known, cache=home.known_nodes_file, daemon=daemon) as network,
         ):
             yield network, catalog
     finally:

@@ -52,6 +52,7 @@ async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterat
         gateway = Gateway(client, domains=domains, refused=refused, doors=doors | pages, names=names)
         async with serving(gateway, settings.host, *settings.ports) as port:
             await client.network.dht()  # joined before the first reader waits for that
+            await client.network.connections.open()
             yield port
 
 

@@ -90,6 +90,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     gateway = _make_gateway(node)
     if "origin" not in node.config.roles:
         return None, gateway
+    from dds.node.home.lending import Lending
     from dds.node.home.mending import Mending
     from dds.node.home.renewing import Renewing
     from dds.node.home.session import HomeSession
@@ -110,6 +111,7 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         watching,
         Renewing(session, watching),
         Upgrading(session),
+        Lending(home, node.peers.shared),
         *gateway,
     ]
 

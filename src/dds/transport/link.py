@@ -28,6 +28,7 @@ RETRIES_MAX: Final = 2  # of one transfer whose connection failed while the link
 OUTAGES_MAX: Final = 16  # that one transfer waits for
 WORKING_BYTES_MIN: Final = 64 * KIB  # a connection that moved this much before it broke is worth another one
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
+LOCAL_S: Final = 0.001  # a first peer this near, such as the home's daemon, says nothing about the link
 ROUND_TRIP_S_MAX: Final = 3.0  # of one sample: a peer can delay its acknowledgements
 
 
@@ -117,6 +118,7 @@ class Link:
         weight = ROUND_TRIP_SMOOTHING if self.round_trip_s else 1.0
         self.round_trip_s += weight * (min(round_trip_s, ROUND_TRIP_S_MAX) - self.round_trip_s)
         if base_s is not None:
+            weight = weight if self.base_round_trip_s > LOCAL_S else 1.0
             self.base_round_trip_s += weight * (min(base_s, ROUND_TRIP_S_MAX) - self.base_round_trip_s)
 
     async def close(self) -> None:

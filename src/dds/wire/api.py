@@ -11,6 +11,7 @@
     POST /v1/tickets                       TicketRequest -> TicketReply
     POST /v1/manifests                     ManifestRequest -> ManifestReply
     GET  /v1/content/{cid}                 ContentReply: manifests, and for small content everything else too
+    GET  /v1/content/{cid}?probe           the same if it is small, else without fragments, else empty
     GET  /v1/segments/{segment}            SegmentReply: encoding records and the indices held
     POST /v1/segments                      HoldingRequest -> HoldingReply: which of these segments are held, by index
     GET  /v1/fragments/{root}              raw bytes, `Range: bytes=a-b` honoured
@@ -49,6 +50,9 @@ PEERS_MAX = 256
 PEERS_REPLY_BYTES_MAX = 512 * KIB
 SMALL_REQUEST_BYTES_MAX = 64 * KIB
 FULL_ANSWER = "?answer=full"  # behind the path of a commit
+PROBE = "?probe"  # behind the path of a content: keep the reply small; an older node ignores it
+PROBE_REPLY_BYTES_MAX = 6 * KIB
+PROBED_HOLDERS = 3  # that the probes of one read typically reach: each counts its share of the read
 FOR_REPAIR = "?for=repair"  # behind the path of a fragment; an older node passes it over
 
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
 
 import typer
 
@@ -59,6 +59,7 @@ class Session:
     quiet: bool = False  # of commands that can be: no messages but errors
     given: frozenset[str] = frozenset()  # the command's own parameters that were written out, and not left to their defaults
     bytes_per_s_max: int = 0  # --limit-rate; 0: none
+    is_warm: ClassVar[bool] = False  # in the process that the daemon keeps for commands (warm.py)
 
     def open_home(self, *, create: bool = False) -> Home:
         """
@@ -253,7 +254,7 @@ def with_client(
     from dds.client.client import open_client
 
     async def work() -> T:
-        async with open_client(home, region=region, grant=grant) as client:
+        async with open_client(home, region=region, grant=grant, via_daemon=Session.is_warm) as client:
             client.network.client.limit_rate(session.bytes_per_s_max)
             return await use(client)
 

@@ -28,6 +28,7 @@ from typing import Any, Final, Literal, TextIO
 
 from dds.apps.cli import exits
 from dds.apps.cli import main as program
+from dds.apps.cli.session import Session
 from dds.apps.cli.start import (
     ENDED,
     GO,
@@ -237,6 +238,7 @@ def main() -> None:
         return
     daemon = os.pidfd_open(arguments.with_pid)
     load(WARM_COMMANDS)
+    Session.is_warm = True
     os.chdir("/")
     door = Door(lock, daemon)
     announce(READY_FD)

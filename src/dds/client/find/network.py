@@ -18,13 +18,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from dds.client.find.announcing import put_holders_record, put_origin_record
+from dds.client.find.connections import SMALL_NETWORK_NODES_MAX, Connections
 from dds.client.find.dht_guest import DhtGuest
 from dds.client.find.directory import Directory
 from dds.client.find.lan import LanPeers
 from dds.client.find.locate import Locator
 from dds.client.find.patience import may_pass
 from dds.placement.draw import WEIGHT_MAX, Candidate
-from dds.placement.roles import storage_role
+from dds.placement.roles import STORAGE_ROLES, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -36,6 +37,7 @@ from dds.protocol.ranking import NodeRanking
 from dds.storage.addresses import LedgerAccess
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig
+from dds.transport.borrowing import BorrowingClient
 from dds.transport.client import Payer, PeerClient
 from dds.transport.dht import DHTNode
 from dds.wire.codec import Message, decode
@@ -111,6 +113,7 @@ class Network:
         self.key, self.name, self.client = key, config.network, client
         self.ranking = NodeRanking(self.is_near)
         self.edge_choice = EdgeChoice()
+        self.connections = Connections(client, self._pings)
         self.purse = purse
         self.turn = 0  # spreads small reads over their copies
         self._config = config
@@ -178,11 +181,13 @@ class Network:
 
     async def keep_current(self) -> None:
         """Ask who is there, where that was long ago: a session may last for days. Where nobody answers, what is known stays."""
+        self.connections.used()
         if self.now_ms() - self._refreshed_ms >= (RECHECK_MS if self._was_offline else NODES_KNOWN_MS):
             await self._try_refresh()
 
     def _recheck(self, _unreachable: NodeID) -> None:
         """The node may have moved, or our own link may be down: an exchange tells."""
+        self.connections.used()
         if self.now_ms() - self._refreshed_ms >= RECHECK_MS and (self._rechecking is None or self._rechecking.done()):
             self._rechecking = asyncio.create_task(self._try_refresh())
 
@@ -231,6 +236,7 @@ class Network:
             self._rechecking.cancel()
             await asyncio.gather(self._rechecking, return_exceptions=True)
         self._refreshed_ms = self.now_ms()  # no further one begins
+        await self.connections.close()
         if self._announcing:
             _, late = await asyncio.wait(self._announcing, timeout=ANNOUNCING_ENDS_S)
             for task in late:
@@ -246,6 +252,19 @@ class Network:
 
     def known_nodes(self) -> list[NodeID]:
         return list(dict.fromkeys([*self._nodes, *self._directory.bootstrap]))
+
+    def storing_nodes(self) -> list[NodeID]:
+        """Known nodes, without those whose records say that they store nothing."""
+        return [node for node in self.known_nodes() if node not in self._nodes or STORAGE_ROLES & set(self._nodes[node].roles)]
+
+    @property
+    def is_small(self) -> bool:
+        return len(self.storing_nodes()) <= SMALL_NETWORK_NODES_MAX
+
+    def _pings(self) -> dict[NodeID, str]:
+        nodes = [*(node for node, is_near in self.edges() if is_near), *(self.storing_nodes() if self.is_small else ())]
+        ledger = {self.ledger(self._config.ledger).host: "/v1/ledger/head"} if self._config.ledger else {}
+        return ledger | dict.fromkeys(nodes[: 2 * SMALL_NETWORK_NODES_MAX], "/v1/node")
 
     def candidates(self, class_name: str) -> list[Candidate]:
         """Nodes that keep this class for others and have room, weighted by it."""
@@ -412,17 +431,19 @@ async def open_network(
     *,
     remembered: Sequence[bytes] = (),
     cache: Path | None = None,
+    daemon: str = "",
 ) -> AsyncIterator[Network]:
     """A started network; left cleanly whatever happens inside. Nodes that want to be paid are paid from `purse`. `remembered`,
-    `cache`: as of a Network."""
+    `cache`: as of a Network. `daemon`: the socket at which to borrow connections."""
     known: list[Network] = []
     distance = (lambda node: known[0].distance_s(node)) if config.simulated_rtt_ms else None
-    async with PeerClient(key, network=config.network, distance=distance, payer=purse) as client:
+    async with BorrowingClient(key, network=config.network, distance=distance, payer=purse) as client:
         network = Network(key, config, client, purse=purse, remembered=remembered, cache=cache)
         if purse is not None:
             purse.start(client, network.ledger(config.ledger) if config.ledger else None)
         known.append(network)
         try:
+            network.connections.are_borrowed = bool(daemon) and await client.borrow(daemon)
             await network.start()
             yield network
         finally:

@@ -28,6 +28,7 @@ from dds.wire.codec import decode
 from dds.wire.segment import FragmentRecord
 
 HOLDING_TIMEOUT_S: Final = 3.0
+HOLDING_ROUND_TRIPS: Final = 30  # added to it: many nodes are asked at once, and their handshakes share the link
 HOLDING_REPLY_BYTES_MAX: Final = 256 * KIB
 LEAF_REPLY_BYTES_MAX: Final = LEAF_BYTES + 16 * (ID_BYTES + 2)  # with its path
 REPLY_FRAME_BYTES: Final = 4 * KIB
@@ -59,7 +60,7 @@ async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID
                 question,
                 HoldingReply,
                 max_bytes=HOLDING_REPLY_BYTES_MAX,
-                timeout_s=HOLDING_TIMEOUT_S,
+                timeout_s=HOLDING_TIMEOUT_S + HOLDING_ROUND_TRIPS * client.link.base_round_trip_s,
             )
         except DDSError:
             break

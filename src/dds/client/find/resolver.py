@@ -1,8 +1,7 @@
 """From a ContentID to manifests, from a segment id to its encoding record and holders.
 
-Asks in the order of cost, side by side where that saves waiting: what this home remembers, the holders that announcements in
-the DHT name, and, while the DHT is still being asked, a few known nodes directly; in a small network these at once, for asking
-them costs less than one lookup. Whatever answers is checked: a manifest by its signature and the ContentID in it, an encoding
+Whom to ask for manifests is decided in manifest_search.py.
+Whatever answers is checked: a manifest by its signature and the ContentID in it, an encoding
 record by its signature and segment id. Neither is bound by the ContentID, so the reader falls back to the next when what one
 says cannot be had: manifests come one by one, and a record that `refuse` was told of is not given again, nor asked of the node
 that gave it.
@@ -13,22 +12,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import islice
 from typing import Final
 
 from dds.client.find.holders import holders_among_known
+from dds.client.find.manifest_search import ASK_PATIENCE_S, ASK_TIMEOUT_S, ManifestSearch
 from dds.client.find.network import ContentProviders, Network
 from dds.client.find.segments import Segment, read_segment
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, NotFoundError, PeerRefused, UnavailableError, UnsupportedVersion
+from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError, UnsupportedVersion
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
 from dds.storage.catalog import ContentNote
 from dds.wire.api import (
-    CONTENT_REPLY_BYTES_MAX,
     ENCODINGS_PER_SEGMENT_MAX,
     MANIFESTS_PER_REPLY_MAX,
     SEGMENT_REPLY_BYTES_MAX,
@@ -39,14 +36,7 @@ from dds.wire.manifest import Manifest, SegmentRow, open_manifest
 
 log = logging.getLogger(__name__)
 
-ASK_TIMEOUT_S: Final = 5.0
-ASK_AT_ONCE: Final = 2  # holders asked side by side for metadata; the next one after each failure or ASK_PATIENCE_S
-ASK_PATIENCE_S: Final = 0.4
-HEAD_START_S: Final = 0.05  # of remembered holders, and of all nodes of a small network, before the DHT is asked
-DIRECT_PATIENCE_S: Final = 0.3  # how long the DHT is given before known nodes are asked directly as well
-ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; anybody may announce many that are none
 MANIFESTS_LOOKED_AT_MAX: Final = 16  # of one content, on the way to this home's own
-DIRECT_ASKS_MAX: Final = 24  # known nodes asked directly when announcements lead nowhere
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +51,7 @@ class Found:
 
 class Resolver:
     def __init__(self, network: Network) -> None:
-        self._network, self._order = network, os.urandom(16)
+        self._network = network
         self._lookups: dict[CID, asyncio.Task[ContentProviders]] = {}
         self._loading: set[asyncio.Task[Segment]] = set()
         self._refused: set[bytes] = set()  # hashes of encoding records that did not serve
@@ -106,22 +96,22 @@ class Resolver:
             UnavailableError: the same, but most of those asked, or all that this home remembers as holders, did not answer.
         """
         seen: set[bytes] = set()
-        asked: set[NodeID] = set()
-        answered: set[NodeID] = set()
+        search = ManifestSearch(self._network, content, hints, lambda: self.providers(content))
         rest: list[tuple[int, Found]] = []  # with its place in the answer
         nothing = True
-        async for node, reply in self._race(content, hints, asked, answered):
-            fresh = [Found(manifest, raw, node, reply) for raw, manifest in self._manifests_in(reply, content, seen)]
-            rest += list(enumerate(fresh))[1:]
-            for found in fresh[:1]:
-                nothing = False
-                yield found
+        async with contextlib.aclosing(search.replies()) as replies:
+            async for node, reply in replies:
+                fresh = [Found(manifest, raw, node, reply) for raw, manifest in self._manifests_in(reply, content, seen)]
+                rest += list(enumerate(fresh))[1:]
+                for found in fresh[:1]:
+                    nothing = False
+                    yield found
         for _, found in sorted(rest, key=lambda each: each[0]):
             yield found
         if nothing and content in self._unknown:
             raise _only_newer(f"{cid_text(content)} cannot be read", self._unknown[content])
         if nothing:
-            raise _nobody_has(content, hints, asked, answered)
+            raise _nobody_has(content, hints, search.asked, search.answered)
 
     def _manifests_in(self, reply: ContentReply, content: CID, seen: set[bytes]) -> list[tuple[bytes, Manifest]]:
         """Those of a reply that are valid, of this content and not seen before; now they are."""
@@ -140,64 +130,6 @@ class Resolver:
                 if manifest.content == content:
                     fresh.append((raw, manifest))
         return fresh
-
-    def _whom(self, hints: Sequence[NodeID], announced: Sequence[NodeID], *, directly: bool) -> Iterator[NodeID]:
-        """Nodes to ask, best first: hints, announced holders, and with `directly` known nodes. Among equals each read has its
-        own order: one answer is a whole post, and its holders are to share its reads and so their count."""
-
-        def nearest(node: NodeID) -> tuple[float, int]:
-            return round(self._network.ranking.expected_s(node), 2), hash(self._order + node)
-
-        yield from sorted(hints, key=nearest)
-        yield from announced[:ANNOUNCED_FIRST]
-        if directly:
-            yield from sorted(self._network.known_nodes(), key=nearest)[:DIRECT_ASKS_MAX]
-        yield from announced
-
-    async def _race(
-        self, content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]
-    ) -> AsyncIterator[tuple[NodeID, ContentReply]]:
-        """Replies as they come. One request at a time until the DHT is asked too, then a few side by side, and one more for
-        each wait in vain. Nothing is begun while the caller is content with a reply."""
-        now = asyncio.get_running_loop().time
-        look_up_at, is_small = now() + HEAD_START_S, len(self._network.known_nodes()) <= DIRECT_ASKS_MAX
-        lookup: asyncio.Task[ContentProviders] | None = None
-        running: dict[asyncio.Task[ContentReply], NodeID] = {}
-        room = 1
-        try:
-            while True:
-                announced = None if lookup is None else _holders_by_now(lookup)
-                directly = is_small or announced is not None or now() >= look_up_at + DIRECT_PATIENCE_S
-                unasked = (node for node in self._whom(hints, announced or (), directly=directly) if node not in asked)
-                for node in islice(unasked, room - len(running)):
-                    asked.add(node)
-                    running[asyncio.create_task(self._ask_content(content, node))] = node
-                if lookup is None and (not running or now() >= look_up_at):
-                    lookup, look_up_at, room = self.providers(content), now(), ASK_AT_ONCE
-                    continue
-                watched = {*running, *([lookup] if lookup is not None and announced is None else [])}
-                if not watched:
-                    return
-                patience_s = ASK_PATIENCE_S if directly else look_up_at + DIRECT_PATIENCE_S - now()
-                patience_s = look_up_at - now() if lookup is None else patience_s
-                done, _ = await asyncio.wait(watched, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
-                room += lookup is not None and directly and not done
-                for task in [each for each in running if each.done()]:
-                    node = running.pop(task)
-                    error = task.exception()
-                    if error is None or isinstance(error, PeerRefused):
-                        answered.add(node)
-                    if error is None:
-                        yield node, task.result()
-                    elif not isinstance(error, DDSError):
-                        raise error
-        finally:
-            for task in running:
-                task.cancel()
-
-    async def _ask_content(self, content: CID, node: NodeID) -> ContentReply:
-        path = f"/v1/content/{cid_text(content)}"
-        return await self._network.fetch(node, path, ContentReply, max_bytes=CONTENT_REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
 
     async def segment(self, row: SegmentRow, found: Found | None = None, *, encoder: bytes = b"") -> Segment:
         """A segment ready to be read: record verified, holders learned.
@@ -273,15 +205,18 @@ class Resolver:
         return [node for _, node in await holders_among_known(self._network, row.segment_id)]
 
     async def _first_record(self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID]) -> Segment | None:
-        """The first valid record, asking a few holders at once and the next after a short wait."""
-        queue = list(nodes)
+        """The first valid record. The next holder is asked after a failure, or a short wait without progress."""
+        queue, asked, connections = list(nodes), list[NodeID](), self._network.connections
         running: set[asyncio.Task[Segment | None]] = set()
+        is_arriving = False
         try:
             while queue or running:
-                if queue:
-                    running.add(asyncio.create_task(self._ask_record(row, encoder, queue.pop(0))))
-                patience = ASK_PATIENCE_S if queue else None
-                done, running = await asyncio.wait(running, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                if queue and not is_arriving:
+                    asked.append(queue.pop(0))
+                    running.add(asyncio.create_task(self._ask_record(row, encoder, asked[-1])))
+                wait_s, progress = connections.wait_s(ASK_PATIENCE_S) if queue else None, connections.progress(asked)
+                done, running = await asyncio.wait(running, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                is_arriving = not done and progress()
                 for task in done:
                     segment = task.result()
                     if segment is not None:
@@ -296,7 +231,11 @@ class Resolver:
         path = f"/v1/segments/{id_text(segment_id)}"
         try:
             reply = await self._network.fetch(
-                node, path, SegmentReply, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S
+                node,
+                path,
+                SegmentReply,
+                max_bytes=SEGMENT_REPLY_BYTES_MAX,
+                timeout_s=self._network.connections.wait_s(ASK_TIMEOUT_S),
             )
         except DDSError as error:
             log.debug("no record of %s from %s: %s", id_text(segment_id), id_text(node), error)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from dds.client.find.network import Network
@@ -66,7 +66,11 @@ class Edges:
         return order[0] if order else None
 
     def patience_s(self, node: NodeID) -> float:
-        return self._network.edge_choice.patience_s(node)
+        local_s = self._network.edge_choice.patience_s(node)
+        return self._network.connections.wait_s(local_s) if local_s else 0.0
+
+    def progress(self, node: NodeID) -> Callable[[], bool]:
+        return self._network.connections.progress([node])
 
     def too_late(self, node: NodeID) -> None:
         """Nothing came from it in time, and others had given the blocks meanwhile."""
@@ -202,7 +206,7 @@ class EdgeFirst:
         asking = asyncio.create_task(self._edges.ask(node, refs))
         ordinary: asyncio.Task[list[bytes]] | None = None
         try:
-            if not await self._in_time(asking, patience_s):
+            if not await self._in_time(node, asking, patience_s):
                 ordinary = asyncio.create_task(self._upcoming.fetch(refs))
                 await asyncio.wait((asking, ordinary), return_when=asyncio.FIRST_COMPLETED)
                 if not asking.done() and ordinary.exception() is None:
@@ -224,7 +228,7 @@ class EdgeFirst:
         self._edges.used_bytes += sum(map(len, got.values()))
         return [got[ref.cid] if ref.cid in got else rest[ref.cid] for ref in refs]
 
-    async def _in_time(self, asking: asyncio.Task[dict[CID, bytes]], patience_s: float) -> bool:
+    async def _in_time(self, node: NodeID, asking: asyncio.Task[dict[CID, bytes]], patience_s: float) -> bool:
         """Wait for the edge as long as it keeps answering, here or to other requests of this read. Whether it is done."""
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -232,7 +236,10 @@ class EdgeFirst:
             left = max(began, self._edges.heard_at) + patience_s - loop.time()
             if left <= 0:
                 return False
+            progress = self._edges.progress(node)
             await asyncio.wait((asking,), timeout=left)
+            if progress():
+                began = loop.time()
         return True
 
 

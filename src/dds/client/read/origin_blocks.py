@@ -53,12 +53,15 @@ class OriginBlocks:
         async with self._room:
             waiting = list(self._origins)
             running: set[asyncio.Task[bytes | None]] = set()
+            connections, asked, is_arriving = self._network.connections, list[NodeID](), False
             try:
                 while waiting or running:
-                    if waiting:
-                        running.add(asyncio.create_task(self._ask(waiting.pop(0), ref)))
-                    patience = PATIENCE_S if waiting else None
-                    done, running = await asyncio.wait(running, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                    if waiting and not is_arriving:
+                        asked.append(waiting.pop(0))
+                        running.add(asyncio.create_task(self._ask(asked[-1], ref)))
+                    wait_s, progress = connections.wait_s(PATIENCE_S) if waiting else None, connections.progress(asked)
+                    done, running = await asyncio.wait(running, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                    is_arriving = not done and progress()
                     for task in done:
                         block = task.result()
                         if block is not None and len(block) > ref.bytes_max:

@@ -14,9 +14,10 @@ from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 from typing import Final
 
+from dds.client.find.manifest_search import HEAD_START_S
 from dds.client.find.network import Network
 from dds.client.find.patience import SilentAnswers
-from dds.client.find.resolver import HEAD_START_S, Found, Resolver
+from dds.client.find.resolver import Found, Resolver
 from dds.client.read.beside import Beside
 from dds.client.read.content_blocks import ContentBlocks, Kept
 from dds.client.read.edge_blocks import BlockSource, EdgeFirst, Edges, Upcoming, open_edges
@@ -117,20 +118,22 @@ class Sources:
 
     async def _is_origin_sooner(self, manifest: asyncio.Task[Found | None]) -> bool:
         """Whether the DHT names an origin, and no manifest comes within a moment of that."""
-        await asyncio.wait((manifest,), timeout=HEAD_START_S)
+        await asyncio.wait((manifest,), timeout=self._network.connections.wait_s(HEAD_START_S))
         if manifest.done():
             return False
         lookup = self._resolver.providers(self._content)
         await asyncio.wait((manifest, lookup), return_when=asyncio.FIRST_COMPLETED)
         if manifest.done() or not lookup.result().origins:
             return False
-        await asyncio.wait((manifest,), timeout=ORIGIN_PATIENCE_S)
+        await asyncio.wait((manifest,), timeout=self._network.connections.wait_s(ORIGIN_PATIENCE_S))
         return not manifest.done()
 
     async def _origin_first(self, upcoming: asyncio.Task[Found | None]) -> Beside:
         self._origin_tried = True
         manifest, received = partial(self._blocks_by_now, upcoming), self._network.received_bytes
-        return Beside(await self._origin_blocks(), manifest, received, patience_s=ORIGIN_PATIENCE_S)
+        return Beside(
+            await self._origin_blocks(), manifest, received, patience_s=self._network.connections.wait_s(ORIGIN_PATIENCE_S)
+        )
 
     async def _blocks_by_now(self, upcoming: asyncio.Task[Found | None]) -> BlockSource | None:
         """Of the manifest that has come while an origin was read. When nobody had one at the beginning, nodes are asked again:

@@ -28,6 +28,7 @@ from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.lookahead import LookAhead
 from dds.client.write.packer import BlockPlace, Packer, Twin
+from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.put_segments import NewSegments
@@ -133,7 +134,9 @@ class Put:
         """
         with surviving_outages():
             manifest = await self._store(source, total_bytes, block_bytes, self._publish)
-        await self.network.announce(manifest.content, self.manifest_holders)
+        # Holders announce it within seconds, and readers of a small network ask them directly: not worth round trips there.
+        if not (self.network.is_small and self.network.connections.is_distant):
+            await self.network.announce(manifest.content, self.manifest_holders)
         await asyncio.to_thread(self._remember, source, manifest)
         await self._announce_hooks()
         return self._result(manifest)
@@ -162,7 +165,9 @@ class Put:
         source_key = _source_key(source, self.options, self.network.key.public)
         if self.desk is not None:
             uploads = await asyncio.to_thread(self.catalog.open_uploads, source_key)
-            await self.desk.begin(block_bytes, [upload.nodes for upload in uploads])
+            await self.desk.begin(
+                block_bytes, [upload.nodes for upload in uploads], await self._prepare_small(source, block_bytes)
+            )
         packer = self._packer = Packer(geometry, self.options.class_name, self)
         stored = StoredSegments(self.network, self.desk, self.packed.segments, self.mend, block_bytes or total_bytes or 0)
         self._segments = self._new_segments(source_key, block_bytes, stored)
@@ -189,6 +194,14 @@ class Put:
             if self.desk is not None:
                 self.desk.end()
             await reuse.close()
+
+    async def _prepare_small(self, source: Source | KeptPack, block_bytes: int | None) -> SegmentID | None:
+        """For a small put over a distant link: connect to the nodes while the ledger selects them, and predict the segment."""
+        connections = self.network.connections
+        if not (connections.is_distant and isinstance(source, Path) and 0 < (block_bytes or 0) <= SMALL_PUT_BYTES_MAX):
+            return None
+        connections.keep_open()
+        return await asyncio.to_thread(preview_segment, source, self.options)
 
     async def _publish(self, built: BuiltTree) -> Manifest:
         if self._origin is not None:

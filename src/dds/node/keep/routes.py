@@ -39,6 +39,8 @@ from dds.wire.api import (
     LEAVES_MAX,
     PEERS_MAX,
     PEERS_REPLY_BYTES_MAX,
+    PROBE,
+    PROBED_HOLDERS,
     SEGMENT_REPLY_BYTES_MAX,
     SEGMENTS_PER_QUERY_MAX,
     SMALL_REQUEST_BYTES_MAX,
@@ -325,9 +327,10 @@ class NodeRoutes:
     # ---- reading
 
     async def _get_content(self, request: Request) -> Response:
-        reply = await self._run(self._service.content, parse_cid(request.params["cid"]))
+        is_probe = "?" + request.query_string == PROBE
+        reply = await self._run(self._service.probe if is_probe else self._service.content, parse_cid(request.params["cid"]))
         for fragment in reply.inline:
-            self._count(FragmentRoot(fragment.root), len(fragment.data))
+            self._count(FragmentRoot(fragment.root), len(fragment.data) // (PROBED_HOLDERS if is_probe else 1))
         return message_response(reply)
 
     async def _get_segment(self, request: Request) -> Response:

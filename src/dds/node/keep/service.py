@@ -39,6 +39,7 @@ from dds.wire.api import (
     INLINE_BYTES_MAX,
     LEAVES_MAX,
     MANIFESTS_PER_REPLY_MAX,
+    PROBE_REPLY_BYTES_MAX,
     CommitRequest,
     ContentReply,
     InlineFragment,
@@ -47,7 +48,7 @@ from dds.wire.api import (
     ReadRequest,
     SegmentReply,
 )
-from dds.wire.codec import decode
+from dds.wire.codec import decode, encode
 from dds.wire.ledger import stripe_runs, stripes_hash
 from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX, Manifest, decode_manifest, open_manifest
 from dds.wire.receipts import CONTRACT_BYTES_MAX, RECEIPT_VERSION, Receipt, sign_receipt
@@ -193,6 +194,13 @@ class NodeService:
         if not manifests:
             raise NotFoundError(f"no manifest of {cid_text(cid)} is held here")
         return ContentReply(manifests, *self._parts_of(manifests))
+
+    def probe(self, cid: CID) -> ContentReply:
+        """`content` within PROBE_REPLY_BYTES_MAX. An empty reply tells the reader to ask again in full."""
+        reply = self.content(cid)
+        if any(own_encoding(raw).stripes[0].k > 1 for raw in reply.encodings):  # one coded fragment saves no request
+            reply = ContentReply(reply.manifests, reply.encodings, [])
+        return reply if len(encode(reply)) <= PROBE_REPLY_BYTES_MAX else ContentReply([], [], [])
 
     def segment(self, segment: SegmentID) -> SegmentReply:
         """

@@ -1,0 +1,42 @@
+"""The segment id that a small source will probably get, known before the put begins.
+
+The ledger can then be asked for that segment together with the quote. A wrong guess (the source changes, or blocks are reused)
+only costs the round trip that a right one saves.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from dds.client.results import PutOptions
+from dds.content.block import Block
+from dds.erasure.compression import store_block
+from dds.erasure.geometry import class_geometry
+from dds.erasure.segment_builder import SegmentBuilder
+from dds.primitives.cid import CID
+from dds.primitives.errors import LimitError
+from dds.primitives.ids import SegmentID
+from dds.primitives.units import KIB
+from dds.storage.source import SourceOptions, build_dag
+
+SMALL_PUT_BYTES_MAX: Final = 256 * KIB  # up to here round trips matter more than bytes
+
+
+def preview_segment(source: Path, options: PutOptions) -> SegmentID | None:
+    """None: the source is not small. Blocks on the disk, and raises as reading the source does."""
+    builder = SegmentBuilder(*class_geometry(options.class_name, options.k, options.m), options.class_name)
+    seen: set[CID] = set()
+
+    def add(block: Block, position: int) -> None:
+        if position + len(block.data) > SMALL_PUT_BYTES_MAX:
+            raise LimitError("the source has grown")
+        if block.cid not in seen:
+            seen.add(block.cid)
+            list(builder.add_stored(store_block(block.cid, block.data)))
+
+    try:
+        build_dag(source, SourceOptions.of(options), add)
+    except LimitError:
+        return None
+    return builder.close().record.segment_id
