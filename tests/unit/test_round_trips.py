@@ -13,6 +13,9 @@ from msgspec.structs import replace
 from dds.api.client import Client
 from dds.client.client import open_client
 from dds.client.find import connections
+from dds.client.read import read_ahead
+from dds.client.read.held import HeldContents
+from dds.client.read.opened import open_content
 from dds.client.results import PutOptions
 from dds.ledger.records import CONTRACTS
 from dds.ledger_host import host
@@ -127,9 +130,32 @@ async def test_a_large_reply_is_fetched_once_from_new_and_old_nodes(tmp_path, se
                 node.service.probe = node.service.content  # an older node ignores the query
 
 
+@pytest.mark.parametrize("is_slow", [False, True])
+async def test_a_page_takes_five_exchanges_or_is_read_file_by_file_on_a_slow_link(tmp_path, seen, monkeypatch, is_slow):
+    (site := tmp_path / "site").mkdir()
+    files = [post(site, number) for number in range(30)]
+    async with sites(tmp_path, 4) as nodes, reader(nodes) as network:
+        content = (await put(network, tmp_path / "home", site, OPTIONS)).content
+        if is_slow:
+            monkeypatch.setattr(read_ahead, "TIMEOUT_S", -network.connections.wait_s(0))
+        held, browser = HeldContents(network, lambda _: ()), asyncio.Semaphore(6)
+
+        async def fetch(file):
+            async with browser:
+                assert await (await open_content(held.of(content), file.name)).read() == file.read_bytes()
+
+        seen.reset()
+        await fetch(files[0])
+        assert network.received_bytes() < 20 * KIB
+        await asyncio.gather(*map(fetch, files[1:]))
+        await held.close()
+        assert len(seen.paths) > 30 if is_slow else seen.depth == 5  # manifest, index, directory, first file, the rest
+
+
 async def test_an_idle_session_pings_for_a_while_and_again_when_it_is_used(tmp_path, seen, monkeypatch):
     monkeypatch.setattr(connections, "PING_EVERY_S", 0)
     monkeypatch.setattr(connections, "PINGS_MAX", 2)
+    monkeypatch.setattr(connections, "IN_USE_S", -1)
     async with sites(tmp_path, 1) as nodes, reader(nodes) as network:
         for use in (network.connections.open, network.keep_current):
             seen.reset()
@@ -139,12 +165,12 @@ async def test_an_idle_session_pings_for_a_while_and_again_when_it_is_used(tmp_p
 
 
 @asynccontextmanager
-async def daemon(home, monkeypatch):
+async def daemon(home, nodes, monkeypatch):
     """The daemon's part that lends connections, once they are open."""
     started, keep_open = asyncio.Future(), connections.Connections.keep_open
     with monkeypatch.context() as patch:
         patch.setattr(connections.Connections, "keep_open", lambda self: (keep_open(self), started.set_result(self)))
-        running = asyncio.create_task(Lending(home, list).run())
+        running = asyncio.create_task(Lending(home, lambda: [node.record() for node in nodes]).run())
         await started
     try:
         await started.result().open()
@@ -157,7 +183,8 @@ async def test_a_command_borrows_the_daemons_connections_and_outlives_it(tmp_pat
     async with paid_network(tmp_path, 4) as paid:
         home = connect(paid, paid.desk.home)
         content = (await paid.put(post(tmp_path, 0), PutOptions(class_name="custom", k=1, m=3))).content
-        async with daemon(home, monkeypatch) as running, open_client(home, via_daemon=True) as command:
+        async with daemon(home, paid.nodes, monkeypatch) as running, open_client(home, via_daemon=True) as command:
+            assert command.network.client.total().requests == 0
             seen.reset()
             await command.put(post(tmp_path, 1), OPTIONS)
             assert await read(command.network, content, tmp_path / "out") == post(tmp_path, 0).read_bytes()

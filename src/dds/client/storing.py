@@ -22,6 +22,7 @@ from dds.client.pay.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import OriginClient
+from dds.client.write.preview import is_small_file
 from dds.client.write.private import PrivateSource, name_of
 from dds.client.write.put import KeptSource, Put, Source
 from dds.content.private import Keys
@@ -60,6 +61,8 @@ class Storing:
     ) -> PutResult:
         """`salt`: of the content that `options.key_of` names."""
         self._catalog.check_writable()
+        if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
+            self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
         choice = await self._choose(source, options)
         store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
         name, care = name_of(source), self._catalog.care

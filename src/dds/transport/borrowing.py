@@ -10,7 +10,7 @@ import asyncio
 import os
 import socket
 import struct
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from functools import cached_property
 from http import HTTPStatus
@@ -59,6 +59,7 @@ class BorrowingClient(PeerClient):
     """An ordinary PeerClient until `borrow` succeeds."""
 
     _socket_name = ""
+    daemon_records: Sequence[bytes] = ()  # signed, of the nodes that it knows
 
     async def borrow(self, name: str) -> bool:
         """Use the connections of the daemon at this socket; whether one answers."""
@@ -128,16 +129,17 @@ class BorrowingClient(PeerClient):
         with closing(writer):
             _check_user(writer)
             timeout_s = SILENCE_TIMEOUT_S if self._socket_name else GREETING_TIMEOUT_S
-            round_trip_s = (await _receive(reader, Greeting, timeout_s)).round_trip_s
-            self.link.measured(round_trip_s, round_trip_s)
+            greeting = await _receive(reader, Greeting, timeout_s)
+            self.link.measured(greeting.round_trip_s, greeting.round_trip_s)
+            self.daemon_records = greeting.records
             yield reader, writer
 
 
-async def lend(client: PeerClient, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def lend(client: PeerClient, records: list[bytes], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """The daemon's end of one local connection."""
     with closing(writer), suppress(*BROKEN, DDSError):
         _check_user(writer)
-        _send(writer, Greeting(client.link.base_round_trip_s))
+        _send(writer, Greeting(client.link.base_round_trip_s, records))
         request = await _receive(reader, BorrowedRequest, SILENCE_TIMEOUT_S)
         if request.path.startswith(BORROWED_PATHS):
             client.learn(NodeID(request.node), request.addresses)

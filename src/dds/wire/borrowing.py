@@ -11,6 +11,7 @@ from dds.wire.ledger import ID
 
 class Greeting(Message, frozen=True):
     round_trip_s: float  # of the daemon's link
+    records: list[bytes]  # signed, of the nodes that it knows
 
 
 class BorrowedRequest(Message, frozen=True):

@@ -24,6 +24,7 @@ WAIT_ROUND_TRIPS: Final = 6  # twice what a request on a new connection takes
 PROGRESS_BYTES_MIN: Final = 2 * KIB  # in one wait; a peer that sends a trickle must not hold up a read
 OPENING_S: Final = 0.4  # that opening a session waits for its connections
 PING_EVERY_S: Final = 25.0  # below the idle timeouts of clients (30 s) and nodes (75 s)
+IN_USE_S: Final = 3.0  # a peer heard this recently is not pinged: the ping would occupy its connection
 PINGS_MAX: Final = 24  # rounds after the last use: ten minutes
 PING_TIMEOUT_S: Final = 10.0
 PING_REPLY_BYTES_MAX: Final = 4 * KIB
@@ -92,6 +93,8 @@ class Connections:
 
     def _ping_all(self) -> None:
         for node, path in self._pings().items():
+            if self._client.link.heard_at(node) > asyncio.get_running_loop().time() - IN_USE_S:
+                continue
             if self.is_distant or not all_loopback(self._client.known(node)):
                 self.detach(asyncio.create_task(self._ping(node, path)))
 

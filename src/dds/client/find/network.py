@@ -149,8 +149,8 @@ class Network:
 
     # -- starting and stopping --------------------------------------------------------------------------------------------
 
-    async def start(self) -> None:
-        """Learn who is there.
+    async def start(self, from_daemon: Sequence[bytes] = ()) -> None:
+        """Learn who is there. `from_daemon`: current records; more than the daemon's own replace the peer exchange.
 
         Raises:
             UnavailableError: none of the bootstrap nodes answers, and nobody on the LAN.
@@ -159,7 +159,8 @@ class Network:
             self._lan = LanPeers(self.client, self.name, self._config.lan_host, lambda raw, _: self._learn(raw))
             self._lan.start()
         self._directory.load(self._remembered)
-        await self.refresh()
+        if len(self._directory.learn(from_daemon)) <= 1:
+            await self.refresh()
         self.client.watch_unreachable(self._recheck)
         if self._config.iroh:
             await self._start_link()
@@ -444,7 +445,7 @@ async def open_network(
         known.append(network)
         try:
             network.connections.are_borrowed = bool(daemon) and await client.borrow(daemon)
-            await network.start()
+            await network.start(client.daemon_records)
             yield network
         finally:
             if purse is not None:

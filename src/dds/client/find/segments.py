@@ -36,6 +36,7 @@ class Segment:
     _holders: dict[int, list[NodeID]] = field(default_factory=dict)
     shunned: set[NodeID] = field(default_factory=set)
     entries: list[IndexEntry] | None = None
+    files_read: int = 0  # small ones, singly (read/read_ahead.py)
     by_cid: dict[CID, int] = field(default_factory=dict)
     inline: dict[FragmentRoot, tuple[NodeID, bytes]] = field(
         default_factory=dict

@@ -8,7 +8,7 @@ from typing import Final
 from dds.ledger.records import NODES, Node, NodeStatus, number_key
 from dds.runtime.ledger_client import LedgerClient
 
-PAGE_NODES: Final = 20  # one request settles the usual case
+PAGE_NODES: Final = 17  # one request settles the usual case, and its reply fits TCP's initial window
 LARGE_VALID_MS: Final = 3_600_000  # how long a session relies on a count that was enough
 SMALL_VALID_MS: Final = 60_000
 

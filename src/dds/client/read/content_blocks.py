@@ -17,6 +17,7 @@ from dds.client.find.patience import SilentAnswers
 from dds.client.find.resolver import Found, Resolver
 from dds.client.find.segments import Segment
 from dds.client.read.fetcher import Fetcher
+from dds.client.read.read_ahead import ReadAhead
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text, matches
 from dds.primitives.errors import FormatError, IntegrityError, LongBlockError, NotEnoughFragments, NotFoundError
@@ -39,6 +40,7 @@ class Kept(NamedTuple):
 
     segments: int
     entries: int
+    ahead: ReadAhead | None = None  # where blocks are kept too
 
 
 class ContentBlocks:
@@ -70,6 +72,8 @@ class ContentBlocks:
         too_long = [ref.cid for ref, (_, entry) in zip(refs, places, strict=True) if entry.raw_bytes > ref.bytes_max]
         if too_long:
             raise LongBlockError(too_long)
+        if self._kept.ahead and len(places) == 1 and (block := await self._kept.ahead.block(self._fetcher, *places[0])):
+            return [block]
         groups: dict[SegmentID, list[int]] = {}
         for at, (segment, _) in enumerate(places):
             groups.setdefault(segment.segment_id, []).append(at)

@@ -20,6 +20,7 @@ from dds.client.read.content_blocks import Kept
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.fetcher import Fetcher, PieceCache
 from dds.client.read.own_parts import OwnParts
+from dds.client.read.read_ahead import ReadAhead
 from dds.client.read.shelf import Shelf
 from dds.client.read.sources import Sources
 from dds.content.block import Ref
@@ -52,6 +53,7 @@ class HeldContents:
         self.own = None if catalog is None else OwnParts(catalog)
         self.network, self.hints = network, hints
         self.shelf, self.pieces = Shelf(), PieceCache()
+        self.kept = KEPT._replace(ahead=ReadAhead(self.shelf))
         self.under_way: set[asyncio.Task[None]] = set()  # what is fetched ahead, for streams that nobody may ever read on
         self.is_closed = False
         self._held: dict[CID, HeldContent] = {}  # read last at the end
@@ -159,7 +161,7 @@ class _Search:
         self._content, self._network = content, held.network
         self._resolver = Resolver(held.network)
         fetcher = Fetcher(held.network, Patience(SILENCE_BORNE_S), pieces=held.pieces)
-        sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, KEPT)
+        sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, held.kept)
         self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
         self._next: asyncio.Task[BlockSource | None] | None = None
         self._found: list[BlockSource] = []

@@ -23,6 +23,13 @@ from dds.storage.source import SourceOptions, build_dag
 SMALL_PUT_BYTES_MAX: Final = 256 * KIB  # up to here round trips matter more than bytes
 
 
+def is_small_file(source: object) -> bool:
+    try:
+        return isinstance(source, Path) and source.is_file() and source.stat().st_size <= SMALL_PUT_BYTES_MAX
+    except OSError:  # reading it will say why
+        return False
+
+
 def preview_segment(source: Path, options: PutOptions) -> SegmentID | None:
     """None: the source is not small. Blocks on the disk, and raises as reading the source does."""
     builder = SegmentBuilder(*class_geometry(options.class_name, options.k, options.m), options.class_name)

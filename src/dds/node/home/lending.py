@@ -25,6 +25,7 @@ class Lending(Part):
     def __init__(self, home: Home, peers: Callable[[], list[bytes]]) -> None:
         """`peers`: signed records of the nodes that the daemon knows."""
         self._home, self._peers = home, peers
+        self._records: list[bytes] = []
         self._serving: set[asyncio.Task[None]] = set()
 
     def jobs(self) -> Mapping[str, Job]:
@@ -47,9 +48,10 @@ class Lending(Part):
     async def _listen(self, network: Network) -> asyncio.Server:
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             if not self._serving:
-                network.learn(self._peers())
+                self._records = self._peers()
+                network.learn(self._records)
             network.connections.used()
-            task = asyncio.create_task(lend(network.client, reader, writer))
+            task = asyncio.create_task(lend(network.client, self._records, reader, writer))
             self._serving.add(task)
             task.add_done_callback(self._serving.discard)
 
