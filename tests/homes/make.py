@@ -25,6 +25,10 @@ SHAPE = ("--nodes", "3", "--regions", "3", "--operators", "3", "--ledger", "embe
 CLASS = ("--class", "custom", "-k", "2", "-m", "1")
 TERM_S = 90_000_000 * 60  # 171 years
 PRIVATE = {"diary.txt": b"only for those who have the link", "photos/one": keystream("a private photo", 5_000)}
+EARLIER_CLOCK = """import time
+time.time_ns = lambda real=time.time_ns: real() - {days} * 86_400 * 10**9
+time.time = lambda: time.time_ns() / 10**9
+"""
 
 
 def contents() -> dict[str, dict[str, bytes]]:
@@ -50,13 +54,14 @@ def write(at: Path, files: dict[str, bytes]) -> Path:
     return at
 
 
-def main(checkout: Path, archive: Path, epoch_s: int, *, private: bool) -> None:
+def main(checkout: Path, archive: Path, epoch_s: int, days_ago: int, *, private: bool) -> None:
     term = "--term", TERM_S // epoch_s
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory) / "home"
+        (Path(directory) / "sitecustomize.py").write_text(EARLIER_CLOCK.format(days=days_ago))
 
         def dds(*argv: object) -> Any:
-            environment = {**os.environ, "DDS_HOME": str(home), "PYTHONPATH": str(checkout / "src")}
+            environment = {**os.environ, "DDS_HOME": str(home), "PYTHONPATH": f"{checkout}/src:{directory}"}
             command = [sys.executable, "-m", "dds.apps.cli.main", "--json", *map(str, argv)]
             return json.loads(subprocess.run(command, env=environment, check=True, stdout=subprocess.PIPE).stdout or b"null")
 
@@ -89,5 +94,6 @@ if __name__ == "__main__":
     parser.add_argument("archive", type=Path)
     parser.add_argument("--epoch", type=int, default=60, metavar="SECONDS")
     parser.add_argument("--private", action="store_true", help="also put private content")
+    parser.add_argument("--days-ago", type=int, default=0, help="set the clock of the old program back")
     arguments = parser.parse_args()
-    main(arguments.checkout.resolve(), arguments.archive, arguments.epoch, private=arguments.private)
+    main(arguments.checkout.resolve(), arguments.archive, arguments.epoch, arguments.days_ago, private=arguments.private)
