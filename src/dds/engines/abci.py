@@ -28,6 +28,7 @@ from dds.wire.ledger_api import Head
 
 SUBMIT_TIMEOUT_S: Final = 30.0
 AGAIN_S: Final = 3.0  # what is in no block after so long is handed over again: CometBFT forgets what waits when it restarts
+STATUS_EVERY_S: Final = 1.0
 LATE_MS_MAX: Final = 30_000  # of a block, for rounds whose proposer is down
 USED: Final = Outcome(0, BAD_NONCE, "the same bytes were sent before")  # they count once, for who sent them first
 
@@ -64,6 +65,8 @@ class AbciEngine:
 
     def sync_problem(self) -> str:
         """Validators make blocks even when idle. A block carries the time of the one before, hence two intervals."""
+        if not self._catching_up.done():
+            return "CometBFT has not caught up with its peers yet"
         age_ms = wall_clock_ms() - self._replica.time_ms
         if self._replica.height and age_ms <= 2 * empty_block_ms(self._replica.params.epoch_ms) + LATE_MS_MAX:
             return ""
@@ -77,9 +80,20 @@ class AbciEngine:
         """
         self._server = AbciServer(Application(self._replica, _Watcher(self._waits, self._replica), self._shelf), self._listen)
         await self._server.start()
+        self._catching_up = asyncio.create_task(self._catch_up())
+
+    async def _catch_up(self) -> None:
+        """Returns once CometBFT takes part in consensus."""
+        while True:
+            await asyncio.sleep(STATUS_EVERY_S)
+            with suppress(UnavailableError, KeyError, TypeError):
+                if not (await self._rpc.ask("status"))["sync_info"]["catching_up"]:
+                    return
 
     async def stop(self) -> None:
         self._waits.abandon(UnavailableError("the ledger is stopping"))
+        self._catching_up.cancel()
+        await asyncio.wait([self._catching_up])
         await self._rpc.close()
         await self._server.stop()
         await asyncio.to_thread(self._replica.close)
