@@ -111,7 +111,7 @@ def failures(lab: Lab, engine: str, count: int) -> None:
 
 
 def pruning(lab: Lab, engine: str, count: int) -> None:
-    """A host returns after the blocks that it missed were pruned, and is then needed for the quorum; a new host joins."""
+    """After pruning a host returns, a new one joins, and one is rebuilt. The quorum then depends on them."""
     hosts = [lab.host(f"ledger{number}") for number in range(count)]
     replicated(hosts, "village", engine, "--keep", "1 min")
     first, second, *_ = hosts
@@ -119,8 +119,12 @@ def pruning(lab: Lab, engine: str, count: int) -> None:
     first.power_off()
     payer.pay()
     missed = status(payer.host)["height"]
-    while status(payer.host)["first_height"] <= missed + 4:
+
+    def is_pruned() -> bool:
         payer.pay()
+        return bool(status(payer.host)["first_height"] > missed + 4)
+
+    wait_for("old blocks to be pruned", is_pruned)
     lab.say(f"block {missed}, which the first host lacks, is pruned")
     first.power_on()
     first.dds("service", "start")
@@ -140,5 +144,18 @@ def pruning(lab: Lab, engine: str, count: int) -> None:
     lab.say("a new host has joined")
     second.power_off()
     payer.pay()
+    lab.say("paid while the second host is off")
+
+    backup = shutil.move(second.home / "ledger/ledger.key", second.directory)
+    shutil.rmtree(second.home)
+    (second.home / "ledger").mkdir(parents=True)
+    shutil.move(backup, second.home / "ledger")
+    second.power_on()
+    prepare(second, engine)
+    second.dds("ledger", "join", first.dds("ledger", "invite"))
+    second.dds("service", "start")
+    wait_in_sync(new)
+    first.power_off()
+    payer.pay()
     payer.check()
-    lab.say(f"with the second host off, each of {payer.payments} payments was made once")
+    lab.say(f"the second host is rebuilt from its key; each of {payer.payments} payments was made once")

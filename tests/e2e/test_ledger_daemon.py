@@ -76,7 +76,11 @@ async def test_a_host_that_was_off_for_half_a_year_asks_once_which_day_it_is(tmp
     home = create_ledger_home(tmp_path / "ledger", small_genesis(genesis_ms=began_ms, epoch_ms=3_600_000))
     argv = [sys.executable, "-m", "dds.ledger_host.daemon", "--home", str(home.root)]
     done = subprocess.run(argv, capture_output=True, timeout=HANG_S, check=False)
-    assert done.returncode == 2 and b"183 days later" in done.stderr and b"--today" in done.stderr
+    assert (
+        done.returncode == 2
+        and b"183 days later" in done.stderr
+        and f"--today YYYY-MM-DD --home {home.root}".encode() in done.stderr
+    )
     with daemon(home, "--today", datetime.now(UTC).date().isoformat()):
         async with open_ledger(address_of(home), network=NETWORK) as ledger:
             await ledger.submit(ANNA, Transfer(BERT.public, 5))

@@ -18,12 +18,12 @@ from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.replica import Replica, outcomes
 from dds.ledger.records import ACCOUNTS, Account
 from dds.ledger_host.host import LedgerHost
-from dds.primitives.errors import PeerProtocolError, PeerTimeout, PeerUnreachable, UnavailableError
+from dds.primitives.errors import PeerProtocolError, PeerUnreachable, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.ledger_heads import LedgerFork
-from dds.runtime.ledger_outage import OUTAGE_S_MAX, Outage, surviving_outages
+from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.addresses import LedgerAccess
 from dds.transport.dialling import Dialler
 from dds.wire.ledger import Transfer
@@ -207,14 +207,10 @@ async def test_a_put_waits_for_its_link_but_not_for_a_host_that_refuses(
         return await dial(*arguments)
 
     monkeypatch.setattr(Dialler, "dial", failing)
+    monkeypatch.setattr("dds.transport.presence.PROBE_INTERVAL_S", 0.001)
     client = await cluster.client(0)
     with pytest.raises(PeerUnreachable):
         await client.head()
     with surviving_outages():
         (result,) = await asyncio.gather(client.submit(ANNA, PAY), return_exceptions=True)
     assert isinstance(result, Exception) == (fault.errno == errno.ECONNREFUSED)
-
-
-def test_the_wait_for_a_link_covers_90_seconds_and_ends() -> None:
-    outage, errors = Outage(OUTAGE_S_MAX), [PeerTimeout("silent", peer="host")]
-    assert [outage.should_wait(errors, now_s) for now_s in (0, 90, 600)] == [True, True, False]

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from dds.primitives.errors import PeerRefused, PeerTimeout, PeerUnreachable, RemoteError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
-from dds.runtime.ledger_outage import current_outage
+from dds.runtime.ledger_outage import waited_for_link
 from dds.runtime.tasks import cancel_all
 from dds.transport.client import PeerClient
 from dds.wire.codec import Message
@@ -77,20 +77,20 @@ class Failover:
         Raises:
             RemoteError: every host has failed.
         """
-        outage, failures = current_outage(), 0
+        failures = outages = 0
         while True:
             try:
-                result = await self._round(request, [host for host in self.order if host in usable], hedge_s)
+                return await self._round(request, [host for host in self.order if host in usable], hedge_s)
             except _AllFailed as failed:
-                pause_s, error = SEND_PAUSE_S * 2**failures, _most_telling(failed.errors)
-                if not outage.should_wait(failed.errors, asyncio.get_running_loop().time()):
-                    failures += 1
-                    if failures >= SEND_ATTEMPTS_MAX or not _is_transient(error):
-                        raise _explained(error, len(usable)) from None
-                await asyncio.sleep(pause_s)
-            else:
-                outage.since_s = None
-                return result
+                errors = failed.errors
+            if await waited_for_link(self._peers.link, errors, outages):
+                outages += 1
+                continue
+            error = _most_telling(errors)
+            if failures + 1 >= SEND_ATTEMPTS_MAX or not _is_transient(error):
+                raise _explained(error, len(usable))
+            await asyncio.sleep(SEND_PAUSE_S * 2**failures)
+            failures += 1
 
     async def _round(self, request: Callable[[HostLink], Awaitable[T]], hosts: Sequence[NodeID], hedge_s: float) -> T:
         """Ask each host once. One that is out of sync is asked again last: without a quorum, old state is all there is."""
@@ -135,7 +135,7 @@ def _is_transient(error: RemoteError) -> bool:
 
 
 def _most_telling(errors: Collection[RemoteError]) -> RemoteError:
-    """ "Not found" is an answer. Otherwise any host that may recover is a reason to try again."""
+    """A 404 is an answer. Otherwise any host that may recover is a reason to try again."""
     return max(errors, key=lambda error: (is_missing(error), _is_transient(error), isinstance(error, PeerRefused)))
 
 

@@ -1,64 +1,59 @@
-"""Lets ledger requests wait while this machine's own link is down, inside operations that are costly to repeat.
+"""Marks operations that are costly to repeat: their ledger requests wait while this machine's own link is down.
 
-A dead link and a ledger whose hosts are all powered off look the same: silence. A refused connection proves that the link
-works, so it is never waited out.
+Other commands fail instead. transport/presence.py decides whether the link is down, and how long to wait.
 """
 
 from __future__ import annotations
 
-import errno
 import logging
-import socket
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
-from dds.primitives.errors import PeerTimeout, PeerUnreachable, RemoteError
+from dds.primitives.errors import LinkDown, PeerTimeout, RemoteError
 from dds.runtime.logs import TOLD
-
-OUTAGE_S_MAX: Final = 120.0
-_NO_LINK: Final = (errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL, socket.EAI_AGAIN)
+from dds.transport.link import OUTAGES_MAX, Link
 
 
 @dataclass(slots=True)
-class Outage:
-    """The waiting budget of one operation. Its requests share it, so cleaning up after a failure does not wait again."""
-
-    limit_s: float
-    since_s: float | None = None  # None: the last request was answered
-
-    def should_wait(self, errors: Collection[RemoteError], now_s: float) -> bool:
-        """`errors`: one for each host."""
-        if not self.limit_s or not all(map(_is_silence, errors)):
-            return False
-        if self.since_s is None:
-            self.since_s = now_s
-            logging.getLogger(TOLD).warning("no ledger host answers; waiting up to %g s for the network", self.limit_s)
-        return now_s - self.since_s < self.limit_s
+class _Operation:
+    may_wait: bool = True
 
 
-_outage: Final[ContextVar[Outage]] = ContextVar("ledger_outage")
+_operation: Final[ContextVar[_Operation]] = ContextVar("ledger_operation")
 
 
 @contextmanager
 def surviving_outages() -> Iterator[None]:
-    """Ledger requests in this block, and in tasks that it starts, outlast OUTAGE_S_MAX of silence."""
-    outage = Outage(OUTAGE_S_MAX)
-    token = _outage.set(outage)
+    """Applies to ledger requests in this block, and in tasks that it starts."""
+    operation = _Operation()
+    token = _operation.set(operation)
     try:
         yield
     finally:
-        outage.limit_s = 0  # for tasks that outlive the block
-        _outage.reset(token)
+        operation.may_wait = False  # for tasks that outlive the block
+        _operation.reset(token)
 
 
-def current_outage() -> Outage:
-    return _outage.get(Outage(0))
+async def waited_for_link(link: Link, errors: Collection[RemoteError], outages: int) -> bool:
+    """Whether `errors`, one for each host, came from an outage that is now over. `outages`: earlier ones of this request.
+
+    Raises:
+        LinkDown: it lasts too long.
+    """
+    operation = _operation.get(None)
+    is_silence = all(isinstance(error, PeerTimeout) or error.fields.get("silent") for error in errors)
+    if operation is None or not operation.may_wait or not is_silence or outages >= OUTAGES_MAX:
+        return False
+    try:
+        return await link.wait_online(_tell)
+    except LinkDown:
+        operation.may_wait = False  # cleaning up after this failure does not wait again
+        raise
 
 
-def _is_silence(error: RemoteError) -> bool:
-    if isinstance(error, PeerUnreachable):
-        return bool(error.fields.get("silent")) or getattr(error.__context__, "errno", None) in _NO_LINK
-    return isinstance(error, PeerTimeout)
+def _tell(text: str) -> None:
+    if text:
+        logging.getLogger(TOLD).warning("%s", text)
