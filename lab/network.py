@@ -109,8 +109,8 @@ class Host:
         self._started: list[subprocess.Popen[bytes]] = []
         subnet = next(lab.subnets)
         self._port = f"port{subnet}"  # its interface on the core router
-        self._network = lab.namespace()
-        self.edge = self._network if link is None else lab.router()  # holds the public address, on `wan`
+        self.network = lab.namespace()
+        self.edge = self.network if link is None else lab.router()  # holds the public address, on `wan`
         if link is not None and link.rtt_ms:
             self._connect_delayed(link.rtt_ms)
         else:
@@ -190,12 +190,12 @@ class Host:
 
     def traffic(self) -> tuple[int, int]:
         """Bytes that crossed the link so far, (up, down), with headers and without dropped packets."""
-        return _received(self._lab.core, self._port), _received(self._network, "wan" if self.edge is self._network else "eth0")
+        return _received(self._lab.core, self._port), _received(self.network, "wan" if self.edge is self.network else "eth0")
 
     # ---- wiring
 
     def _boot(self) -> None:
-        self._system = Namespace(self._network)
+        self._system = Namespace(self.network)
         self._system.shell(f"for file in hosts resolv.conf; do mount --bind '{self._lab.directory}'/$file /etc/$file; done")
 
     def _assign(self, subnet: int) -> None:
@@ -222,10 +222,10 @@ class Host:
                 until [ -S {hub}/hub/ctl ] && ip link show {tap} | grep -q LOWER_UP; do sleep 0.02; done""")
 
     def _connect_home(self, link: Link) -> None:
-        self.edge.shell(f"""ip link add lan up type veth peer eth0 netns {self._network.pid}
+        self.edge.shell(f"""ip link add lan up type veth peer eth0 netns {self.network.pid}
             ip addr add {HOME_GATEWAY}/24 dev lan
             nft 'table ip home {{ chain nat {{ type nat hook postrouting priority 100; oifname "wan" masquerade; }}; }}'""")
-        self._network.shell(f"""ip link set eth0 gso_max_segs 1 up; ip addr add {HOME_ADDRESS}/24 dev eth0
+        self.network.shell(f"""ip link set eth0 gso_max_segs 1 up; ip addr add {HOME_ADDRESS}/24 dev eth0
             ip route add default via {HOME_GATEWAY} congctl cubic""")
         for device, mbit in (("wan", link.up_mbit), ("lan", link.down_mbit)):
             if mbit:

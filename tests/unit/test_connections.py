@@ -89,3 +89,15 @@ def test_a_slow_transfer_is_cut_sooner_while_others_wait(phase: Phase) -> None:
     assert house.aborted == []
     house.table.cut_overdue(6.5, pressed=True)
     assert house.aborted == [connection]
+
+
+@pytest.mark.parametrize(("bytes_per_s", "until_s", "cut_s"), [(0, 0, 31), (4096, 200, 231), (1, 9999, 1035)])
+def test_a_slow_body_is_kept_until_it_stalls_or_only_trickles(bytes_per_s: int, until_s: int, cut_s: int) -> None:
+    house, now_s = House(), 0
+    connection = house.arrive("a", 0.0)
+    connection.enter(Phase.RECEIVING, 0.0, moving_bytes=1 << 20)
+    connection.wire_bytes = lambda: bytes_per_s * min(now_s, until_s)
+    while not house.aborted:
+        now_s += 1
+        house.table.cut_overdue(now_s, pressed=False)
+    assert now_s == cut_s

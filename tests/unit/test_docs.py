@@ -11,7 +11,7 @@ from dds.ledger.params import Params, devnet_params
 from dds.wire.ledger import AnyBody
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-SOURCES = ("src", "tests", "benchmarks")
+SOURCES = ("src", "tests", "benchmarks", "lab")
 CODE = frozenset((".py", ".toml", ".proto", ".go"))
 PAGES = ("README.md", *sorted(str(page.relative_to(REPOSITORY)) for page in (REPOSITORY / "docs").rglob("*.md")))
 

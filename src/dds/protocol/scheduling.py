@@ -1,7 +1,8 @@
 """One direction of a client's own link, sans I/O: which requests start, and which are lagging through their node's fault.
 
 The number of large requests in flight follows the measured throughput, so that each gets about FLOW_BYTES_PER_S. A link that
-gives each more than that starts more of them; no other search for its capacity is needed.
+gives each more than that starts more of them. So does one whose throughput grew with the last request added, because a few
+slow nodes look like a slow link.
 
 A request is lagging only when there is evidence against its node: it stalled while other hosts were heard, or concurrent
 requests were much faster and the link has spare capacity. Only lagging requests are hedged (download.py) or moved to another
@@ -27,6 +28,8 @@ FLOWS_MAX: Final = 64
 FLOWS_PER_NODE_MAX: Final = 4
 RATE_WINDOW_S: Final = 3.0
 RATE_WINDOW_S_MIN: Final = 0.5  # a shorter measurement shows a router's burst allowance, not the link
+TRIAL_S: Final = RATE_WINDOW_S / 2
+TRIAL_GAIN_MIN: Final = 0.25  # of one request's throughput
 PROGRESS_BYTES: Final = KIB  # less than a packet does not end a stall
 GRACE_ROUND_TRIPS: Final = 4  # two handshakes, the request, one retransmission
 GRACE_S_MAX: Final = 10.0
@@ -71,11 +74,12 @@ class Scheduler:
         self._recent_rates: deque[float] = deque(maxlen=RECENT_RATES_MAX)  # of completed large requests
         self._tick_bytes = self._tick_ended = 0  # since the last tick
         self._ticked_s = self._heard_s = self._idle_since_s = 0.0
+        self._trial_flows, self._trial_s, self._trial_rate = 0, 0.0, 0.0
 
     @property
     def flows_max(self) -> int:
         rate = max(self.bytes_per_s, self._tick_bytes / RATE_WINDOW_S)
-        return min(max(1 + int(rate / FLOW_BYTES_PER_S), FLOWS_MIN), FLOWS_MAX)
+        return min(max(1 + int(rate / FLOW_BYTES_PER_S), FLOWS_MIN, self._trial_flows), FLOWS_MAX)
 
     def add(self, request: Request) -> None:
         self._queued[request] = None
@@ -146,7 +150,7 @@ class Scheduler:
     def _start(self, request: Request, now: float) -> None:
         if not self._active:
             self._ticked_s += now - self._idle_since_s
-            self._heard_s = now
+            self._heard_s, self._trial_s, self._trial_rate = now, now, 0.0
         del self._queued[request]
         self._active[request] = None
         request.started_s = request.progressed_s = now
@@ -162,10 +166,16 @@ class Scheduler:
         while window_s - self._samples[0][0] >= RATE_WINDOW_S:
             window_s -= self._samples.popleft()[0]
         self.bytes_per_s = sum(count for _, count in self._samples) / max(window_s, RATE_WINDOW_S_MIN)
+        self._try_one_more(now, sum(not request.is_lagging for request in large))
         is_alone = not ended and len({request.node for request in large}) == 1  # then only earlier requests compare
         for request in large:
             request.fair_bytes += usual_rate * passed_s / len(large) if is_alone else moved / (len(large) + ended)
             request.best_bytes_per_s = max(request.best_bytes_per_s, self.bytes_per_s)
+
+    def _try_one_more(self, now: float, flows: int) -> None:
+        self._trial_flows = 0
+        if flows and now - self._trial_s >= TRIAL_S and self.bytes_per_s > self._trial_rate * (1 + TRIAL_GAIN_MIN / flows):
+            self._trial_flows, self._trial_s, self._trial_rate = flows + 1, now, self.bytes_per_s
 
     def _allow_for_blackout(self, now: float, heard_s: float, round_trip_s: float) -> None:
         """TCP doubles its retransmission timeout while the link is down, so a connection may stay silent as long again."""

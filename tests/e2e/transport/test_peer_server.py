@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import gc
 import logging
 import socket
 from collections.abc import AsyncIterator
@@ -12,6 +13,7 @@ from contextlib import asynccontextmanager
 
 import psutil
 import pytest
+from aiohttp import web
 
 from dds.primitives.errors import ConfigError, PeerRefused, PeerUnreachable
 from dds.primitives.keys import SigningKey
@@ -276,6 +278,19 @@ async def test_half_open_connections_are_cut_off_and_hinder_nobody() -> None:
         await honest(served)
         await settled(lambda: served.server.counters.handshakes_failed == 30)
         await settled(lambda: served.server.counters.connections_now == 0)
+
+
+async def test_connections_without_tls_leave_nothing_behind() -> None:
+    def handlers() -> int:
+        gc.collect()
+        return sum(type(each) is web.RequestHandler for each in gc.get_objects())
+
+    async with serving() as served:
+        before = handlers()
+        async with opened(served.port, 50, b"", tls=False):
+            await settled(lambda: served.server.counters.connections_accepted == 50)
+        await settled(lambda: served.server.counters.handshakes_failed == 50)
+        assert handlers() <= before
 
 
 async def test_a_crowd_at_the_connection_limit_makes_room_for_a_newcomer() -> None:

@@ -26,6 +26,7 @@ from dds.primitives.errors import DDSError, NotFoundError, PeerProtocolError, Pe
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import BLOCK_BYTES_MAX, KIB
 from dds.runtime.tasks import cancel_all, gather_all
+from dds.transport.link import Transfer
 from dds.wire.api import decode_frames
 from dds.wire.codec import encode
 from dds.wire.retrieval import EDGE_BLOCKS_MAX, EDGE_REPLY_BYTES_MAX, EdgeReadRequest
@@ -114,17 +115,23 @@ class Edges:
 
     async def _ask_once(self, node: NodeID, cids: Sequence[CID], about_bytes: int) -> dict[CID, bytes]:
         request = encode(EdgeReadRequest(self.content, list(cids)))
+        client, transfer = self._network.client, Transfer(node, min(about_bytes, EDGE_REPLY_BYTES_MAX))
         async with self._room:
             began = self._now()
             try:
-                raw = await self._network.client.post(
-                    node, EDGE_READ, request, max_bytes=REPLY_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S
+                raw = await client.link.run(
+                    transfer,
+                    lambda flow: client.post(
+                        node, EDGE_READ, request, max_bytes=REPLY_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S, flow=flow
+                    ),
                 )
                 frames = decode_frames(raw, max_frame_bytes=BLOCK_BYTES_MAX)
                 if len(frames) != len(cids):
                     raise PeerProtocolError("an edge's answer does not fit the question", peer=id_text(node))
             except asyncio.CancelledError:
-                if self._network.purse is not None:  # the edge has read and sent it, and counts it
+                if (
+                    self._network.purse is not None and transfer.admitted.is_set()
+                ):  # the edge has read and sent it, and counts it
                     self._network.purse.took(node, EDGE_READ, min(about_bytes, EDGE_REPLY_BYTES_MAX))
                 raise
             except DDSError as error:

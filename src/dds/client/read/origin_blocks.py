@@ -16,10 +16,11 @@ from dds.client.find.network import Network
 from dds.client.results import Culprit
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text, matches
-from dds.primitives.errors import DDSError, LongBlockError, NotFoundError, PeerRefused
+from dds.primitives.errors import DDSError, LinkDown, LongBlockError, NotFoundError, PeerRefused
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import BLOCK_BYTES_MAX
 from dds.runtime.tasks import cancel_all, gather_all
+from dds.transport.link import Transfer
 
 log = logging.getLogger(__name__)
 
@@ -77,8 +78,13 @@ class OriginBlocks:
 
     async def _ask(self, node: NodeID, ref: Ref) -> bytes | None:
         path = f"/v1/blocks/{cid_text(ref.cid)}"
+        client, transfer = self._network.client, Transfer(node, min(ref.bytes_max, ref.tsize or 0))
         try:
-            block = await self._network.client.get(node, path, max_bytes=BLOCK_BYTES_MAX, timeout_s=BLOCK_TIMEOUT_S)
+            block = await client.link.run(
+                transfer, lambda flow: client.get(node, path, max_bytes=BLOCK_BYTES_MAX, timeout_s=BLOCK_TIMEOUT_S, flow=flow)
+            )
+        except LinkDown:
+            raise
         except DDSError as error:
             log.info("origin %s gives no block: %s", id_text(node), error.message)
             if not isinstance(error, PeerRefused):

@@ -31,6 +31,7 @@ from dds.primitives.foreign_cid import is_kept
 from dds.primitives.units import CHUNK_BYTES, KIB
 from dds.protocol.warming_budget import WarmingBudget
 from dds.runtime.tasks import cancel_all
+from dds.transport.flow import stall_timeout
 
 JOBS_AT_ONCE: Final = 2
 READERS_PER_JOB_MAX: Final = 16  # that its bytes may be charged to
@@ -39,7 +40,7 @@ WANTED_MAX: Final = 4096  # blocks of one job
 BATCH_BLOCKS: Final = 8  # fetched together: at most 16 MiB of memory a job
 SLICE_S: Final = 20.0  # then a job makes way for those that wait
 LINGER_S: Final = 3.0  # a job whose reader is about to ask for more keeps what it has looked up
-FETCH_TIMEOUT_S: Final = 60.0  # for one batch
+FETCH_TIMEOUT_S: Final = 60.0  # without progress
 LOOKUP_TIMEOUT_S: Final = 20.0
 MANIFESTS_TRIED_MAX: Final = 4
 STRANGERS_MAX: Final = 4  # blocks that the content has not got, after which a job ends
@@ -262,7 +263,7 @@ class _Source:
         while True:
             blocks = await self._current()
             try:
-                async with asyncio.timeout(FETCH_TIMEOUT_S):
+                async with stall_timeout(FETCH_TIMEOUT_S, lambda: self._fetcher.downloader.operation.moved_bytes):
                     return await self._each(blocks, [blocks.root if ref.cid == self._content else ref for ref in refs])
             except FormatError:  # this manifest is not right; another may be
                 self._blocks = None
