@@ -60,10 +60,10 @@ def run(lab: Lab) -> None:
         if not is_get:
             file.write_bytes(os.urandom(FILE_BYTES))
         argv = ("dds", "get", published, "-o", "file") if is_get else ("dds", "put", "file", "--yes")
-        command = host.start(*argv)
+        command = host.start(*argv, "--verbose")
         wait_for(f"most of {host.name}", lambda: host.traffic()[is_get] > FAULT_AT * NEEDED_BYTES[verb])
         if FAULTS[fault](host, command):
-            command = host.start(*argv)
+            command = host.start(*argv, "--verbose")
         status, said = command.wait(COMMAND_TIMEOUT_S), (host.directory / "output.log").read_text()
         moved = host.traffic()[is_get] / NEEDED_BYTES[verb]
         lab.say(f"{host.name}: status {status}, {moved:.2f} x the needed bytes crossed the link")

@@ -86,16 +86,20 @@ async def test_a_put_whose_link_stays_down_says_so_and_resumes(tmp_path, source,
     assert result.sent_bytes < result.encoded_bytes
 
 
-async def test_a_resumed_put_does_not_send_committed_shares_again(tmp_path, source):
-    async with sites(tmp_path, 4) as nodes, reader(nodes) as network:
-        nodes[0].lies["POST", "/v1/commit"] = lambda request: asyncio.Event().wait()
-        putting = asyncio.create_task(put(network, tmp_path, source, OPTIONS))
-        await settled(lambda: all(node._server.counters.requests.get(("POST /v1/commit", 200)) for node in nodes[1:]))
+async def test_a_put_stopped_during_its_last_commit_keeps_its_reservation_and_sends_nothing_again(
+    tmp_path, source, monkeypatch
+):
+    monkeypatch.setattr("dds.client.write.put_segments.KEPT_BYTES_MIN", MIB)
+    async with paid_network(tmp_path, 4) as paid:
+        nodes = paid.nodes
+        nodes[0].lies["POST", "/v1/commit/paid"] = lambda request: asyncio.Event().wait()
+        putting = asyncio.create_task(paid.put(source, OPTIONS))
+        await settled(lambda: all(node._server.counters.requests.get(("POST /v1/commit/paid", 200)) for node in nodes[1:]))
         await settled(lambda: nodes[0]._server.counters.requests.get(("PUT /v1/uploads/{upload}/{root}", 201)) == 2)
         putting.cancel()
         await asyncio.wait([putting])
         nodes[0].lies.clear()
-        assert (await put(network, tmp_path, source, OPTIONS)).sent_bytes == 0
+        assert (await paid.put(source, OPTIONS)).sent_bytes == 0
 
 
 async def test_a_paid_put_shows_its_ticket_before_it_stages(tmp_path, source):

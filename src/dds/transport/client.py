@@ -343,7 +343,7 @@ class PeerClient:
     def _check(self, peer: _Peer, answer: Answer) -> None:
         if not (answer.is_whole or answer.fault):
             why = "went away in the middle of an answer" if answer.has_begun else "cannot be reached: it hung up"
-            raise PeerUnreachable(why, peer=peer.text)
+            raise PeerUnreachable(why, peer=peer.text, reset=True)
         if answer.status and not answer.is_success:
             raise _refusal(peer, answer)
         if answer.fault:
@@ -409,6 +409,8 @@ def _unreachable(peer: _Peer, error: Exception) -> PeerUnreachable:
         return PeerUnreachable("what answers there has not this node's key", peer=peer.text, detail=str(error)[:200])
     if isinstance(error, OSError) and error.errno in _NO_ROUTE:  # may be our own link
         return PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, silent=True)
+    if isinstance(error, ConnectionResetError | BrokenPipeError):
+        return PeerUnreachable("cannot be reached: it hung up", peer=peer.text, reset=True)
     if is_out_of_files(error):  # ours, whoever was asked
         found = PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, hint=OPEN_FILES_HINT)
         found.fields[OUT_OF_FILES] = True

@@ -7,6 +7,7 @@ whether the link works (presence.py). Source: docs/spec/transfers.md.
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
@@ -14,11 +15,11 @@ from typing import Any, Final, TypeVar
 
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID
-from dds.primitives.units import KIB
 from dds.protocol.scheduling import Request, Scheduler
 from dds.transport.flow import Flow
 from dds.transport.presence import Presence
 
+log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 TICK_S: Final = 0.05
@@ -26,7 +27,6 @@ PROBE_AFTER_TICKS: Final = 3  # of unexplained silence; then one more host is as
 PROGRESS_INTERVAL_S: Final = 0.5
 RETRIES_MAX: Final = 2  # of one transfer whose connection failed while the link worked
 OUTAGES_MAX: Final = 16  # that one transfer waits for
-WORKING_BYTES_MIN: Final = 64 * KIB  # a connection that moved this much before it broke is worth another one
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
 LOCAL_S: Final = 0.001  # a first peer this near, such as the home's daemon, says nothing about the link
 ROUND_TRIP_S_MAX: Final = 3.0  # of one sample: a peer can delay its acknowledgements
@@ -131,23 +131,22 @@ class Link:
     async def _attempts(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
         request, retries, outages = transfer.request, 0, 0
         while True:
-            before, began_s = transfer.flow.update(), _now()
+            began_s = _now()
             try:
                 return await attempt(transfer.flow)
             except (PeerTimeout, PeerUnreachable) as error:
                 is_silent = isinstance(error, PeerTimeout) or bool(error.fields.get("silent"))
-                was_working = transfer.flow.update() - before >= WORKING_BYTES_MIN
-                is_blameless = is_silent and not request.is_lagging
                 was_down = is_silent and await self.wait_online(transfer.operation.waiting, _now() - began_s)
                 if was_down or request.saw_blackout:
                     outages += 1
                     self._scheduler(transfer).restarted(request, _now())
-                elif is_blameless or (was_working and not is_silent):
+                elif error.fields.get("reset") or (is_silent and not request.is_lagging):
                     retries += 1
                 else:
                     raise
                 if retries > RETRIES_MAX or outages > OUTAGES_MAX:
                     raise
+                log.info("repeating a request to %s: %s", error.peer, error.message)
 
     def _scheduler(self, transfer: Transfer) -> Scheduler:
         return self.up if transfer.is_upload else self.down

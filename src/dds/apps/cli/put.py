@@ -113,6 +113,11 @@ def put(
         return
     confirm = quote_prompt(session, accept=yes)
     usual = session.open_home().client_config().ack if ack is None else ack
+    if session.bytes_per_s_max and usual != "all":
+        raise InputError(
+            f"--limit-rate does not apply to --ack {usual}, where the daemon uploads",
+            hint="add --ack all, or set upload_bytes_per_s in the daemon's node.toml",
+        )
 
     async def work(client: Client) -> None:
         for path in paths:

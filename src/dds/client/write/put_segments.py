@@ -26,7 +26,7 @@ from dds.client.write.stored_segments import StoredSegments
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
-from dds.primitives.errors import NotEnoughNodes, UnavailableError
+from dds.primitives.errors import LinkDown, NotEnoughNodes, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
 from dds.protocol.hooks import hooks_of
@@ -82,6 +82,7 @@ class NewSegments:
     encoded_bytes: int = 0
     _journal: dict[int, tuple[bytes, int]] = field(default_factory=dict)  # segment -> what names its upload in the catalog
     _reserved: dict[int, Reserved] = field(default_factory=dict)
+    _interrupted: dict[int, int] = field(default_factory=dict)  # segment -> bytes at its nodes, where `finish` broke off
     _twins: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # who holds them, by index
     _taken_bytes: int = 0  # of `block_bytes`, by segments that are closed
 
@@ -189,6 +190,9 @@ class NewSegments:
             await self._register(segment, closed.record, payload, sender.receipts)
             await asyncio.to_thread(self._note_short, segment, sender)
             return SentSegment(closed.record.segment_id, sender.holders, sender.receipted)
+        except (asyncio.CancelledError, LinkDown, RemoteError):
+            self._interrupted[segment] = sender.there_bytes
+            raise
         finally:
             await self._end_sender(segment, sender)
         for index, node, why in outcome.replaced:
@@ -248,9 +252,9 @@ class NewSegments:
         """Reservations of what nodes have got much of: the same put goes on there, unless it failed for want of nodes."""
         if isinstance(error, NotEnoughNodes):
             return set()
-        open_ones = [(sender, self._reserved.get(number)) for number, sender in self.senders.items()]
+        there = self._interrupted | {number: sender.there_bytes for number, sender in self.senders.items()}
         least = min(KEPT_BYTES_MIN, max(MIB, KEPT_S_MIN * self.network.client.link.up.bytes_per_s))
-        return {paid.id for sender, paid in open_ones if paid is not None and sender.there_bytes >= least}
+        return {paid.id for number, paid in self._reserved.items() if there.get(number, 0) >= least}
 
     async def cancel(self) -> None:
         """End whatever is under way; what nodes have staged is left for a resumed put."""
