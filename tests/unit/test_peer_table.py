@@ -233,3 +233,27 @@ def test_shared_records_are_proven_ones_first_in_a_draw_of_ones_own() -> None:
     assert set(shared) == {signed_node(signing_key(number)) for number in range(1, 31)}
     assert peers.to_share(NOW_MS, 5, draw=b"1") == shared[:5]
     assert peers.to_share(NOW_MS, 30, draw=b"2") != shared
+
+
+def test_failures_are_forgotten_only_if_nobody_answered_meanwhile() -> None:
+    for link_was_up in (False, True):
+        peers = proven(3)
+        for after_ms in (1_000, 80_000):
+            for number in (1, 2, 3):
+                peers.outcome(node_id(number), link_was_up and number == 3, NOW_MS + after_ms)
+        peers.outcome(node_id(1), True, NOW_MS + 90_000)
+        assert peers.counts()[Health.OFFLINE] == link_was_up
+        assert peers.is_in_contact(node_id(2)) != link_was_up
+
+
+def test_a_peer_is_asked_for_its_record_before_that_expires() -> None:
+    peers = proven(1)
+    assert peers.stalest(NOW_MS + NODE_LIFETIME_MS // 2) is None
+    assert peers.stalest(NOW_MS + NODE_LIFETIME_MS * 2 // 3) == node_id(1)
+
+
+def test_a_configured_name_is_still_dialled_after_a_record_names_an_address() -> None:
+    peers = table()
+    peers.pin(node_id(1), ["node.example:4001"], NOW_MS)
+    peers.offer(signed_node(signing_key(1)), FROM_DHT, NOW_MS)
+    assert [peer.addresses for peer in peers] == [("203.0.113.10:4433", "node.example:4001")]
