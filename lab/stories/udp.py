@@ -51,8 +51,8 @@ def _start(host: Host, *options: str) -> str:
     return f"{node}@{host.address}:4001"
 
 
-def _client(lab: Lab, name: str, bootstrap: str, link: Link = Link()) -> Host:
-    host = lab.host(name, link)
+def _client(lab: Lab, name: str, bootstrap: str, link: Link | None = None) -> Host:
+    host = lab.host(name, link or Link())
     host.home.mkdir(mode=0o700)
     (host.home / "config.toml").write_text(f'network = "village"\nbootstrap = ["{bootstrap}"]\n')
     return host

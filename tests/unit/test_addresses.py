@@ -48,7 +48,7 @@ def test_node_set_advertise_checks_addresses_and_needs_no_ledger(tmp_path: Path)
     assert run([*node, "init", "--network", "n", "--ledger", f"{id_text(node_id(1))}@127.0.0.1:1"]) == exits.OK
     assert run([*node, "set", "--advertise", "Node.Example:4001", "--advertise", "[2001:db8::1]:4001"]) == exits.OK
     for bad in (["0.0.0.0:1"], ["[::]:1"], ["a b:1"], ["a:0"], [""], ["auto", "a:1"], ["a:1", "b:1", "c:1", "d:1", "e:1"]):
-        assert run([*node, "set", *(f"--advertise={each}" for each in bad)]) == exits.USAGE
+        assert run([*node, "set", *(f"--advertise={each}" for each in bad)]) == exits.BAD_INPUT
     assert load_node_config(file).advertised == ("node.example:4001", "[2001:db8::1]:4001")
     assert run([*node, "set", "--advertise", "auto"]) == exits.OK
     assert load_node_config(file).advertised == ()

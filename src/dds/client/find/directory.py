@@ -77,8 +77,8 @@ class Directory:
 
     async def exchange(self) -> bool:
         """Ask for current records. Whether any node answered."""
-        known = self._best()
-        contacts = _by_turns(known, list(self.bootstrap))
+        contacts = _by_turns(self._best(), list(self.bootstrap))
+        contacts.sort(key=lambda node: node in self._latest and is_private_daemon(self._latest[node][0]))  # they hear news late
         exchange = Exchange(self._client, contacts, self._ledger_hosts(), self.learn)
         await exchange.run(one_is_enough=bool(self.records))
         self.answered = exchange.answered

@@ -25,7 +25,7 @@ LATE_ASKED_MAX: Final = 12  # such attempts in all
 FIRST_WAVE: Final = 3  # requests in flight; doubles every WAVE_S
 WAVE_MAX: Final = 24
 WAVE_S: Final = 1.0
-HEAD_START_S: Final = 0.05  # of the first contact, which may be the home's daemon
+HEAD_START_S: Final = 0.05  # of the first contact, which answered first last time
 LINGER_S: Final = 0.25  # for further answers, where the first is all that we know
 
 

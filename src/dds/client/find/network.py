@@ -159,7 +159,9 @@ class Network:
             self._lan = LanPeers(self.client, self.name, self._config.lan_host, lambda raw, _: self._learn(raw))
             self._lan.start()
         self._directory.load(self._remembered)
-        if len(self._directory.learn(from_daemon)) <= 1:
+        if len(named := self._directory.learn(from_daemon)) > 1:
+            self._directory.answered = {named[0]: 0.0}
+        else:
             await self.refresh()
         self.client.watch_unreachable(self._recheck)
         if self._config.iroh:
@@ -188,7 +190,6 @@ class Network:
 
     def _recheck(self, _unreachable: NodeID) -> None:
         """The node may have moved, or our own link may be down: an exchange tells."""
-        self.connections.used()
         if self.now_ms() - self._refreshed_ms >= RECHECK_MS and (self._rechecking is None or self._rechecking.done()):
             self._rechecking = asyncio.create_task(self._try_refresh())
 

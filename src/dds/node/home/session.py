@@ -17,7 +17,6 @@ from dds.runtime.ledger_client import LedgerClient
 from dds.storage.catalog import Catalog
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
-from dds.storage.known_nodes import load_known_nodes
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
@@ -86,7 +85,7 @@ class HomeSession(Part):
             ways_in += [parse_node_address(text)[1:] for text in config.bootstrap]
             is_cut_off = all_loopback([(config.host, 0)]) and not all_loopback(ways_in)  # the node's: a command has its own
             dht = None if is_cut_off else self._dht
-            remembered = await asyncio.to_thread(load_known_nodes, self.home.known_nodes_file)
+            remembered = self._peers()[1:]  # without this node, which answers offline too
             network = Network(self.identity, known, client, dht, remembered=remembered, clock_ms=self._clock_ms)
             await network.start()
             opened.push_async_callback(network.stop)

@@ -6,7 +6,6 @@ own rights, so nobody else is let in, whatever key he has.
 
 from __future__ import annotations
 
-import ipaddress
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
@@ -65,7 +64,7 @@ class OriginPart(Part):
 
     def _for_owner(self, handler: Handler) -> Handler:
         async def checked(request: Request) -> Response:
-            if request.peer != self.origin.owner or not _is_loopback(request.address):
+            if request.peer != self.origin.owner or not self.origin.is_own_machine(request.address):
                 return refusal(403, "not-owner", "only the home that this origin belongs to may ask, on the same machine")
             return await handler(request)
 
@@ -113,10 +112,3 @@ def _found(report: T | None) -> T:
     if report is None:
         raise NotFoundError("there is no such job here", hint="it may have been done and dropped: dds node status")
     return report
-
-
-def _is_loopback(address: str) -> bool:
-    try:
-        return ipaddress.ip_address(address.partition("%")[0]).is_loopback
-    except ValueError:
-        return False

@@ -35,6 +35,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import CorruptError, DDSError, FormatError, InputError, LimitError, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
+from dds.protocol.addresses import is_loopback, parse_ip
 from dds.runtime.logs import event
 from dds.runtime.tasks import cancel_all
 from dds.storage.block_file import BlockFile, BlockFileWriter
@@ -191,6 +192,10 @@ class Origin:
         for job in lost:
             await self._drop(job)
         return len(lost)
+
+    def is_own_machine(self, source: str) -> bool:
+        """Whether a connection came from here. Dialling a bound interface address gives that address as the source."""
+        return is_loopback(source) or parse_ip(source) == parse_ip(self._config.host)
 
     def summary(self) -> dict[str, object]:
         """For /healthz, which anybody may read: counts and sizes only."""
