@@ -43,7 +43,8 @@ class Row:
 class Benchmark:
     def __init__(self, community: Community, link: Link, runs: int) -> None:
         self.author, self.user = community.creator("author"), community.creator("user", link)
-        self.idler = community.creator("idler", link)
+        self.idler, self.resident = community.creator("idler", link), community.creator("resident", link)
+        self.resident.dds("daemon", "start")
         self.runs, self.server = runs, f"{self.author.address}:{HTTP_PORT}"
         self.read_s, self.put_s = (count * link.rtt_ms / 1000 for count in (READ_ROUND_TRIPS_MAX, PUT_ROUND_TRIPS_MAX))
         self.author.start(*CLIENT, "serve", self.author.address, HTTP_PORT)
@@ -54,13 +55,12 @@ class Benchmark:
         idle = pool.submit(_client, self.idler, "session", IDLE_S, self.unread.pop(), "put")
         pool.shutdown(wait=False)
         yield from self.sessions()
-        yield from self.commands("cold command")
+        yield from self.commands(self.user, "cold command")
         yield from self.pages()
-        self.user.dds("daemon", "start")
-        yield from self.commands("command with the daemon", self.read_s, self.put_s)
         (read_s, _), (put_s, _) = idle.result()
         yield Row(f"read a post, session idle for {IDLE_S} s", [read_s], self.read_s)
         yield Row(f"put a post, session idle for {IDLE_S} s", [put_s], self.put_s)
+        yield from self.commands(self.resident, "command with the daemon", self.read_s, self.put_s)
 
     def sessions(self) -> Iterator[Row]:
         path = f"/{_post(self.author)}"
@@ -69,9 +69,9 @@ class Benchmark:
         yield Row("read a post, Python session", seconds[: self.runs], self.read_s)
         yield Row("put a post, Python session", seconds[self.runs :], self.put_s)
 
-    def commands(self, name: str, read_s: float = 0.0, put_s: float = 0.0) -> Iterator[Row]:
-        yield Row(f"read a post, {name}", [self._timed("get", content) for content in self._take()], read_s)
-        yield Row(f"put a post, {name}", [self._timed("put", _post(self.user), "--yes") for _ in range(self.runs)], put_s)
+    def commands(self, host: Host, name: str, read_s: float = 0.0, put_s: float = 0.0) -> Iterator[Row]:
+        yield Row(f"read a post, {name}", [_timed(host, "get", content) for content in self._take()], read_s)
+        yield Row(f"put a post, {name}", [_timed(host, "put", _post(host), "--yes") for _ in range(self.runs)], put_s)
 
     def pages(self) -> Iterator[Row]:
         """The gateway runs on the reader's machine, behind the link. Each page gets a new gateway process."""
@@ -94,10 +94,11 @@ class Benchmark:
     def _take(self) -> list[str]:
         return [self.unread.pop() for _ in range(self.runs)]
 
-    def _timed(self, *argv: str) -> float:
-        began = time.monotonic()
-        self.user.dds(*argv)
-        return time.monotonic() - began
+
+def _timed(host: Host, *argv: str) -> float:
+    began = time.monotonic()
+    host.dds(*argv)
+    return time.monotonic() - began
 
 
 def _client(host: Host, *argv: object) -> Any:

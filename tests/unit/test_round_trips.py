@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from dds.api.client import Client
 from dds.client.client import open_client
 from dds.client.find import connections
+from dds.client.find.manifest_search import ManifestSearch
 from dds.client.read import read_ahead
 from dds.client.read.held import HeldContents
 from dds.client.read.opened import open_content
@@ -20,9 +21,10 @@ from dds.client.results import PutOptions
 from dds.ledger.records import CONTRACTS
 from dds.ledger_host import host
 from dds.node.home.lending import Lending
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
+from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.runtime.tasks import cancel_all
 from dds.storage.home import ClientConfig, Home, write_client_config
@@ -30,7 +32,9 @@ from dds.transport import borrowing
 from dds.transport.client import PeerClient
 from dds.transport.dialling import Dialler
 from dds.transport.link import Link
+from dds.wire.discovery import NODE, sign_record
 from dds.wire.ledger_api import keys_to_prove
+from tests.discovery_samples import node_record
 from tests.node_sites import put, reader, sites
 from tests.paid_network import paid_network
 from tests.patience import HANG_S
@@ -106,6 +110,23 @@ async def test_a_session_puts_a_post_in_four_exchanges_and_a_stranger_reads_it_i
             assert (seen.depth, seen.dialled) == (1, 0)
 
 
+async def test_the_first_put_on_19_nodes_takes_four_exchanges_too(tmp_path, seen, monkeypatch):
+    monkeypatch.setattr("tests.paid_network.WITNESS", SigningKey(b"w" * 32))  # the usual key is also the 15th node's
+    async with paid_network(tmp_path, 19) as paid, Client(connect(paid, paid.desk.home).root) as client:
+        seen.reset()
+        await client.put(post(tmp_path, 0))
+        assert seen.depth == 4
+
+
+async def test_unregistered_nodes_do_not_make_the_default_put_fail(tmp_path, seen):
+    async with paid_network(tmp_path, 3) as paid, open_client(connect(paid, paid.desk.home)) as client:
+        for key in (SigningKey(bytes([number]) * 32) for number in range(200, 216)):
+            record = replace(node_record(key, seq=client.network.now_ms()), addresses=[paid.nodes[0].address], roles=["ssn"])
+            client.network.learn([sign_record(key, NODE, record)])
+        assert len(client.network.storing_nodes()) == 19
+        assert (await client.put(post(tmp_path, 0))).class_name == "small"
+
+
 def forging(answer):
     return lambda outcomes, proven: answer(outcomes, replace(proven, entries=proven.entries[::-1]))
 
@@ -150,6 +171,25 @@ async def test_a_page_takes_five_exchanges_or_is_read_file_by_file_on_a_slow_lin
         await asyncio.gather(*map(fetch, files[1:]))
         await held.close()
         assert len(seen.paths) > 30 if is_slow else seen.depth == 5  # manifest, index, directory, first file, the rest
+
+
+@pytest.mark.parametrize(("arriving_bytes", "requests"), [(4 * KIB, 1), (1, 3)])
+async def test_a_further_holder_is_asked_only_while_no_reply_arrives(tmp_path, seen, arriving_bytes, requests):
+    async with sites(tmp_path, 4) as nodes, reader(nodes) as network:
+        search = ManifestSearch(network, cid_of(b"post"), [node.node_id for node in nodes], None)
+        search._look_up_at = 0  # each wait expires at once
+
+        def arrive():
+            for node in search.asked:
+                network.client._peer(node).traffic.received_bytes += arriving_bytes
+
+        network.fetch = lambda *_, **__: asyncio.Event().wait()
+        for _ in range(3):
+            search._ask_more()
+            asyncio.get_running_loop().call_soon(arrive)
+            await search._wait()
+        await cancel_all(search._requests)
+        assert len(search.asked) == requests
 
 
 async def test_an_idle_session_pings_for_a_while_and_again_when_it_is_used(tmp_path, seen, monkeypatch):

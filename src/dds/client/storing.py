@@ -15,7 +15,7 @@ from dds.client.class_choice import Choice, Explanation, choose_class, explain_p
 from dds.client.find.network import Network
 from dds.client.links import link_text
 from dds.client.mend.segment_mend import mend_for_put
-from dds.client.pay.contract_desk import ContractDesk, open_desk
+from dds.client.pay.contract_desk import NO_NODES, ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
 from dds.client.pay.registry import NodeCounts
@@ -26,7 +26,7 @@ from dds.client.write.preview import is_small_file
 from dds.client.write.private import PrivateSource, name_of
 from dds.client.write.put import KeptSource, Put, Source
 from dds.content.private import Keys
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, class_geometry
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, STANDARD, class_geometry
 from dds.placement.policy import Facts
 from dds.placement.roles import storage_role
 from dds.primitives.cid import cid_text
@@ -61,9 +61,27 @@ class Storing:
     ) -> PutResult:
         """`salt`: of the content that `options.key_of` names."""
         self._catalog.check_writable()
+        put = partial(self._put, source, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
-        choice = await self._choose(source, options)
+            if len(self.network.storing_nodes()) >= STANDARD.n:  # counting them costs a round trip; reserving checks it too
+                try:
+                    return await put(await self._choose(source, options, counting=False))
+                except LedgerRefused as refusal:
+                    if refusal.refusal != NO_NODES:
+                        raise
+        return await put(await self._choose(source, options))
+
+    async def _put(
+        self,
+        source: Path | BinaryIO,
+        choice: Choice,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+        salt: bytes,
+    ) -> PutResult:
+        options = choice.options
         store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
         name, care = name_of(source), self._catalog.care
         if not options.private and options.key_of is None:
@@ -139,14 +157,14 @@ class Storing:
                 lacks = [f"it is not whole: {dag.missing:,} of its links lead to no block"] if dag.missing else []
                 yield ImportedRoot(dag.root, replace(result, notes=[*lacks, *choice.notes, *result.notes]))
 
-    async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions) -> Choice:
+    async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions, *, counting: bool = True) -> Choice:
         await self.network.keep_current()
         policy = await asyncio.to_thread(load_policy, self._home)
         config = self._home.client_config()
         has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
         choice = await choose_class(source, options, policy, has_archive=has_archive)
         choice = replace(choice, options=on_network(choice.options, config))
-        if not config.ledger:  # without a registry, a small network cannot be told from an outage
+        if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
             return choice
         name, k, m = choice.options.class_name, choice.options.k, choice.options.m
         nodes = await self._counts.count(
