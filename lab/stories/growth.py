@@ -18,6 +18,7 @@ def run(lab: Lab) -> None:
     ann, bob = (community.creator(name, Link(up_mbit=2, down_mbit=16, rtt_ms=40)) for name in ("ann", "bob"))
     project = checkout_copy(bob, "docs")
     stored = {bob.dds("put", project, "--yes"): project}
+    hosts[0].dds("put", checkout_copy(hosts[0], "lab"), "--ack", "fast", "--yes")  # a paid node is its home's daemon too
     ann.dds("daemon", "start")
     for number in range(3):
         post = ann.directory / f"post{number}"

@@ -61,7 +61,8 @@ async def test_only_the_default_is_fitted_and_an_outage_does_not_lower_it(tmp_pa
                 await client.put(source, confirm=quotes.append)
             home.policy_file.unlink()
             assert not quotes
-            post = await client.put(io.BytesIO(b"hello"))
+            (tmp_path / "post").write_text("hello")
+            post = await client.put(tmp_path / "post")
             assert (post.class_name, post.nodes) == ("standard", 7)
         await paid.nodes[-1].stop()
         async with open_client(home) as client:

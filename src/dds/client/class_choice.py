@@ -7,7 +7,6 @@ decide by which rules (placement/policy.py, storage/policy_file.py). Source: doc
 from __future__ import annotations
 
 import asyncio
-import io
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -20,7 +19,7 @@ from dds.client.write.private import encrypted_dag_max, name_of
 from dds.erasure.geometry import SMALL_CLASS, STANDARD, Geometry, class_geometry, loss_probability
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
-from dds.placement.sizing import NODES_MIN, default_geometry, width_of
+from dds.placement.sizing import NODES_MIN, default_geometry
 from dds.primitives.errors import InputError, NotEnoughNodes
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.storage.policy_file import is_built_in
@@ -160,8 +159,6 @@ async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geom
     if isinstance(source, Path):
         width = (await explain_put(source, choice)).nodes_per_segment
         return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
-    if isinstance(source, io.BytesIO):
-        return width_of(geometry, packed_bytes_max(geometry, *encrypted_dag_max(source.getbuffer().nbytes, 1, "")))
     return None
 
 

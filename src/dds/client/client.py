@@ -153,7 +153,7 @@ class Client:
         """
         from dds.client.write.held import send_held
 
-        return await send_held(self._home, self.network.client, progress)
+        return await send_held(self._home, self.network, progress)
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions | None = None) -> Explanation:
         """What a put of `source` would be: its class and why, how safe, how large, what it costs. Stores nothing.

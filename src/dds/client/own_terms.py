@@ -58,7 +58,7 @@ class OwnTerms:
         if only_here:
             if not confirm(here):
                 raise InputError("nothing was removed", hint="say --yes to go ahead")
-            await give_up(self._home, self.network.client, only_here)
+            await give_up(self._home, self.network, only_here)
             sent = await self._stored([note.cid for note in here.contents])  # before it heard of this
             gone = {note.cid for note in here.contents}.difference(sent)
             contents = [each for each in contents if each not in gone]
@@ -68,7 +68,7 @@ class OwnTerms:
         notes = await asyncio.to_thread(all_contents, self._catalog)
         found = await look_at_terms(self.network, self._catalog, ledger, notes, wanted=contents)
         plan = await Removal(ledger, self.network.key, self._catalog, found, chosen, confirm).run(self.network.now_ms())
-        await give_up(self._home, self.network.client, [each for each in held if each not in only_here])  # the same, put again
+        await give_up(self._home, self.network, [each for each in held if each not in only_here])  # the same, put again
         return replace(plan, contents=[*(note for note in here.contents if note.cid not in contents), *plan.contents])
 
     async def _stored(self, contents: Sequence[CID]) -> list[CID]:

@@ -21,7 +21,7 @@ from dds.client.pay.offers import Confirm, accept
 from dds.client.pay.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
-from dds.client.write.origin_client import OriginClient
+from dds.client.write.origin_client import own_daemon
 from dds.client.write.preview import is_small_file
 from dds.client.write.private import PrivateSource, name_of
 from dds.client.write.put import KeptSource, Put, Source
@@ -121,7 +121,8 @@ class Storing:
         else:
             if desk is not None and not confirm(await desk.offer(packed_bytes)):
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
-            result = await OriginClient(self._home, self.network.client).put(source, options, progress)
+            async with own_daemon(self._home, self.network) as daemon:
+                result = await daemon.put(source, options, progress)
         if options.class_name == SMALL_CLASS and options.ack == "all":
             result = replace(result, losses_survived=options.m)
         return replace(result, link=link_text(result.content))

@@ -7,39 +7,38 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from dds.client.find.network import Network
-from dds.client.find.resolver import Found, Resolver, own_manifest
+from dds.client.find.resolver import Resolver, own_manifest
 from dds.client.pay.adopting import spread_manifest
 from dds.primitives.errors import NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.tiering import Tier
 from dds.storage.catalog import Catalog, ContentNote
+from dds.wire.manifest import Manifest, open_manifest
 
 
-def names_segment(found: Found, segment: SegmentID) -> bool:
+def names_segment(manifest: Manifest, segment: SegmentID) -> bool:
     """Whether the manifest's root section names the segment itself: only then do its holders keep the manifest."""
-    return any(each.segment_id == segment for body in (found.manifest.body, found.manifest.meta) for each in body.segments)
+    return any(each.segment_id == segment for body in (manifest.body, manifest.meta) for each in body.segments)
 
 
 async def copy_manifest(
-    network: Network, note: ContentNote, segment: SegmentID, to: Sequence[NodeID], copies: int
+    network: Network, catalog: Catalog, note: ContentNote, segment: SegmentID, to: Sequence[NodeID], copies: int
 ) -> list[NodeID]:
     """The nodes that took it; none if it does not belong with this segment, or no longer exists.
 
     Raises:
         UnavailableError: too few took it.
     """
-    resolver, found = Resolver(network), None
-    try:
-        with suppress(NotFoundError):
-            found = await own_manifest(network, resolver, note)
-    finally:
-        resolver.close()
-    if found is None or not names_segment(found, segment):
+    raw = await asyncio.to_thread(catalog.care.manifest, note.cid)
+    if raw is None:  # put by an older release
+        with closing(Resolver(network)) as resolver, suppress(NotFoundError):
+            raw = (await own_manifest(network, resolver, note)).raw
+    if raw is None or not names_segment(open_manifest(raw, network.name), segment):
         return []
-    took = await spread_manifest(network, found.raw, dict.fromkeys(to), copies)
+    took = await spread_manifest(network, raw, dict.fromkeys(to), copies)
     if len(took) < copies:
         raise UnavailableError(f"only {len(took)} of {copies} nodes took the manifest of {note.name}", hint="try again later")
     return took

@@ -250,7 +250,7 @@ class Move:
             self.desk.segments = [part.shapes for part in moving]
             await self.desk.begin(sum(part.data_bytes for part in moving))
         total = sum(part.data_bytes for part in moving)
-        carrier = next((part for part in reversed(moving) if names_segment(found, part.row.segment_id)), None)
+        carrier = next((part for part in reversed(moving) if names_segment(found.manifest, part.row.segment_id)), None)
         keepers: tuple[NodeID, ...] = ()
         try:
             for part in moving:
@@ -277,7 +277,8 @@ class Move:
             outcome = await placing.finish(sender, reserved, closed, encoding, manifest)
             await self._check_or_forget(closed, encoding, outcome, sender.upload_id)
             keepers = [
-                await copy_manifest(self.network, note, part.row.segment_id, outcome.holders, wanted.m + 1) for note in sharing
+                await copy_manifest(self.network, self.catalog, note, part.row.segment_id, outcome.holders, wanted.m + 1)
+                for note in sharing
             ]
             if self.desk is not None and reserved is not None:
                 await self.desk.reencode(reserved, closed.record, closed.record.encode(), outcome.receipts)

@@ -85,7 +85,8 @@ class Upgrader:
                     await self._move(step, journal)
                 except DDSError as error:
                     failed.update({note.cid: error for note in step.contents})
-                await self._finish(journal)
+                finally:  # after Ctrl-C too
+                    await self._finish(journal)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
         return UpgradeResult(list(done), failed, plan.waiting)
 

@@ -10,16 +10,16 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from dds.client.find.network import Network
 from dds.client.pay.content_removal import RemovalPlan
 from dds.client.results import Progress
-from dds.client.write.origin_client import POLL_S, OriginClient
+from dds.client.write.origin_client import POLL_S, OriginClient, own_daemon
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
 from dds.storage.catalog import ContentNote
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import Home
 from dds.storage.origin_jobs import HeldPut, JobDirectory, held_puts
-from dds.transport.client import PeerClient
 from dds.wire.origin import DONE, FAILED, WAITING
 
 SEND_HINT: Final = "it is on this machine only so far: dds daemon send"
@@ -53,7 +53,7 @@ def removal_of_held(held: Iterable[HeldPut]) -> RemovalPlan:
     return RemovalPlan(notes_of(held), 0, 0, 0, 0, None, [], [])
 
 
-async def give_up(home: Home, client: PeerClient, held: Iterable[HeldPut]) -> None:
+async def give_up(home: Home, network: Network, held: Iterable[HeldPut]) -> None:
     """Have it sent no more. What the daemon has sent meanwhile is a content of this home like any other.
 
     Raises:
@@ -64,21 +64,26 @@ async def give_up(home: Home, client: PeerClient, held: Iterable[HeldPut]) -> No
         jobs.setdefault(each.content, []).append(each.job)
     for content, names in jobs.items():
         try:
-            await OriginClient(home, client).forget(content)
+            async with own_daemon(home, network) as origin:
+                await origin.forget(content)
         except InputError:  # no daemon runs: it will find this when it does
             directory = await asyncio.to_thread(JobDirectory, home.node.origin_dir)
             for name in names:
                 await asyncio.to_thread(directory.give_up, name, wall_clock_ms())
 
 
-async def send_held(home: Home, client: PeerClient, progress: Callable[[Progress], None]) -> list[CID]:
+async def send_held(home: Home, network: Network, progress: Callable[[Progress], None]) -> list[CID]:
     """Have all of it sent now, and wait until it is on the network; returns what was.
 
     Raises:
         InputError: no daemon runs.
         UnavailableError: a try has failed; the daemon goes on trying.
     """
-    origin = OriginClient(home, client)
+    async with own_daemon(home, network) as origin:
+        return await _send(origin, progress)
+
+
+async def _send(origin: OriginClient, progress: Callable[[Progress], None]) -> list[CID]:
     jobs = {job.job: job for job in await origin.send_now()}
     pending = set(jobs)
     while pending:

@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
+from dds.client.find.network import Network
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.primitives.cid import CID
 from dds.primitives.errors import (
@@ -65,6 +67,13 @@ _FORGET: Final = "/v1/origin/forget"
 _KINDS: Final = {
     kind.code: kind for kind in (InputError, SourceChangedError, LimitError, DiskFullError, StorageError, CorruptError)
 }
+
+
+@asynccontextmanager
+async def own_daemon(home: Home, network: Network) -> AsyncIterator[OriginClient]:
+    """Over a connection of its own: the session's may go to the node's public address, where the daemon takes no jobs."""
+    async with PeerClient(network.key, network=network.name) as client:
+        yield OriginClient(home, client)
 
 
 class OriginClient:
