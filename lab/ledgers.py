@@ -116,13 +116,13 @@ def pruning(lab: Lab, engine: str, count: int) -> None:
     replicated(hosts, "village", engine, "--keep", "1 min")
     first, second, *_ = hosts
     payer = Payer(lab, first)
-    first.power_off()
+    first.kill()
     payer.pay()
     missed = status(payer.host)["height"]
 
     def is_pruned() -> bool:
         payer.pay()
-        return bool(status(payer.host)["first_height"] > missed + 4)
+        return bool(status(payer.host)["first_height"] > missed + 2)
 
     wait_for("old blocks to be pruned", is_pruned)
     lab.say(f"block {missed}, which the first host lacks, is pruned")

@@ -59,6 +59,7 @@ class CometNode:
     p2p_host: str = "127.0.0.1"
     log_level: str = "info"
     signed_file: str = "data/priv_validator_state.json"
+    can_dial: bool = False  # its RPC offers dial_peers, which CometBFT counts among the "unsafe" calls
 
     @property
     def rpc(self) -> str:
@@ -150,6 +151,7 @@ priv_validator_state_file = "{node.signed_file}"
 [rpc]
 laddr = "tcp://127.0.0.1:{node.rpc_port}"
 pprof_laddr = ""
+unsafe = {str(node.can_dial).lower()}
 
 [p2p]
 laddr = "tcp://{format_address(node.p2p_host, node.p2p_port)}"

@@ -9,6 +9,7 @@ Source: docs/manual/engines.md, "CometBFT"; CometBFT v0.38, statesync/stateprovi
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -26,6 +27,8 @@ from dds.ledger_host.engines import abci_address
 from dds.primitives.errors import UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.runtime.ports import free_ports
+from dds.runtime.supervisor import every, supervise
+from dds.runtime.tasks import cancel_all
 from dds.storage.clock import wall_clock_ms
 from dds.storage.fileops import disk_errors, write_atomic
 from dds.storage.ledger_home import LedgerConfig, LedgerHome
@@ -38,6 +41,7 @@ SIGNED_FILE: Final = "config/priv_validator_state.json"  # outside data/, which 
 SYNC_FAILED: Final = "State sync failed"  # CometBFT logs this, and then idles
 SYNC_STEP: Final = "Applied snapshot chunk"
 SYNC_STALL_MS_MAX: Final = 600_000
+REDIAL_EVERY_S: Final = 10.0
 TRUST_PERIOD: Final = "876000h"  # the validators never change, so trust does not expire
 
 
@@ -58,6 +62,10 @@ def agreed_anchor(height: int, hashes: Mapping[Member, bytes], validators: Seque
     return None
 
 
+def _peer_address(member: Member) -> str:
+    return f"{comet_net.peer_id(member.node_id)}@{member.replication_address}"
+
+
 class CometSidecar(Sidecar):
     def __init__(self, files: LedgerHome, key: SigningKey, peers: PeerClient) -> None:
         super().__init__(files, key, peers)
@@ -76,18 +84,28 @@ class CometSidecar(Sidecar):
         rpc_port, abci_port = free_ports(2)
         application = abci_address(self.files.root, abci_port)
         node = comet_net.CometNode(
-            self._home, self.config.port + 1, rpc_port, application, self.config.host, LOG_LEVEL, SIGNED_FILE
+            self._home, self.config.port + 1, rpc_port, application, self.config.host, LOG_LEVEL, SIGNED_FILE, can_dial=True
         )
         async with AsyncExitStack() as stack:
             self._rpc = CometRpc(node.rpc)
             stack.push_async_callback(self._rpc.close)
             self._configure(node, await self._state_sync(anchor, stack) if anchor else "")
+            redialling = asyncio.create_task(supervise("redial", lambda: every(REDIAL_EVERY_S, self._redial)))
+            stack.push_async_callback(cancel_all, [redialling])
             async with supervised(comet_net.command(self._home, self.program), self._home, self._on_line):
                 yield replace(self.config, abci_listen=application, abci_rpc=node.rpc)
 
+    async def _redial(self) -> None:
+        """CometBFT resolves a name once, backs off for hours, and may never retry a peer that hung up after the handshake."""
+        with suppress(UnavailableError):
+            connected = {peer["node_info"]["id"] for peer in (await self._rpc.ask("net_info"))["peers"] or ()}
+            for member in self.others:
+                if comet_net.peer_id(member.node_id) not in connected:
+                    await self._rpc.ask("dial_peers", {"peers": [_peer_address(member)]})
+
     def _configure(self, node: comet_net.CometNode, state_sync: str) -> None:
         params = self.genesis.params
-        peers = [f"{comet_net.peer_id(member.node_id)}@{member.replication_address}" for member in self.others]
+        peers = [_peer_address(member) for member in self.others]
         config = comet_net.config_text(node, peers, params.epoch_ms, TIMING) + state_sync
         document = comet_net.genesis_document(self.genesis, [each.node_id for each in self._validators], params.genesis_ms)
         comet_net.write_files(node, config, document, self.key, self.key)

@@ -59,7 +59,8 @@ class NatsSidecar(Sidecar):
 
     def _configure(self, home: Path, local: str, password: str) -> Path:
         tls: dict[str, object] = {"timeout": ROUTE_TIMEOUT_S}
-        for name, pem in route_pems(load_key(self.files.cluster_key_file).seed, self.own.host)._asdict().items():
+        pems = route_pems(load_key(self.files.cluster_key_file).seed, {member.host for member in self.members})
+        for name, pem in pems._asdict().items():
             write_atomic(home / f"{name}.pem", pem)
             tls[f"{name}_file"] = str(home / f"{name}.pem")
         settings = {

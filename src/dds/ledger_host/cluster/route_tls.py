@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -22,8 +23,8 @@ class RoutePems(NamedTuple):
     key: bytes
 
 
-def route_pems(cluster_seed: bytes, host: str) -> RoutePems:
-    """For the server that others dial as `host`, an IP address or a DNS name."""
+def route_pems(cluster_seed: bytes, hosts: Iterable[str]) -> RoutePems:
+    """Valid for the addresses and names of all members: NATS may expect one route's DNS name of another's certificate."""
     authority, key = Ed25519PrivateKey.from_private_bytes(cluster_seed), Ed25519PrivateKey.generate()
 
     def issue(subject: x509.Name, owner: Ed25519PrivateKey, extension: x509.ExtensionType) -> bytes:
@@ -33,7 +34,7 @@ def route_pems(cluster_seed: bytes, host: str) -> RoutePems:
 
     return RoutePems(
         issue(AUTHORITY, authority, x509.BasicConstraints(ca=True, path_length=0)),
-        issue(MEMBER, key, x509.SubjectAlternativeName([_name(host)])),
+        issue(MEMBER, key, x509.SubjectAlternativeName(map(_name, hosts))),
         key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
     )
 
