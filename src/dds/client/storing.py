@@ -32,6 +32,7 @@ from dds.placement.roles import storage_role
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, LedgerRefused, NotEnoughNodes
 from dds.protocol.quote import packed_bytes_max
+from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.care_notes import Private
 from dds.storage.catalog import Catalog
 from dds.storage.home import Home
@@ -119,7 +120,9 @@ class Storing:
             with self._watching_size(options):
                 result = await put.run(source, total_bytes, packed_bytes)
         else:
-            if desk is not None and not confirm(await desk.offer(packed_bytes)):
+            with surviving_outages():
+                offer = None if desk is None else await desk.offer(packed_bytes)
+            if offer is not None and not confirm(offer):
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
             async with own_daemon(self._home, self.network) as daemon:
                 result = await daemon.put(source, options, progress)
@@ -168,9 +171,10 @@ class Storing:
         if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
             return choice
         name, k, m = choice.options.class_name, choice.options.k, choice.options.m
-        nodes = await self._counts.count(
-            self.network.ledger(config.ledger_access), storage_role(name), class_geometry(name, k, m).n
-        )
+        with surviving_outages():
+            nodes = await self._counts.count(
+                self.network.ledger(config.ledger_access), storage_role(name), class_geometry(name, k, m).n
+            )
         with self._watching_size(choice.options):
             return await fit_network(source, choice, nodes)
 

@@ -143,4 +143,5 @@ def _explained(error: RemoteError, hosts: int) -> RemoteError:
     if not isinstance(error, PeerUnreachable | PeerTimeout):
         return error
     tried = f" (all {hosts} hosts were tried)" if hosts > 1 else ""
-    return type(error)(f"the ledger {error.message}{tried}", peer=error.peer, hint=AWAY_HINT)
+    problem = f"does not answer: {error.message}" if error.message.startswith("no ") else error.message
+    return type(error)(f"the ledger {problem}{tried}", peer=error.peer, hint=AWAY_HINT)
