@@ -18,7 +18,7 @@ def run(lab: Lab) -> None:
     first, offline, *movers = community.nodes
     before, during, after = (store(first, "--class", "custom", "-k", 3, "-m", 1) for _ in range(3))
     home = community.stranger("home", Link(up_mbit=0.5, down_mbit=0.5, rtt_ms=200, loss_percent=2))
-    home.start("dds", "gateway")
+    home.start("dds", "gateway", "run")
     wait_for("the gateway", lambda: _serves(home, before), SETTLE_S)
 
     for host in (home, offline):

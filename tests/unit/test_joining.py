@@ -12,6 +12,7 @@ import pytest
 
 from dds.apps.cli.doctor_network import check_nodes
 from dds.apps.cli.doctor_node import check_peers
+from dds.client.find.invitations import contact_of, genesis_of, survey
 from dds.client.find.network import RECHECK_MS, Network, open_network
 from dds.node.node import Node, open_node
 from dds.primitives.errors import PeerRefused, PeerUnreachable, UnavailableError
@@ -21,6 +22,7 @@ from dds.storage.home import ClientConfig, NodeConfig, NodeHome, private_directo
 from dds.storage.known_nodes import load_known_nodes
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE, NODE_LIFETIME_MS, NODE_PATH, READY_PATH, open_record
+from dds.wire.invitation import VERSION, Invitation
 from tests.discovery_samples import CONTENT, NETWORK, signed_node, signing_key
 from tests.node_sites import sites
 from tests.paid_network import paid_network
@@ -129,3 +131,7 @@ async def test_the_ledger_leads_to_registered_nodes_and_takes_no_other_records(t
         async with open_network(stranger, config) as network:
             assert network.answered == {live.node_id}
             assert (await check_nodes(network, config)).grade == "ok"
+        invitation = Invitation(
+            VERSION, NETWORK, await genesis_of(config), (contact_of(ledger),), (contact_of(*config.bootstrap),)
+        )
+        assert [each.node_id for each in (await survey(invitation)).nodes] == [live.node_id]

@@ -66,7 +66,7 @@ async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = (
 async def survey(invitation: Invitation) -> Survey:
     """
     Raises:
-        UnavailableError: none of its nodes answers. ConfigError: a ledger host serves another ledger.
+        UnavailableError: no node answers that it or its ledger names. ConfigError: a ledger host serves another ledger.
     """
     name, hosts = invitation.network, invitation.ledger_hosts
     answers, hashes = await asyncio.gather(
@@ -74,6 +74,10 @@ async def survey(invitation: Invitation) -> Survey:
     )
     if any(found not in (None, invitation.genesis) for found in hashes):
         raise ConfigError("a ledger host serves another ledger than the invitation names", hint="ask for a new invitation")
+    live_hosts = [host for host, found in zip(hosts, hashes, strict=True) if found]
+    if not answers:  # ledger hosts pass on the records of registered nodes
+        listed = await _ask_nodes(name, live_hosts)
+        answers = await _ask_nodes(name, _storage_nodes(name, (raw for records in listed.values() for raw in records)))
     if not answers:
         raise UnavailableError(
             f"no node in the invitation answers ({', '.join(each.address for each in invitation.nodes)})",
@@ -81,7 +85,7 @@ async def survey(invitation: Invitation) -> Survey:
         )
     others = _storage_nodes(name, (raw for records in answers.values() for raw in records))
     others = [each for each in others if is_local([each]) == is_local(list(answers))][:INVITED_NODES_MAX]
-    return Survey(invitation, [host for host, found in zip(hosts, hashes, strict=True) if found], list(answers), others)
+    return Survey(invitation, live_hosts, list(answers), others)
 
 
 async def require_same_network(config: ClientConfig | NodeConfig, invitation: Invitation) -> None:
