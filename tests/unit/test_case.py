@@ -141,6 +141,12 @@ def test_a_file_that_was_written_once_holds_for_good() -> None:
     assert len(slash.witnesses) == 2 and slash.leaves and encode_case(decode_case(raw)) == raw
 
 
+def test_the_heads_of_one_file_may_be_signed_by_different_known_hosts() -> None:
+    case = decode_case(VECTOR.read_bytes())
+    mixed = replace(case, after=sign_head(STRANGER, open_head(case.after, case.network)[0]))
+    assert verify_case(encode_case(mixed), HOSTS | {STRANGER.public}).slashes
+
+
 def test_nothing_that_a_slash_rests_on_can_be_left_out_or_exchanged() -> None:
     case = decode_case(VECTOR.read_bytes())
     state, head = case.before, open_head(case.after, case.network)[0]
