@@ -40,13 +40,7 @@ from dds.ledger.records import (
 from dds.ledger.rules.rates import told_in_epochs
 from dds.ledger.rules.upgrade import NEWEST, require_known
 from dds.ledger.tree import verify_proof
-from dds.primitives.errors import (
-    FormatError,
-    LedgerRefused,
-    NotFoundError,
-    PeerRefused,
-    RemoteError,
-)
+from dds.primitives.errors import FormatError, LedgerRefused, NotFoundError, PeerRefused, RemoteError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
