@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import typer
 
@@ -12,12 +12,14 @@ from dds.apps.cli.node_home import load
 from dds.apps.cli.node_standing import NodeStanding, read_standing, tell_missing
 from dds.apps.cli.session import Session, command_hint, printable, run_async
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.storage.home import NodeConfig
+
+LEDGER_TIMEOUT_S: Final = 8.0  # for a first answer: the status is wanted most during an outage
 
 
 def status(session: Session) -> None:
@@ -73,11 +75,17 @@ def _ask(network: str, node: NodeID, address: str) -> dict[str, object]:
 
 def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
     """On the ledger that pays it; one that cannot be asked is what is missing."""
+    import asyncio
+
     from dds.ledger.params import Params
     from dds.runtime.ledger_client import open_ledger
 
     async def ask() -> NodeStanding:
         async with open_ledger(config.ledger_access, network=config.network) as ledger:
+            try:
+                await asyncio.wait_for(ledger.head(), LEDGER_TIMEOUT_S)
+            except TimeoutError:
+                raise UnavailableError(f"no ledger host answers within {LEDGER_TIMEOUT_S:g} s", hint="dds doctor") from None
             return await read_standing(ledger, config, node_id)
 
     try:
