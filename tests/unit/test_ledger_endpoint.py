@@ -24,10 +24,8 @@ def test_an_address_that_nobody_can_dial_is_refused(advertise: str) -> None:
         choose_endpoint(ANY, 41, advertise)
 
 
-def test_a_wildcard_stands_for_the_only_address_of_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_wildcard_stands_for_an_address_of_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     own = [SimpleNamespace(family=socket.AF_INET, address=each) for each in ("127.0.0.1", "192.0.2.7", "10.0.0.7")]
     monkeypatch.setattr("psutil.net_if_addrs", lambda: {"eth0": own})
-    with pytest.raises(InputError, match="several addresses"):
-        choose_endpoint(ANY, 41, None)
-    own.pop()
+    monkeypatch.setattr("psutil.net_if_stats", lambda: {"eth0": SimpleNamespace(isup=True)})
     assert choose_endpoint(ANY, 41, None) == Endpoint(ANY, 41, "192.0.2.7:41")

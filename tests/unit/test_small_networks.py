@@ -14,7 +14,7 @@ from dds.client.move.upgrade import Upgrader, UpgradeResult
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, contract_id
 from dds.placement.sizing import default_geometry, upgrade_geometry
-from dds.primitives.errors import NotEnoughNodes, PeerUnreachable, UnavailableError
+from dds.primitives.errors import LedgerRefused, NotEnoughNodes, PeerUnreachable, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
@@ -54,11 +54,13 @@ async def test_only_the_default_is_fitted_and_an_outage_does_not_lower_it(tmp_pa
         source, home, quotes = connect(paid), paid.desk.home, []
         source.write_bytes(DATA)
         async with open_client(home) as client:
-            with pytest.raises(NotEnoughNodes, match="class standard needs 16 ssn nodes, and the network has 7"):
-                await client.put(source, PutOptions(class_name="standard"), confirm=quotes.append)
+            with pytest.raises(LedgerRefused, match="class custom needs 16 ssn nodes, and the network has 7"):
+                await client.put(source, PutOptions(class_name="custom", k=8, m=8), confirm=quotes.append)
             home.policy_file.write_text('[[rule]]\nclass = "standard"')
-            with pytest.raises(NotEnoughNodes, match="class standard needs 16"):
-                await client.put(source, confirm=quotes.append)
+            with pytest.raises(LedgerRefused, match=r"class standard: .*16"):
+                await client.put(source)
+            (tmp_path / "zeros").write_bytes(bytes(len(DATA)))
+            assert (await client.put(tmp_path / "zeros")).class_name == "standard", "it fits once it is compressed"
             home.policy_file.unlink()
             assert not quotes
             (tmp_path / "post").write_text("hello")
@@ -84,7 +86,7 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
         old, new = (contract_id(CREATOR.public, name) for name in ("small-1-2", "small-3-3"))
         async with open_client(paid.desk.home) as client:
             await resize(paid, 2)
-            with pytest.raises(NotEnoughNodes, match=r"(?s)needs 3 ssn nodes, and the network has 2.*-k 1 -m 1"):
+            with pytest.raises(LedgerRefused, match=r"(?s)needs 3 ssn nodes, and the network has 2.*-k 1 -m 1"):
                 await client.put(site)
             await resize(paid, 3)
             puts = [await client.put(each, PutOptions(term="5y")) for each in (site, site / "film")]

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from dds.client.pay.contract_desk import NO_NODES
 from dds.client.pay.offers import Offer
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
@@ -20,7 +21,7 @@ from dds.erasure.geometry import SMALL_CLASS, STANDARD, Geometry, class_geometry
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
 from dds.placement.sizing import NODES_MIN, default_geometry
-from dds.primitives.errors import InputError, NotEnoughNodes
+from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.storage.policy_file import is_built_in
 from dds.storage.source import SourceOptions, measure_dag
@@ -127,12 +128,12 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
     """The choice on a network that has registered so many nodes of its class's role. Only the default is ever changed.
 
     Raises:
-        NotEnoughNodes: the class does not fit, or no default does.
+        LedgerRefused: the class cannot fit, or no default does; the same refusal as a reservation's.
     """
     options = choice.options
     geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
     width = geometry.n if nodes >= geometry.n else await _width(source, choice, geometry)
-    if nodes >= (width or (geometry.n if choice.is_default else geometry.m + 1)):
+    if nodes >= ((width or geometry.n) if choice.is_default else geometry.m + 1):  # a source may compress to m + 1 copies
         return choice
     small = default_geometry(nodes) if choice.is_default else None
     if small is None:
@@ -140,7 +141,8 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
             ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
         )
         advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "name no class to get the best that fits"
-        raise NotEnoughNodes(
+        raise LedgerRefused(
+            NO_NODES,
             f"{what} needs {needed} {role} nodes, and the network has {nodes}",
             hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
             needed=needed,

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import socket
 from dataclasses import dataclass
-from ipaddress import ip_address
-
-import psutil
 
 from dds.primitives.errors import InputError
+from dds.protocol.addresses import is_wildcard
 from dds.runtime.ports import free_ports
-from dds.storage.addresses import is_wildcard, parse_host_port
+from dds.storage.addresses import parse_host_port
 from dds.storage.config_file import checked
 from dds.storage.home import HostPort
+from dds.transport.interfaces import interface_addresses
 from dds.wire.discovery import format_address
 
 
@@ -27,7 +25,7 @@ def choose_endpoint(host: str | None, port: int, advertise: str | None) -> Endpo
     """From `--host`, `--port` and `--advertise HOST[:PORT]`; either port is the default of the other.
 
     Raises:
-        InputError: the address is malformed or a wildcard, or this machine has several and none was named.
+        InputError: the address is malformed or a wildcard.
     """
     host = host or (None if advertise else "127.0.0.1")
     name, public_port = _split(advertise) if advertise else (_dialable(host or ""), 0)
@@ -51,13 +49,7 @@ def _bound_for(name: str) -> str:
 
 
 def _dialable(host: str) -> str:
-    """`host`, or for a wildcard this machine's only address of that family."""
+    """`host`, or for a wildcard this machine's best address, which is what a node advertises too."""
     if not is_wildcard(host):
         return host
-    family, loopback = (socket.AF_INET6, "::1") if ":" in host else (socket.AF_INET, "127.0.0.1")
-    own = {ip_address(each.address) for link in psutil.net_if_addrs().values() for each in link if each.family == family}
-    usable = sorted(str(each) for each in own if not (each.is_loopback or each.is_link_local))
-    if len(usable) > 1:
-        hint = f"name the one that others dial: --advertise {usable[0]}"
-        raise InputError(f"this machine has several addresses ({', '.join(usable)})", hint=hint)
-    return usable[0] if usable else loopback
+    return next(iter(interface_addresses(host)), "::1" if ":" in host else "127.0.0.1")

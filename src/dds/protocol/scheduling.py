@@ -161,6 +161,8 @@ class Scheduler:
         large = [request for request in self._active if not request.is_small]
         if not (large or ended):  # small requests do not fill a link, so they do not measure it
             return
+        if not (moved or self._samples):  # nor does the wait for the very first byte
+            return
         self._samples.append((passed_s, moved))
         window_s = sum(seconds for seconds, _ in self._samples)
         while window_s - self._samples[0][0] >= RATE_WINDOW_S:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from ipaddress import ip_address
 from typing import Final
 
 from dds.primitives.errors import InputError
@@ -58,11 +57,3 @@ def parse_host_port(text: str) -> tuple[str, int]:
     if not 0 < int(port) < 65_536:
         raise InputError(f"not a port: {port[:16]}", hint="1 to 65535")
     return bare, int(port)
-
-
-def is_wildcard(host: str) -> bool:
-    """Whether `host` means all interfaces: an address to bind, which nobody can dial."""
-    try:
-        return ip_address(host).is_unspecified
-    except ValueError:
-        return False

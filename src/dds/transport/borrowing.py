@@ -173,7 +173,8 @@ async def _perform(client: PeerClient, request: BorrowedRequest) -> BorrowedRepl
             0, None, PeerFailure(error.code, error.message, error.hint, False, error.status, error.remote_code)
         )
     except RemoteError as error:
-        return BorrowedReply(0, None, PeerFailure(error.code, error.message, error.hint, bool(error.fields.get("silent"))))
+        is_silent, is_reset = bool(error.fields.get("silent")), bool(error.fields.get("reset"))
+        return BorrowedReply(0, None, PeerFailure(error.code, error.message, error.hint, is_silent, is_reset=is_reset))
 
 
 def _error_of(failure: PeerFailure, peer: str) -> RemoteError:
@@ -182,7 +183,7 @@ def _error_of(failure: PeerFailure, peer: str) -> RemoteError:
             failure.message, peer=peer, status=failure.status, remote_code=failure.remote_code, hint=failure.hint
         )
     kind = next((each for each in (PeerTimeout, PeerProtocolError) if each.code == failure.code), PeerUnreachable)
-    return kind(failure.message, peer=peer, hint=failure.hint, **({"silent": True} if failure.is_silent else {}))
+    return kind(failure.message, peer=peer, hint=failure.hint, silent=failure.is_silent, reset=failure.is_reset)
 
 
 def _check_user(writer: asyncio.StreamWriter) -> None:

@@ -30,6 +30,7 @@ class PeerFailure(Message, frozen=True):
     is_silent: bool = False
     status: int = 0
     remote_code: str = ""
+    is_reset: bool = False
 
 
 class BorrowedReply(Message, frozen=True):

@@ -17,7 +17,7 @@ from dds.apps.cli.ends_notice import contents_text
 from dds.apps.cli.held import held_lines, held_rows
 from dds.apps.cli.session import Session, command, command_hint, fields, group, printable, progress_on, with_client
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.errors import InputError
 
 if TYPE_CHECKING:
     from psutil import Process
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 NAME: Final = "home"  # of the node that is made
 READY_TIMEOUT_S: Final = 60.0
-STOP_GRACE_S: Final = 30.0  # as for a service: requests under way get 8 s
 
 
 def app() -> typer.Typer:
@@ -42,18 +41,13 @@ def app() -> typer.Typer:
 
 def start(session: Session) -> None:
     """Start it in the background; until 'dds daemon stop', put and get start faster too. Safe to repeat."""
-    from dds.runtime import processes
+    from dds.runtime.services import node_service
 
     home = session.open_home()
     config = _with_daemon(home)
     process = _running(home)
     if process is None:
-        console = home.node.root / "console.log"
-        _, ready = processes.spawn("dds.node.daemon", home.node.root, console=console)
-        failed = processes.await_ready({NAME: ready}, timeout_s=READY_TIMEOUT_S, on_ready=lambda name: None)
-        if failed:
-            why = processes.last_line(console) or failed[NAME]
-            raise UnavailableError(f"the daemon did not start: {why}", hint=f"see {home.node.log_file}")
+        node_service(home).start()
         process = _running(home)
     elif (state := home.node.read_state()) is not None and state.pid == process.pid and "origin" not in state.roles:
         raise InputError(
@@ -143,12 +137,10 @@ def send(session: Session) -> None:
 
 def stop(session: Session) -> None:
     """Stop it; it goes on where it was when it is started again. Safe to repeat."""
-    from dds.runtime import processes
+    from dds.runtime.services import node_service
 
-    process = _running(session.open_home())
-    if process is not None:
-        processes.terminate([process], grace_s=STOP_GRACE_S)
-    session.result({"stopped": int(process is not None)}, "the daemon has stopped" if process is not None else "it did not run")
+    was_running = node_service(session.open_home()).stop()
+    session.result({"stopped": int(was_running)}, "the daemon has stopped" if was_running else "it did not run")
     if left := sum(row["problem"] is None for row in held_rows(session)):
         session.say(
             f"{contents_text(left)} on this machine only: not sent, and nobody can read them, until it is started again"
@@ -156,9 +148,9 @@ def stop(session: Session) -> None:
 
 
 def _running(home: Home) -> Process | None:
-    from dds.runtime import processes
+    from dds.runtime.services import node_service
 
-    return processes.find([home.node.root]).get(home.node.root)
+    return node_service(home).process()
 
 
 def _with_daemon(home: Home) -> NodeConfig:

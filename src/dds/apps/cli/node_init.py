@@ -137,7 +137,7 @@ def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
     Returns:
         whether it was; a home that is connected already stays as it is.
     """
-    from dds.storage.addresses import is_wildcard
+    from dds.protocol.addresses import is_wildcard
     from dds.storage.home import BOOTSTRAP_COUNT_MAX, ClientConfig, write_client_config
 
     if not (config.port and config.dht_port):  # laid out by an earlier release, and never started
@@ -163,7 +163,7 @@ def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
 
 def dialled_host(host: str) -> str:
     """Where others dial a server that is bound to `host`."""
-    from dds.storage.addresses import is_wildcard
+    from dds.protocol.addresses import is_wildcard
     from dds.transport.interfaces import interface_addresses
 
     return next(iter(interface_addresses(host)), "127.0.0.1") if is_wildcard(host) else host
@@ -171,7 +171,7 @@ def dialled_host(host: str) -> str:
 
 def local_address(host: str, port: int) -> str:
     """Where this machine dials a server that is bound to `host`."""
-    from dds.storage.addresses import is_wildcard
+    from dds.protocol.addresses import is_wildcard
     from dds.wire.discovery import format_address
 
     return format_address(("::1" if ":" in host else "127.0.0.1") if is_wildcard(host) else host, port)

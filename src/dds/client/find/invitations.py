@@ -17,10 +17,10 @@ from dds.client.find.questions import peers_of
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, DDSError, FormatError, UnavailableError
 from dds.primitives.ids import NodeID
-from dds.protocol.addresses import all_loopback
+from dds.protocol.addresses import all_loopback, is_wildcard
 from dds.runtime.ledger_client import open_ledger
 from dds.runtime.tasks import gather_all
-from dds.storage.addresses import LEDGER_HOSTS_MAX, is_wildcard, parse_node_address
+from dds.storage.addresses import LEDGER_HOSTS_MAX, parse_node_address
 from dds.storage.home import BOOTSTRAP_COUNT_MAX, ClientConfig, NodeConfig
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE, NodeRecord, format_address, open_record, parse_address

@@ -194,6 +194,7 @@ class Network:
             self._rechecking = asyncio.create_task(self._try_refresh())
 
     async def _try_refresh(self) -> None:
+        self._refreshed_ms = self.now_ms()
         with contextlib.suppress(UnavailableError):
             await self.refresh()
 
@@ -203,7 +204,6 @@ class Network:
         Raises:
             UnavailableError: no node answers.
         """
-        self._refreshed_ms = self.now_ms()
         answered = await self._directory.exchange()
         self._refreshed_ms = self.now_ms()
         if answered and self._was_offline:

@@ -40,6 +40,7 @@ log = logging.getLogger(__name__)
 LEAVES_TIMEOUT_S: Final = 5.0
 PIECE_CACHE_BYTES_MAX: Final = 64 << 20
 REREADS_MAX: Final = 8  # a read is tried again after each conviction; a segment has at most n liars worth trying
+INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
 
@@ -134,11 +135,15 @@ class Fetcher:
 
     async def index(self, segment: Segment) -> bytes:
         """The segment's index bytes, checked against the segment id by the caller's `Segment.load_index`."""
-        record = segment.record
+        record, lead = segment.record, 0
+        if self.network.connections.is_distant:  # within the same slot, so that no other node is asked
+            lead = min(INDEX_LEAD_BYTES, Layout.of(record).locate(record.index_offset, record.data_bytes)[0].lo)
         for _ in range(REREADS_MAX):
-            stripes, (raw,) = await self._stored(segment, [(record.index_offset, record.index_bytes)])
-            if segment.accepts_index(raw):
-                return bytes(raw)
+            stripes, (raw,) = await self._stored(segment, [(record.index_offset - lead, lead + record.index_bytes)])
+            if segment.accepts_index(raw[lead:]):
+                if lead:
+                    self.pieces.keep(segment.encoding, min(stripes), stripes[min(stripes)].pieces)
+                return bytes(raw[lead:])
             await self._convict(segment, stripes, "the segment index")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} gave a wrong index {REREADS_MAX} times")
 

@@ -14,7 +14,8 @@ from typing import Final, Literal
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, id_text
-from dds.storage.addresses import LEDGER_HOSTS_MAX, is_wildcard, parse_node_address
+from dds.protocol.addresses import is_wildcard
+from dds.storage.addresses import LEDGER_HOSTS_MAX, parse_node_address
 from dds.storage.config_file import checked
 from dds.storage.home import Host, LedgerHosts
 from dds.wire.codec import Message, decode_versioned, encode
