@@ -10,6 +10,7 @@ And no test depends on how fast the machine is: examples have no deadline (all o
 of processes that tests start find the program compiled, also where the environment says that it is not to be kept so.
 """
 
+import gc
 import os
 import signal
 import sys
@@ -27,11 +28,18 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_collectstart() -> None:
+    gc.disable()
+
+
 def pytest_collection_finish(session: pytest.Session) -> None:
     """
     Raises:
         UsageError: groups are asked for and do not hold.
     """
+    gc.collect()
+    gc.freeze()  # or every full collection walks all modules and thousands of collected tests
+    gc.enable()
     grouped = [item for item in session.items if item.get_closest_marker("xdist_group") is not None]
     if getattr(session.config.option, "loadgroup", False) and any("@" not in item.nodeid for item in grouped):
         raise pytest.UsageError("this pytest and this pytest-xdist do not group tests: see requirements/dev.in")

@@ -152,7 +152,7 @@ async def test_a_large_reply_is_fetched_once_from_new_and_old_nodes(tmp_path, se
 
 
 @pytest.mark.parametrize("is_slow", [False, True])
-async def test_a_page_takes_five_exchanges_or_is_read_file_by_file_on_a_slow_link(tmp_path, seen, monkeypatch, is_slow):
+async def test_a_page_takes_four_exchanges_or_is_read_file_by_file_on_a_slow_link(tmp_path, seen, monkeypatch, is_slow):
     (site := tmp_path / "site").mkdir()
     files = [post(site, number) for number in range(30)]
     async with sites(tmp_path, 4) as nodes, reader(nodes) as network:
@@ -170,7 +170,7 @@ async def test_a_page_takes_five_exchanges_or_is_read_file_by_file_on_a_slow_lin
         assert network.received_bytes() < 20 * KIB
         await asyncio.gather(*map(fetch, files[1:]))
         await held.close()
-        assert len(seen.paths) > 30 if is_slow else seen.depth == 5  # manifest, index, directory, first file, the rest
+        assert len(seen.paths) > 30 if is_slow else seen.depth == 4  # manifest, index with directory, first file, the rest
 
 
 @pytest.mark.parametrize(("arriving_bytes", "requests"), [(4 * KIB, 1), (1, 3)])

@@ -427,6 +427,7 @@ class Client:
             InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
             RemoteError: the ledger does not answer; running it again goes on where it stopped.
         """
+        self._catalog.check_writable()
         return await self._own_terms().renew(contents, term, confirm, adopt=adopt)
 
     async def remove(
@@ -438,6 +439,7 @@ class Client:
             InputError: not this home's, or declined.
             UnavailableError: what they share with others cannot be told now. RemoteError: the ledger does not answer.
         """
+        self._catalog.check_writable()
         return await self._own_terms().remove(contents, confirm)
 
     async def with_term(self, stat: ContentStat) -> ContentStat:

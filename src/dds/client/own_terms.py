@@ -28,7 +28,6 @@ class OwnTerms:
         self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
     ) -> RenewalResult:
 
-        self._catalog.check_writable()
         unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
         waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
         foreign = [cid for cid in unknown if cid not in waiting]
@@ -50,7 +49,6 @@ class OwnTerms:
 
     async def remove(self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
 
-        self._catalog.check_writable()
         held = await asyncio.to_thread(held_here, self._home, contents)
         stored = set(await self._stored(contents))
         only_here = [each for each in held if each.content not in stored]

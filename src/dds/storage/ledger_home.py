@@ -55,6 +55,7 @@ Keep = Annotated[
         description=f'a length of time with its unit, "{KEEP_DEFAULT}", or "{FOR_EVER}"',
     ),
 ]
+Program = Annotated[str, msgspec.Meta(pattern=r"^[^\x00-\x1f]{0,4096}\Z", description="the path of a program")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,7 @@ class LedgerConfig:
     keep: Keep = KEEP_DEFAULT  # blocks and events, after which they are pruned
     members: LedgerHosts = ()  # all hosts, this one too; if set, the host runs its own NATS server or CometBFT node
     validators: Annotated[int, msgspec.Meta(ge=0, le=SERVERS_MAX)] = 0  # of engine abci: the first so many members vote
-    program: Annotated[str, msgspec.Meta(max_length=4096, description="the path of a program")] = ""  # nats-server or cometbft
+    program: Program = ""  # nats-server or cometbft
 
     @property
     def keep_ms(self) -> int | None:
