@@ -63,9 +63,9 @@ lint-types:
 lint-layers:
 	$(BIN)/lint-imports --no-cache
 
-# Three at a time on two cores: a quarter of the time a test waits for an epoch to end.
+# Four at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
 test: lint ## lint, then every test
-	$(BIN)/pytest -n 3 --dist loadgroup --durations 10
+	$(BIN)/pytest -n 4 --dist loadgroup --durations 10
 
 test-fast: $(STAMP) ## unit, property and vector tests only
 	$(BIN)/pytest -n 2 tests/unit tests/property tests/vectors

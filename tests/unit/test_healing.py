@@ -6,7 +6,7 @@ from dds.client.mend.explaining import _why
 from dds.client.mend.segment_mend import Mended
 from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.healing import Levels, Urgency, is_worth_it, levels, risk, urgency
+from dds.protocol.healing import Levels, Urgency, is_worth_it, levels, live_count, risk, urgency
 from dds.protocol.lacking import Member, judge
 from dds.protocol.neighbours import NOBODY, Neighbours, Row
 from dds.protocol.repair_queue import RETRY_MS_MAX, RETRY_MS_MIN, RepairQueue
@@ -160,3 +160,9 @@ def test_the_operator_of_a_holder_that_was_let_go_has_a_turn_only_where_nobody_e
     kept.replace(b"", b"t", {row.segment_id: row for row in rows})
     turns = [{judge(row, members, epoch, TURN).repairer for epoch in range(2 * TURN)} for row in kept.rows()]
     assert turns == [{members[2].node_id}, {members[1].node_id}]
+
+
+def test_two_fragments_on_one_node_are_no_redundancy() -> None:
+    assert live_count({0: "a", 1: "a", 2: "b"}, k=1) == 2
+    assert live_count({0: "ab", 1: "a", 2: "bc"}, k=1) == 3
+    assert live_count({0: "a", 1: "a"}, k=2) == 2, "it can still be read"

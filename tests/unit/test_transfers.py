@@ -126,6 +126,9 @@ async def test_an_interrupted_get_resumes_and_leaves_nothing_behind(tmp_path, so
         getting.cancel()
         await asyncio.wait([getting])
         assert not (tmp_path / "out").exists()
+        assert sum(node._server.counters.sent_bytes for node in nodes) < network.received_bytes() + MIB / 2, (
+            "the limit holds on the wire"
+        )
         result = await get(later)
     assert (tmp_path / "out").read_bytes() == DATA and not (tmp_path / "downloads").exists()
     assert result.resumed_bytes > MIB
@@ -147,7 +150,7 @@ def test_a_journal_gives_only_intact_bytes_and_has_one_writer(tmp_path):
 
 
 def test_rates_are_read_as_people_type_them():
-    for text in ("2Mbit", "2 mbit/s", "2Mbps", "2 Mb/s", "250kB/s", "250 KBps", "0.25MB", "250000", 250_000):
+    for text in ("2Mbit", "2 mbit/s", "2Mbps", "2 Mb/s", "250kB/s", "250 KBps", "0.25MB", "250000", 250_000, 2.5e5):
         assert parse_rate(text) == 250_000, text
     assert (parse_rate("500k"), parse_rate("0")) == (500 * KIB, 0)
     for text in ("fast", "", "-1", "1,5M", "4bit", "100"):

@@ -72,7 +72,7 @@ class Client:
     """One session with the network: `async with Client() as client`. What it does may run side by side."""
 
     def __init__(
-        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | int = 0
+        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
     ) -> None:
         """`home`: where keys and settings lie, else $DDS_HOME, else ~/.dds. `region`: read as from there. `grant`: a signed
         one, whose sponsor pays for what is read. `limit_rate`: bytes a second in each direction, or a text such as "2Mbit"."""

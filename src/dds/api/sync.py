@@ -126,7 +126,7 @@ class SyncClient:
     """Connected when it is made, until `close` or the end of `with`."""
 
     def __init__(
-        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | int = 0
+        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
     ) -> None:
         """As of `Client`.
 

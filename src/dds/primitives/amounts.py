@@ -65,13 +65,13 @@ def parse_size(text: str) -> int:
     return number * _SIZES[unit] // scale
 
 
-def parse_rate(rate: str | int) -> int:
+def parse_rate(rate: str | float) -> int:
     """`500k`, `1.5 MB/s`, `2Mbit`, `2 Mbps`, `2 Mb/s` -> bytes a second; 0 is no limit.
 
     Raises:
         InputError: not a rate, or below RATE_BYTES_PER_S_MIN.
     """
-    text = str(rate).strip()
+    text = rate.strip() if isinstance(rate, str) else f"{rate:.0f}"
     size, in_bits = re.subn(r"((?i:bits?(/s)?)|bps|b/s)$", "b", text)
     try:
         count = parse_size(re.sub(r"(?i)(/s|ps)$", "", size))

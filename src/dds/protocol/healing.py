@@ -12,11 +12,12 @@ Source: docs/spec/healing.md.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
+from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 
 MASS_PPM: Final = 100_000  # of all nodes, silent at once: more than ever fail for themselves
@@ -89,3 +90,23 @@ def risk(k: int, there: int, places: Iterable[Hashable]) -> tuple[int, int]:
 
 def ppm(part: int, whole: int) -> int:
     return part * MILLION // whole if whole else 0
+
+
+def live_count(holders: Mapping[int, Collection[NodeID]], k: int) -> int:
+    """How many fragments count towards redundancy, given their holders by index.
+
+    A put that failed and was repeated can leave two fragments on one node, which are lost together. So beyond the k that make a
+    stripe readable, only fragments on distinct nodes count: the size of a maximum matching.
+    """
+    matched: dict[NodeID, int] = {}
+
+    def match(index: int, tried: set[NodeID]) -> bool:
+        for node in holders[index]:
+            if node not in tried:
+                tried.add(node)
+                if node not in matched or match(matched[node], tried):
+                    matched[node] = index
+                    return True
+        return False
+
+    return max(sum(match(index, set()) for index in holders), min(k, len(holders)))

@@ -98,6 +98,7 @@ class PeerClient:
         self._book = AddressBook(self._limits)
         self._network = network
         self._key = key
+        self.bytes_per_s_max = 0  # see `limit_rate`
         self._on_wire = 0  # requests
         self._presence = Presence(self._book.nodes, self._probe)
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
@@ -157,6 +158,7 @@ class PeerClient:
 
     def limit_rate(self, bytes_per_s: int) -> None:
         """Cap each direction from now on; 0 lifts the cap."""
+        self.bytes_per_s_max = bytes_per_s
         self._bandwidth = Bandwidth.capped(up_bytes_per_s=bytes_per_s, down_bytes_per_s=bytes_per_s)
 
     # ---- requests
@@ -315,7 +317,7 @@ class PeerClient:
             if isinstance(error, ConnectionRefusedError):
                 self._presence.heard(peer.node_id)
             raise _unreachable(peer, error) from None
-        answer = Answer(max_bytes)
+        answer, before = Answer(max_bytes), flow.update()
         flow.begin(line, answer, len(body or b""))
         added_s = self._distance(peer.node_id) if self._distance else 0.0
         self.link.measured(flow.round_trip_s + added_s, flow.base_round_trip_s + added_s)
@@ -327,7 +329,7 @@ class PeerClient:
             self._on_wire -= 1
             peer.flows.remove(flow)
             flow.end()
-            peer.ended_bytes += flow.update()
+            peer.ended_bytes += flow.update() - before
             self._lines.give_back(peer.node_id, line)
         if answer.has_begun:
             self._presence.heard(peer.node_id)

@@ -47,10 +47,12 @@ class Flow:
         return self.sent_bytes + self.received_bytes
 
     def end(self) -> None:
+        assert self._line is not None
+        is_delivered = self._answer.is_whole and self._line.paced_bytes in (None, self._answer.size)
         answer, self._line = self._answer, None
         del self._answer  # it holds the body
         self._count(self._body_bytes if answer.is_success else 0, answer.size)
-        self.partial_body = answer.body() if answer.status == 206 and not (answer.is_whole or answer.fault) else b""
+        self.partial_body = answer.body() if answer.status == 206 and not (is_delivered or answer.fault) else b""
 
     def _count(self, sent: int, received: int) -> None:
         self.sent_bytes = max(self.sent_bytes, self._sent_before + sent)

@@ -39,8 +39,12 @@ def audit(
         ledger = network.ledger(address) if (address := home.client_config().ledger) else None
         with Catalog(home.catalog_file) as catalog:
             hints = {cid: note.holders for cid in chosen if (note := catalog.content(cid))}
+        audited = []
         with progress_on(session) as report:
-            return [await audit_content(network, ledger, cid, hints.get(cid, ()), read=read, progress=report) for cid in chosen]
+            for cid in chosen:
+                async with client.telling_its_end(cid):
+                    audited.append(await audit_content(network, ledger, cid, hints.get(cid, ()), read=read, progress=report))
+        return audited
 
     results = with_client(session, work)
     for result in results:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dds.client.results import Progress
 
 
-WAITING: Final = "waiting"  # no phase of its own: it is said beside those that there are
+WAITING: Final = "waiting"  # no phase of its own: it is printed above the bars
 _shown: Final[list[RichProgress]] = []
 
 
@@ -43,11 +43,11 @@ class ProgressBar:
             DownloadColumn(binary_units=True),
             TransferSpeedColumn(),
             TimeElapsedColumn(),
-            TextColumn("{task.fields[waiting]}"),
             console=Console(stderr=True),
             transient=True,
         )
         self._tasks: dict[str, TaskID] = {}
+        self._waiting = ""
 
     def __enter__(self) -> ProgressBar:
         self._bar.start()
@@ -59,12 +59,13 @@ class ProgressBar:
         self._bar.stop()
 
     def show(self, progress: Progress) -> None:
-        if progress.phase == WAITING and self._tasks:
-            for each in self._tasks.values():
-                self._bar.update(each, waiting=printable(progress.detail))
+        if progress.phase == WAITING:
+            if progress.detail and progress.detail != self._waiting:
+                self._bar.console.print(printable(progress.detail), markup=False, highlight=False)
+            self._waiting = progress.detail
             return
         task = self._tasks.get(progress.phase)
         if task is None:
-            task = self._bar.add_task(printable(progress.phase), total=progress.total_bytes, waiting=printable(progress.detail))
+            task = self._bar.add_task(printable(progress.phase), total=progress.total_bytes)
             self._tasks[progress.phase] = task
         self._bar.update(task, completed=progress.done_bytes, total=progress.total_bytes)

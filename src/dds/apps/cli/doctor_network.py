@@ -41,7 +41,7 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
     try:
         registered = await registered_nodes(network.ledger(config.ledger_access))
     except DDSError as error:
-        found = f"{len(known)} are known, but the ledger does not answer: {error.message}"
+        found = f"{len(known)} are known, but cannot be compared with the registry: {error.message}"
         return Check("nodes", "warn", found, "reading works; storing needs a running ledger host")
     count = len(known.intersection(registered))
     found = f"{count} of {len(registered)} registered nodes are known"

@@ -73,5 +73,5 @@ def graded(rows: Sequence[HostRow]) -> Check:
     if not bad:
         return Check("hosts", "ok", found, detail=rows)
     is_failed = len(bad) == len(rows) or any(row.state == "forked" for row in bad)
-    todo = "tell their operators, or correct ledger and ledger_hosts in the configuration"
+    todo = "run 'dds service start' on those machines, or correct ledger and ledger_hosts in the configuration"
     return Check("hosts", "fail" if is_failed else "warn", found, todo, rows)

@@ -65,7 +65,9 @@ def create(
     planned = plan_node(session, home, name, NodeOptions(advertise, port, capacity, region, operator))
     run_ledger(session, home, planned, ledger_port, units)
     node = run_node(session, home, planned, yes=True)
-    session.say(f"next: storing takes three nodes; invite them: {command_hint('network invite --gift 200 --count 2', session)}")
+    session.say(
+        f"storing takes at least three nodes; to invite more: {command_hint('network invite --gift 200 --count 2', session)}"
+    )
     _print(session, _invitation(session, home), node=node)
 
 
@@ -154,7 +156,11 @@ def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> 
     gift = with_ledger(session, lambda desk: claim_gift(desk, seed)) if seed else 0
     balance = with_ledger(session, lambda desk: balance_of(desk, desk.key))
     if seed:
-        session.say(f"received a gift of {format_tokens(gift)}" if gift else "the invitation's gift has already been claimed")
+        session.say(
+            f"received a gift of {format_tokens(gift)}"
+            if gift
+            else "the invitation's gift has already been claimed, here or elsewhere"
+        )
     session.say(f"account {account} has {format_tokens(balance)}")
     if not (balance or is_needed):
         session.say(f"storing takes tokens, which any member can send: dds wallet send {account} AMOUNT")

@@ -52,14 +52,14 @@ def status(session: Session) -> None:
     paid = _standing(config, key.public) if config.ledger else None
     if paid is not None:
         data["paid"] = paid.to_dict()
-        lines.append(f"{'earns':<10} {paid.text()}")
+        lines.append(f"{'earns':<10} {'' if process else 'nothing while it is stopped; otherwise '}{paid.text()}")
     if "origin" in config.roles:
         data["jobs"] = jobs
     session.result(data, "\n".join(lines))
     if paid is not None:
         tell_missing(session, paid)
     if data["state"] != "running":
-        session.say(f"start it with: {command_hint('node run', session)}" if process is None else "it does not serve")
+        session.say(f"start it with: {command_hint('service start', session)}" if process is None else "it does not serve")
         raise typer.Exit(exits.UNAVAILABLE)
 
 
@@ -151,7 +151,7 @@ def _job_text(job: dict[str, Any]) -> str:
 def _text(value: object) -> str:
     match value:
         case dict():
-            return ", ".join(f"{key} {_text(item)}" for key, item in value.items())
+            return ", ".join(f"{key} {_text(item)}" for key, item in value.items() if key != "problems")
         case list() | tuple():
             return ", ".join(map(_text, value))
         case _:

@@ -9,13 +9,14 @@ Decides whom to ask and how many. Does not decide when that is worth it (fetcher
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.questions import held_by
 from dds.client.find.segments import Segment
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.units import N_MAX
 from dds.runtime.tasks import gather_all
 
 NODES_ASKED_MAX: Final = 128
@@ -40,7 +41,7 @@ async def holders_among_known(network: Network, segment_id: SegmentID) -> list[t
     return [found for answer in await gather_all([ask(node) for node in nodes]) for found in answer]
 
 
-async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict[SegmentID, set[int]]:
+async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[int, list[NodeID]]]:
     """Which fragments of these segments known nodes have, up to NODES_ASKED_MAX, and those that the DHT names; a segment
     of which nothing is found is left out. Every answer is the holder's own, now."""
     room = asyncio.Semaphore(ASKED_AT_ONCE)
@@ -59,11 +60,18 @@ async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict
         for node in nodes:
             if segment_id not in asked.setdefault(node, []):
                 asked[node].append(segment_id)
-    found: dict[SegmentID, set[int]] = {}
-    for answer in await gather_all([ask(node, wanted) for node, wanted in asked.items()]):
+    return holders_by_index(asked, await gather_all([ask(node, wanted) for node, wanted in asked.items()]))
+
+
+def holders_by_index(
+    nodes: Iterable[NodeID], answers: Iterable[Mapping[SegmentID, list[int]]]
+) -> dict[SegmentID, dict[int, list[NodeID]]]:
+    """From each node's answer to `held_by`."""
+    found: dict[SegmentID, dict[int, list[NodeID]]] = {}
+    for node, answer in zip(nodes, answers, strict=True):
         for segment_id, indices in answer.items():
-            if indices:
-                found.setdefault(segment_id, set()).update(indices)
+            for index in {index for index in indices if 0 <= index < N_MAX}:
+                found.setdefault(segment_id, {}).setdefault(index, []).append(node)
     return found
 
 

@@ -222,7 +222,7 @@ class Network:
         if self._config.bootstrap and not answered:
             raise UnavailableError(
                 f"none of the {len(self._directory.bootstrap)} bootstrap nodes of network {self.name!r} answers, nor any other",
-                hint="is the network up? `dds devnet status`, `dds doctor`",
+                hint="is this machine online, and the network up? `dds doctor`; for a devnet, `dds devnet status`",
             )
 
     def _learn(self, raw: bytes) -> None:

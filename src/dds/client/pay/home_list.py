@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
-from dds.client.find.holders import held_anywhere
+from dds.client.find.holders import held_anywhere, holders_by_index
 from dds.client.find.network import Network
 from dds.client.find.questions import held_by
 from dds.client.pay.after_end import held_until_ms
@@ -22,6 +22,7 @@ from dds.client.pay.home_terms import HomeTerms, Term, find_all
 from dds.ledger.records import NODES, Holding, number_key
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.healing import live_count
 from dds.protocol.terms import Books, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ledger_client import LedgerClient
@@ -197,7 +198,8 @@ async def live_fragments(
 ) -> dict[SegmentID, int]:
     """By segment, how many of its fragments are with nodes that answer; one is left out where nobody is known to have held it,
     and nobody is found who does. `answers` is told of every known holder whether it answered."""
-    segments = list(dict.fromkeys(segment for needs in found.needs.values() for segment in needs))
+    k = {segment: need.k for needs in found.needs.values() for segment, need in needs.items()}
+    segments = list(k)
     asked: dict[NodeID, dict[SegmentID, None]] = {}
     for segment_id, nodes in (await asyncio.to_thread(catalog.holders, segments)).items():
         for node in nodes:
@@ -206,18 +208,17 @@ async def live_fragments(
         for segment_id, node in await _assigned(ledger, found.books):
             asked.setdefault(node, {})[segment_id] = None
     room = asyncio.Semaphore(NODES_ASKED_AT_ONCE)
-    held: dict[SegmentID, set[int]] = {}
     said = await gather_all([_ask(network, room, node, list(named)) for node, named in asked.items()])
     if answers is not None:
         answers.update((node, bool(answer)) for node, answer in zip(asked, said, strict=True))
-    for answer in said:
-        for segment_id, indices in answer.items():
-            held.setdefault(segment_id, set()).update(indices)
+    held = holders_by_index(asked, said)
     unknown = list(set(segments).difference(*(named for named in asked.values())))
     if unknown:  # forgotten, or ended on the ledger: nodes may have all of it
         held |= await held_anywhere(network, unknown)
     missing = {segment_id for segment_id in unknown if segment_id not in held}
-    return {segment_id: len(held.get(segment_id, ())) for segment_id in segments if segment_id not in missing}
+    return {
+        segment_id: live_count(held.get(segment_id, {}), k[segment_id]) for segment_id in segments if segment_id not in missing
+    }
 
 
 async def _assigned(ledger: LedgerClient, books: Books) -> list[tuple[SegmentID, NodeID]]:

@@ -29,6 +29,7 @@ from dds.ledger.records import Segment as LedgerSegment
 from dds.primitives.cid import DAG_PB, codec_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.healing import live_count
 from dds.runtime.tasks import gather_all
 from dds.storage.distinct import DistinctBlocks
 from dds.wire.manifest import Body, Manifest, SegmentRow
@@ -251,17 +252,18 @@ def _batches(rows: Sequence[SegmentRow]) -> Iterator[list[SegmentRow]]:
 async def segment_stat(network: Network, segment: Segment) -> SegmentStat:
     """Who of a segment's holders is there now."""
     record = segment.record
+    k = max(shape.k for shape in record.stripes)
     live = await _live_holders(network, segment)
-    if len(live) < record.width and await search_holders(network, segment):
+    if live_count(live, k) < record.width and await search_holders(network, segment):
         live = await _live_holders(network, segment)
     holders: list[HolderStat] = []
     for index in range(record.width):
-        for node in live.get(index, segment.holders_of(index))[:1]:
+        named = segment.holders_of(index)
+        for node in sorted(live.get(index, named), key=lambda node: node not in named[:1])[:1]:
             region, operator = network.labels(node)
             holders.append(HolderStat(index, node, region, operator, index in live))
     encoded = sum(fragment.size for row in record.records for fragment in row)
-    k = max(shape.k for shape in record.stripes)
-    return SegmentStat(segment.segment_id, k, record.width, len(live), len(record.stripes), encoded, holders)
+    return SegmentStat(segment.segment_id, k, record.width, live_count(live, k), len(record.stripes), encoded, holders)
 
 
 async def _live_holders(network: Network, segment: Segment) -> dict[int, list[NodeID]]:

@@ -8,6 +8,7 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.primitives.ids import FragmentRoot, NodeID
+from dds.primitives.units import KIB
 from dds.runtime.tasks import finished
 from dds.storage.download_journal import DownloadJournal
 from dds.transport.flow import Flow
@@ -15,6 +16,9 @@ from dds.transport.link import Operation, Transfer
 from dds.wire.api import FOR_REPAIR
 
 FETCH_TIMEOUT_S: Final = 20.0  # without progress
+# Socket buffers take a whole fragment at the link's full speed, so under a rate limit it is requested in short ranges.
+LIMITED_RANGE_S: Final = 0.1
+LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB
 JOURNAL_AFTER_S: Final = 0.5  # a range that arrives sooner, queue included, costs less to download again than to write twice
 
 
@@ -61,14 +65,18 @@ class Downloader:
         path = f"/v1/fragments/{root.hex()}{FOR_REPAIR if self.for_repair else ''}"
 
         async def attempt(flow: Flow) -> None:
-            at = lo + sum(map(len, parts))
-            try:  # always a range: a root does not bind zeros behind the fragment's end
-                data = await client.get(node, path, range=(at, hi), max_bytes=hi - at, timeout_s=FETCH_TIMEOUT_S, flow=flow)
-            except BaseException:
-                parts.append(flow.partial_body[: hi - at - 1])  # an unfinished reply never completes the range
-                flow.partial_body = b""
-                raise
-            parts.append(data)
+            while (at := lo + sum(map(len, parts))) < hi:
+                rate = client.bytes_per_s_max
+                size = min(hi - at, max(int(rate * LIMITED_RANGE_S), LIMITED_RANGE_BYTES_MIN)) if rate else hi - at
+                try:  # always a range: a root does not bind zeros behind the fragment's end
+                    data = await client.get(
+                        node, path, range=(at, at + size), max_bytes=size, timeout_s=FETCH_TIMEOUT_S, flow=flow
+                    )
+                except BaseException:
+                    parts.append(flow.partial_body[: size - 1])  # an unfinished reply never completes the range
+                    flow.partial_body = b""
+                    raise
+                parts.append(data)
 
         await client.link.run(transfer, attempt)
         if transfer.first_byte_s is not None:

@@ -207,6 +207,7 @@ class Put:
         if self._origin is not None:
             self._origin.start_soon(built.root.cid)
         self._built = built
+        self._report("sending" if self._segments.sent_bytes else "reading", built.content_bytes, built.content_bytes)
         self._report("committing", built.content_bytes, built.content_bytes)
         manifest, self.manifest_holders = await self._publishing.publish(built)
         await asyncio.gather(*self._segments.finishing.values())
