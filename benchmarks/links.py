@@ -18,7 +18,11 @@ from lab.community import found
 from lab.namespace import missing
 from lab.network import Host, Lab, Link
 
-LINKS = "0.5/40/0 0.5/200/2 2/40/1 2/100/0 2/200/2 20/40/0 20/100/0 20/200/0 20/40/2 20/200/2 100/40/0 100/200/0 100/200/2"
+LINKS = (
+    "0.5/40/0 0.5/200/2 2/40/1 2/100/0 2/200/2 20/40/0 20/100/0 "
+    "20/200/0 20/200/0 20/200/0 "  # varies most from run to run
+    "20/200/2 100/40/0 100/200/0 100/200/2"
+)
 NODES = 19
 EXPANSION = 1.6  # of 10+6
 SLOW_MBIT_MAX = 2

@@ -180,3 +180,13 @@ def test_a_fragment_at_hand_serves_for_decoding_over_its_own_columns_only() -> N
 
 def test_nothing_wanted_is_ready_at_once() -> None:
     assert a_read(2, 1, []).start(0.0) == [Ready({}, (), 0, 0, {})]
+
+
+def test_hedges_are_cancelled_when_the_request_recovers_but_only_once() -> None:
+    read = StripeRead(2, 2, [Wanted(0, 0, 9), Wanted(1, 0, 9)], {index: [bytes([index]) * 32] for index in range(4)})
+    read.start(0.0)
+    assert read.tick(60.0, 1.0, on_time=[0, 1]) == []
+    assert [fetch.index for fetch in read.tick(62.0, 1.0, on_time=[1])] == [2, 3]
+    assert read.tick(63.0, 1.0, on_time=range(4)) == [Cancel(3), Cancel(2)]
+    assert [fetch.index for fetch in read.tick(65.0, 1.0, on_time=[1])] == [2, 3]
+    assert read.tick(66.0, 1.0, on_time=range(6)) == []

@@ -83,3 +83,16 @@ def test_small_requests_never_queue_and_operations_take_turns():
     assert scheduler.admit(0) == [post]
     scheduler.remove(film[0], 0)
     assert scheduler.admit(0) == [photo]
+
+
+def test_short_stalls_on_a_congested_link_do_not_start_ever_more_requests():
+    scheduler = Scheduler()
+    for node in range(10):
+        scheduler.add(Request(node, MIB))
+    first, second = scheduler.admit(1.0)
+    scheduler.tick(2.0, 2.0, 0.04)  # only the lookup's replies have arrived
+    assert not first.is_lagging and scheduler.admit(2.0) == []
+    for now in range(3, 9):
+        scheduler.moved(first, (now - 2) * 6 * KIB, now)
+        scheduler.tick(now, now, 0.04)
+        assert not second.is_lagging

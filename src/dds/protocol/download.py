@@ -4,7 +4,8 @@ Wanted are column ranges of data slots. Each slot is asked of its systematic hol
 request a slot and no decoding. A slot whose holder fails, is known to be bad, or is slower than its peers becomes *missing*;
 then other fragments are fetched over the hull of the missing slots' columns (the code works column by column, so any column
 range decodes alone) until k of them cover it. Slow requests are not cancelled: whichever k arrive first win. For every slow
-request one fragment more than needed is on its way, since the ones asked in its stead may be slow too.
+request one fragment more than needed is on its way, since the ones asked in its stead may be slow too. When a slow request
+recovers, the hedges that it caused are cancelled: once for each request, so that a node cannot hold a read up by flapping.
 
 Requests are bounded without a counter: a holder is asked for an index once directly, once over the first hull and once over
 the hull of everything wanted; those that failed without hanging are asked once more before the read is given up. The host
@@ -76,6 +77,7 @@ class _Try:
     started: float
     state: Literal["flying", "slow", "done", "failed", "excused"] = "flying"
     late: bool = False  # it outlived the hedge delay
+    recovered: bool = False
 
     def covers(self, lo: int, hi: int) -> bool:
         return self.fetch.lo <= lo and self.fetch.hi >= hi
@@ -146,9 +148,14 @@ class StripeRead:
             return []
         for ticket in on_time:
             self._tries[ticket].started = now
+        recovered = [t for t in self._tries if t.state == "slow" and t.fetch.ticket in on_time and not t.recovered]
+        for attempt in recovered:
+            attempt.state, attempt.recovered = "flying", True
         slow = [t for t in self._tries if t.state == "flying" and now - t.started > hedge_s]
         for attempt in slow:
             attempt.state, attempt.late = "slow", True
+        if recovered:
+            return [*self._cancel_surplus(), *self._decide(now)]
         return self._decide(now) if slow else []
 
     def slow_nodes(self) -> set[NodeID]:
@@ -171,6 +178,17 @@ class StripeRead:
             return []
         slots = tuple(sorted(want.slot for want in undecided))
         return self._finish(Ready(direct, slots, lo, hi, dict(list(arrived.items())[: self.k])))
+
+    def _cancel_surplus(self) -> list[Effect]:
+        """The latest hedges, as far as `_gather` would not ask for them now."""
+        slots = {want.slot for want in self.wanted} if self.k > 1 else set()
+        hedges = [t for t in reversed(self._tries) if t.state == "flying" and not t.late and t.fetch.index not in slots]
+        if missing := self._sort_wanted()[2]:
+            useful = {t.fetch.index for t in self._tries if t.state in ("flying", "done") and t.covers(*_hull_of(missing))}
+            hedges = hedges[: max(0, len(useful) - self.k - sum(t.state == "slow" for t in self._tries))]
+        for attempt in hedges:
+            attempt.state = "excused"
+        return [Cancel(attempt.fetch.ticket) for attempt in hedges]
 
     def _sort_wanted(self) -> tuple[dict[int, int], list[Wanted], list[Wanted]]:
         """Wanted slots that are here, on their way, and missing."""

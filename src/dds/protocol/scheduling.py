@@ -32,12 +32,13 @@ TRIAL_S: Final = RATE_WINDOW_S / 2
 TRIAL_GAIN_MIN: Final = 0.25  # of one request's throughput
 PROGRESS_BYTES: Final = KIB  # less than a packet does not end a stall
 GRACE_ROUND_TRIPS: Final = 4  # two handshakes, the request, one retransmission
-GRACE_S_MAX: Final = 10.0
+UNMEASURED_ROUND_TRIPS: Final = 50  # for the first large requests: on a narrow link they queue behind the lookup's replies
+GRACE_S_MAX: Final = 10.0  # before the first byte
 SLOW_FACTOR: Final = 4  # a request that moved this many times less than its fair share is slow
 COMPARED_BYTES_MIN: Final = 256 * KIB  # below this, TCP's slow start decides who is ahead
 BUSY_SHARE: Final = 0.5  # of the best throughput during a request; above it, another node could not do much better
 BLACKOUT_S: Final = 2.0  # without a byte from any host
-BACKOFF_S_MAX: Final = 30.0
+BACKOFF_S_MAX: Final = 30.0  # that TCP may pause a working connection for, after an outage or on a congested link
 RECENT_RATES_MAX: Final = 16
 
 
@@ -97,7 +98,7 @@ class Scheduler:
     def moved(self, request: Request, total_bytes: int, now: float) -> None:
         """The request has moved `total_bytes` so far."""
         if total_bytes - request.moved_bytes >= PROGRESS_BYTES:
-            self._tick_bytes += total_bytes - request.moved_bytes
+            self._tick_bytes += 0 if request.is_small else total_bytes - request.moved_bytes
             request.moved_bytes, request.progressed_s = total_bytes, now
 
     def restarted(self, request: Request, now: float) -> None:
@@ -123,12 +124,15 @@ class Scheduler:
         if not self._active:
             return
         usual_rate = median(self._recent_rates) if self._recent_rates else self.bytes_per_s / len(self._active)
+        unmeasured_s = min(UNMEASURED_ROUND_TRIPS * round_trip_s, RATE_WINDOW_S)
         self._measure(now, usual_rate)
         self._allow_for_blackout(now, heard_s, round_trip_s)
         for request in self._active:
             # Replacing a request takes as long as a usual one of its size, so waiting that long first at most doubles the cost.
-            replacement_s = request.size_bytes / usual_rate if usual_rate >= FLOW_BYTES_PER_S / SLOW_FACTOR else 0.0
-            grace_s = min(GRACE_ROUND_TRIPS * round_trip_s + replacement_s, GRACE_S_MAX)
+            replacement_s = request.size_bytes / usual_rate if usual_rate else 0.0 if request.is_small else unmeasured_s
+            grace_s = min(
+                GRACE_ROUND_TRIPS * round_trip_s + replacement_s, BACKOFF_S_MAX if request.moved_bytes else GRACE_S_MAX
+            )
             due_s = request.progressed_s + grace_s
             request.is_lagging = heard_s > due_s or (heard_s > request.started_s + grace_s and self._is_slow(request))
             self.wants_probe |= not request.is_lagging and now > min(due_s, self._heard_s + BLACKOUT_S / 2)

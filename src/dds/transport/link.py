@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
 from dds.protocol.scheduling import Request, Scheduler
 from dds.transport.flow import Flow
 from dds.transport.presence import Presence
@@ -26,6 +27,7 @@ TICK_S: Final = 0.05
 PROBE_AFTER_TICKS: Final = 3  # of unexplained silence; then one more host is asked at each tick
 PROGRESS_INTERVAL_S: Final = 0.5
 RETRIES_MAX: Final = 2  # of one transfer whose connection failed while the link worked
+ADVANCE_BYTES_MIN: Final = 64 * KIB  # an attempt that brought a download this much further is not counted
 OUTAGES_MAX: Final = 16  # that one transfer waits for
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
 LOCAL_S: Final = 0.001  # a first peer this near, such as the home's daemon, says nothing about the link
@@ -131,7 +133,7 @@ class Link:
     async def _attempts(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
         request, retries, outages = transfer.request, 0, 0
         while True:
-            began_s = _now()
+            began_s, before = _now(), transfer.flow.received_bytes
             try:
                 return await attempt(transfer.flow)
             except (PeerTimeout, PeerUnreachable) as error:
@@ -141,7 +143,7 @@ class Link:
                     outages += 1
                     self._scheduler(transfer).restarted(request, _now())
                 elif error.fields.get("reset") or (is_silent and not request.is_lagging):
-                    retries += 1
+                    retries += not before + ADVANCE_BYTES_MIN <= transfer.flow.received_bytes < request.size_bytes
                 else:
                     raise
                 if retries > RETRIES_MAX or outages > OUTAGES_MAX:
