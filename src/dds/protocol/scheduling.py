@@ -32,7 +32,8 @@ TRIAL_S: Final = RATE_WINDOW_S / 2
 TRIAL_GAIN_MIN: Final = 0.25  # of one request's throughput
 PROGRESS_BYTES: Final = KIB  # less than a packet does not end a stall
 GRACE_ROUND_TRIPS: Final = 4  # two handshakes, the request, one retransmission
-UNMEASURED_ROUND_TRIPS: Final = 50  # for the first large requests: on a narrow link they queue behind the lookup's replies
+WARM_UP_S_MAX: Final = 2.0
+WARM_UP_ROUND_TRIPS: Final = 50  # for the first large requests: on a narrow link they queue behind the lookup's replies
 GRACE_S_MAX: Final = 10.0  # before the first byte
 SLOW_FACTOR: Final = 4  # a request that moved this many times less than its fair share is slow
 COMPARED_BYTES_MIN: Final = 256 * KIB  # below this, TCP's slow start decides who is ahead
@@ -74,7 +75,7 @@ class Scheduler:
         self._samples: deque[tuple[float, int]] = deque()  # (seconds, bytes) between ticks
         self._recent_rates: deque[float] = deque(maxlen=RECENT_RATES_MAX)  # of completed large requests
         self._tick_bytes = self._tick_ended = 0  # since the last tick
-        self._ticked_s = self._heard_s = self._idle_since_s = 0.0
+        self._ticked_s = self._heard_s = self._idle_since_s = self._busy_since_s = 0.0
         self._trial_flows, self._trial_s, self._trial_rate = 0, 0.0, 0.0
 
     @property
@@ -124,16 +125,16 @@ class Scheduler:
         if not self._active:
             return
         usual_rate = median(self._recent_rates) if self._recent_rates else self.bytes_per_s / len(self._active)
-        unmeasured_s = min(UNMEASURED_ROUND_TRIPS * round_trip_s, RATE_WINDOW_S)
+        warmed_up_s = self._busy_since_s + min(WARM_UP_ROUND_TRIPS * round_trip_s, WARM_UP_S_MAX)
         self._measure(now, usual_rate)
         self._allow_for_blackout(now, heard_s, round_trip_s)
         for request in self._active:
             # Replacing a request takes as long as a usual one of its size, so waiting that long first at most doubles the cost.
-            replacement_s = request.size_bytes / usual_rate if usual_rate else 0.0 if request.is_small else unmeasured_s
+            replacement_s = request.size_bytes / usual_rate if usual_rate else 0.0
             grace_s = min(
                 GRACE_ROUND_TRIPS * round_trip_s + replacement_s, BACKOFF_S_MAX if request.moved_bytes else GRACE_S_MAX
             )
-            due_s = request.progressed_s + grace_s
+            due_s = max(request.progressed_s + grace_s, 0.0 if request.is_small else warmed_up_s)
             request.is_lagging = heard_s > due_s or (heard_s > request.started_s + grace_s and self._is_slow(request))
             self.wants_probe |= not request.is_lagging and now > min(due_s, self._heard_s + BLACKOUT_S / 2)
         lagging = {request.node for request in self._active if request.is_lagging}
@@ -154,7 +155,8 @@ class Scheduler:
     def _start(self, request: Request, now: float) -> None:
         if not self._active:
             self._ticked_s += now - self._idle_since_s
-            self._heard_s, self._trial_s, self._trial_rate = now, now, 0.0
+            self._heard_s = self._trial_s = self._busy_since_s = now
+            self._trial_rate = 0.0
         del self._queued[request]
         self._active[request] = None
         request.started_s = request.progressed_s = now
