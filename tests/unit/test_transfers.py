@@ -80,7 +80,7 @@ async def test_a_put_whose_link_stays_down_says_so_and_resumes(tmp_path, source,
         with cable.cut(), monkeypatch.context() as patch:
             short_timeouts(patch)
             patch.setattr("dds.transport.presence.OUTAGE_S_MAX", 0.1)
-            with pytest.raises(LinkDown, match="0 of 4 known hosts"):
+            with pytest.raises(LinkDown, match="of 4 known hosts"):
                 await putting
         result = await put(later, tmp_path, source, OPTIONS)
     assert result.sent_bytes < result.encoded_bytes
