@@ -96,6 +96,8 @@ async def test_a_contents_holders_are_found_after_a_day_of_an_origins_renewals()
     origin = [content_value(ORIGIN, "origin", seq, ORIGIN_LIFETIME_MS, 2000 + at) for at, seq in enumerate(renewed)]
     holders = [content_value(number, "manifest", now_ms, PROVIDER_LIFETIME_MS) for number in range(1, 17)]
     async with dht_network(4, NETWORK) as dhts:
+        for other in (dhts[0], *dhts[2:]):  # nodes join in the background, and the puts must not race with that
+            await dhts[1].ping("127.0.0.1", other.port)
         await put_all(dhts[1], content_place(NETWORK, CONTENT).key, [*origin, *holders])
         async with asker(dhts[3]) as network:
             found = await find(lambda: network.content_providers(CONTENT), lambda said: len(said.holders) == 16)
