@@ -30,12 +30,13 @@ from dds.apps.demo_heal import fetch_everything, kill_six, kill_six_others, watc
 from dds.apps.demo_ledger import audit_the_ledger, come_back_empty, epoch_ms, show_offer, show_payment, watch_pay
 from dds.apps.demo_stage import ClaimFailed, Scene, Stage, claim, with_client
 from dds.client.client import Client
+from dds.client.find.resolver import Resolver
 from dds.client.results import ContentStat, PutOptions
 from dds.devnet.devnet import HOSTILE_DAEMON, Devnet, Shape
 from dds.devnet.guard import guard
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import human_bytes
 from dds.runtime.signals import end_like_ctrl_c
 from dds.storage.home import Home, write_client_config
@@ -184,14 +185,28 @@ def catch_liar(scene: Scene, stat: ContentStat) -> str:
 
 
 def busiest_data_holder(scene: Scene, stat: ContentStat) -> str:
-    """The node that a reader asks first for most: it holds data slots of the largest segments."""
+    """The node that a reader asks first for most: it holds data slots of the largest segments.
+
+    The manifest must name it. Readers decode around a holder that the put replaced, without looking for the replacement.
+    """
+    named = with_client(scene.reader, partial(named_holders, content=stat.content))
     load: dict[str, int] = {}
     for segment in stat.segments:
         for holder in segment.holders:
             if holder.index < segment.k:
-                load[id_text(holder.node)] = load.get(id_text(holder.node), 0) + segment.stripes
+                is_asked = named.get((segment.segment, holder.index), holder.node) == holder.node
+                load[id_text(holder.node)] = load.get(id_text(holder.node), 0) + segment.stripes * is_asked
     names = {member.id: member.name for member in scene.devnet.members()}
     return names[max(load, key=lambda node: load[node])]
+
+
+async def named_holders(client: Client, content: CID) -> dict[tuple[SegmentID, int], NodeID]:
+    """By segment and fragment index, as the root of the content's manifest lists them."""
+    with contextlib.closing(Resolver(client.network)) as resolver:
+        async with contextlib.aclosing(resolver.manifests(content)) as manifests:
+            manifest = (await anext(manifests)).manifest
+    rows = (*manifest.body.segments, *manifest.meta.segments)
+    return {(row.segment_id, index): node for row in rows for index, node in enumerate(row.holders)}
 
 
 def take_down(scene: Scene) -> None:
