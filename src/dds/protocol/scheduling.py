@@ -2,7 +2,7 @@
 
 The number of large requests in flight follows the measured throughput, so that each gets about FLOW_BYTES_PER_S. A link that
 gives each more than that starts more of them. So does one whose throughput grew with the last request added, because a few
-slow nodes look like a slow link.
+slow nodes look like a slow link. A slot that no queued request needs goes to the download that would end last, which is split.
 
 A request is lagging only when there is evidence against its node: it stalled while other hosts were heard, or concurrent
 requests were much faster and the link has spare capacity. Only lagging requests are hedged (download.py) or moved to another
@@ -41,16 +41,19 @@ BUSY_SHARE: Final = 0.5  # of the best throughput during a request; above it, an
 BLACKOUT_S: Final = 2.0  # without a byte from any host
 BACKOFF_S_MAX: Final = 30.0  # that TCP may pause a working connection for, after an outage or on a congested link
 RECENT_RATES_MAX: Final = 16
+SPLIT_BYTES_MIN: Final = 64 * KIB  # less is not worth another connection
 
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """The host sets the first four fields and reads `is_lagging`."""
+    """The host sets the first six fields and reads `is_lagging`."""
 
     node: NodeID
     size_bytes: int
     owner: Hashable = None  # requests of different operations take turns
     per_node_max: int = FLOWS_PER_NODE_MAX
+    unrequested_bytes: int = 0  # at the end of a download that is requested in ranges: these can be split off
+    whole_bytes: int = 0  # before any split: what a hedge would have to fetch
     is_lagging: bool = False
     saw_blackout: bool = False
     moved_bytes: int = 0
@@ -119,6 +122,28 @@ class Scheduler:
             if now > request.started_s:
                 self._recent_rates.append(request.size_bytes / (now - request.started_s))
 
+    def split(self, now: float, round_trip_s: float) -> tuple[Request, Request] | None:
+        """Use the slot of a completed request: the download that was shortened, and a request for its tail, to be added."""
+
+        def left_s(request: Request) -> float:
+            return (request.size_bytes - request.moved_bytes) * (now - request.started_s) / max(request.moved_bytes, 1)
+
+        def tail_bytes(request: Request) -> int:
+            return min(request.unrequested_bytes, (request.size_bytes - request.moved_bytes) // 2)
+
+        divisible = [each for each in self._active if tail_bytes(each) >= SPLIT_BYTES_MIN and not each.is_lagging]
+        if self._queued or not divisible or len(self._active) >= self.flows_max:
+            return None
+        nodes = Counter(each.node for each in self._active)
+        head = max((each for each in divisible if nodes[each.node] < each.per_node_max), key=left_s, default=None)
+        if head is None or left_s(head) <= GRACE_ROUND_TRIPS * round_trip_s:
+            return None
+        head.whole_bytes = head.whole_bytes or head.size_bytes
+        tail = Request(head.node, tail_bytes(head), head.owner, head.per_node_max, whole_bytes=head.whole_bytes)
+        head.size_bytes -= tail.size_bytes
+        head.unrequested_bytes -= tail.size_bytes
+        return head, tail
+
     def tick(self, now: float, heard_s: float, round_trip_s: float) -> None:
         """Judge every request. `heard_s`: when any host last sent or acknowledged anything."""
         self.wants_probe = False
@@ -130,7 +155,7 @@ class Scheduler:
         self._allow_for_blackout(now, heard_s, round_trip_s)
         for request in self._active:
             # Replacing a request takes as long as a usual one of its size, so waiting that long first at most doubles the cost.
-            replacement_s = request.size_bytes / usual_rate if usual_rate else 0.0
+            replacement_s = (request.whole_bytes or request.size_bytes) / usual_rate if usual_rate else 0.0
             grace_s = min(
                 GRACE_ROUND_TRIPS * round_trip_s + replacement_s, BACKOFF_S_MAX if request.moved_bytes else GRACE_S_MAX
             )

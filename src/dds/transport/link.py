@@ -61,10 +61,12 @@ class Transfer:
         self.first_byte_s: float | None = None  # after it was admitted
         self.reported_bytes = 0
         self.failure: Exception | None = None  # of the operation's progress callback
+        self.tails: list[Transfer] = []  # split off this download
+        self.start_tail: Callable[[Transfer], None] | None = None  # required where `request.unrequested_bytes` is set
 
     @property
     def is_lagging(self) -> bool:
-        return self.request.is_lagging
+        return self.request.is_lagging or any(tail.is_lagging for tail in self.tails)
 
 
 class Link:
@@ -108,6 +110,9 @@ class Link:
             self._admit(scheduler)
         if transfer.failure is not None:
             raise transfer.failure
+        request.is_lagging = False
+        if not request.is_small:
+            self._split(scheduler)
         return result
 
     async def wait_online(self, tell: Callable[[str], None] = lambda text: None, silent_s: float = 0.0) -> bool:
@@ -156,6 +161,15 @@ class Link:
     def _admit(self, scheduler: Scheduler) -> None:
         for request in scheduler.admit(_now()):
             self._transfers[request].admitted.set()
+
+    def _split(self, scheduler: Scheduler) -> None:
+        if (parts := scheduler.split(_now(), self.round_trip_s)) is not None:
+            head, request = self._transfers[parts[0]], parts[1]
+            tail = Transfer(request.node, request.size_bytes, head.operation)
+            tail.request = request
+            head.tails.append(tail)
+            assert head.start_tail is not None
+            head.start_tail(tail)
 
     def _connect_ahead(self, request: Request) -> None:
         """A new node's handshakes overlap the wait in the queue."""

@@ -9,16 +9,17 @@ from typing import Final
 from dds.client.find.network import Network
 from dds.primitives.ids import FragmentRoot, NodeID
 from dds.primitives.units import KIB
-from dds.runtime.tasks import finished
+from dds.runtime.tasks import cancel_all, finished
 from dds.storage.download_journal import DownloadJournal
+from dds.transport.client import NEARBY_ROUND_TRIP_S
 from dds.transport.flow import Flow
 from dds.transport.link import Operation, Transfer
 from dds.wire.api import FOR_REPAIR
 
 FETCH_TIMEOUT_S: Final = 20.0  # without progress
-# Socket buffers take a whole fragment at the link's full speed, so under a rate limit it is requested in short ranges.
-LIMITED_RANGE_S: Final = 0.1
-LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB
+RANGE_S: Final = 0.1  # one range request is for what the whole link carries in this time
+RANGE_BYTES_MIN: Final = 256 * KIB  # each range costs its connection a round trip
+LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB  # socket buffers take a range at the link's full speed, whatever the rate limit
 JOURNAL_AFTER_S: Final = 0.5  # a range that arrives sooner, queue included, costs less to download again than to write twice
 
 
@@ -52,22 +53,27 @@ class Downloader:
         parts: list[bytes] = []
         try:
             if request.size_bytes:
-                await self._download(transfer, root, lo + len(kept), hi, parts)
+                await self._download(transfer, root, lo + len(kept), parts)
         finally:
             data = b"".join(parts)
             if journal is not None and data and now() - began_s >= JOURNAL_AFTER_S:
                 await finished(asyncio.to_thread(journal.append, source, lo + len(kept), data))
         return kept + data
 
-    async def _download(self, transfer: Transfer, root: FragmentRoot, lo: int, hi: int, parts: list[bytes]) -> None:
+    async def _download(self, transfer: Transfer, root: FragmentRoot, lo: int, parts: list[bytes]) -> None:
         """Appends to `parts`, also what arrived before a failure."""
-        client, node = self.network.client, transfer.request.node
+        client, request, node = self.network.client, transfer.request, transfer.request.node
         path = f"/v1/fragments/{root.hex()}{FOR_REPAIR if self.for_repair else ''}"
+        tails: list[tuple[asyncio.Task[None], list[bytes]]] = []  # in the fragment's order
+
+        def start_tail(tail: Transfer) -> None:
+            received: list[bytes] = []
+            tails.insert(0, (asyncio.create_task(self._download(tail, root, lo + request.size_bytes, received)), received))
 
         async def attempt(flow: Flow) -> None:
-            while (at := lo + sum(map(len, parts))) < hi:
-                rate = client.bytes_per_s_max
-                size = min(hi - at, max(int(rate * LIMITED_RANGE_S), LIMITED_RANGE_BYTES_MIN)) if rate else hi - at
+            while left := request.size_bytes - sum(map(len, parts)):  # a split reduces the size
+                at, size = lo + request.size_bytes - left, self._range_bytes(left)
+                request.unrequested_bytes = 0 if client.bytes_per_s_max else left - size
                 try:  # always a range: a root does not bind zeros behind the fragment's end
                     data = await client.get(
                         node, path, range=(at, at + size), max_bytes=size, timeout_s=FETCH_TIMEOUT_S, flow=flow
@@ -78,6 +84,27 @@ class Downloader:
                     raise
                 parts.append(data)
 
-        await client.link.run(transfer, attempt)
+        transfer.start_tail = start_tail
+        try:
+            await client.link.run(transfer, attempt)
+            for task, received in tails:
+                try:
+                    await task
+                finally:
+                    parts += received
+        finally:
+            if tails:
+                await cancel_all(task for task, _ in tails)
+                tails.clear()
         if transfer.first_byte_s is not None:
             self.network.ranking.succeeded(node, transfer.first_byte_s)
+
+    def _range_bytes(self, left_bytes: int) -> int:
+        """The size of the next range. What has not been requested yet can move to another connection at no cost."""
+        client = self.network.client
+        if client.bytes_per_s_max:
+            return min(left_bytes, max(int(client.bytes_per_s_max * RANGE_S), LIMITED_RANGE_BYTES_MIN))
+        if client.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
+            return left_bytes
+        ranges = max(1, round(left_bytes / max(client.link.down.bytes_per_s * RANGE_S, RANGE_BYTES_MIN)))
+        return -(-left_bytes // ranges)
