@@ -478,7 +478,7 @@ def _segment_fields(segment: Segment) -> list[Any]:
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10, Contract: 15}  # that rules 1 know
-_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57}  # by rules, how many there were; the present ones know all
+_PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57, 5: 60, 6: 60}  # by rules, how many there were; the newest know all
 _RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
 _FORMER: Final = Segment.__struct_fields__.index("former")
 _SPONSORS: Final = Segment.__struct_fields__.index("sponsors")

@@ -26,7 +26,8 @@ from dds.wire.ledger import AcceptRules, Tx
 from dds.wire.seal import seal
 
 FIRST: Final = 1  # what every ledger made before there were others follows
-NEWEST: Final = 6
+UNATTENDED: Final = 7  # content, its price and the committee last for years in which nobody intervenes
+NEWEST: Final = UNATTENDED
 
 
 def require_known(version: int) -> None:
@@ -121,10 +122,10 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6: entries get their new fields when there is something to put in them."""
+    """Rules 3 to 7: entries get their new fields when there is something to put in them."""
 
 
-_CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {2: _seal, 3: _nothing, 4: _nothing, 5: _nothing, 6: _nothing}
+_CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {2: _seal, **dict.fromkeys(range(3, NEWEST + 1), _nothing)}
 
 
 def begin_with(state: State, version: int, genesis: bytes) -> None:
