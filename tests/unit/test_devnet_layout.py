@@ -6,11 +6,13 @@ import socket
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from itertools import combinations
 from pathlib import Path
 
 import pytest
 
+from dds.apps.cli.main import run
 from dds.devnet.devnet import Devnet, Member
 from dds.devnet.engines import LedgerProcesses
 from dds.devnet.ledger import make_genesis
@@ -21,7 +23,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.units import GIB
 from dds.protocol.quote import parse_term, put_quote
 from dds.runtime.ports import free_ports
-from dds.storage.home import ClientConfig, Home, load_node_config, write_client_config
+from dds.storage.home import ClientConfig, Home, load_node_config, write_client_config, write_node_config
 from dds.storage.ledger_home import LedgerHome
 from tests.patience import HANG_S
 
@@ -210,3 +212,37 @@ def test_a_devnets_play_money_stores_100_gib_for_30_days_however_short_its_epoch
     quote = put_quote(genesis.params, STANDARD, 100 * GIB, 2 * genesis.params.price_start, epochs)
     assert genesis.nodes[0].term_epochs_max >= epochs == 30 * 86_400_000 // epoch_ms
     assert quote.total < genesis.accounts[0].balance
+
+
+def test_a_production_devnet_scales_only_the_clock(devnet: Devnet) -> None:
+    devnet.up(Shape(3, 3, 3, epoch_ms=2_000, ecn=1, production=True))
+    assert {(each.scope, each.name): each.value for each in devnet.parameters()} == {
+        ("ledger", "epoch_ms"): 2_000,
+        ("node", "trash_window_s"): 168 * 2,  # a week of epochs
+        ("node", "edge_ttl_s"): 168 * 2,
+    }
+
+
+def test_a_production_devnet_refuses_nodes_below_the_ledgers_minimum(devnet: Devnet) -> None:
+    with pytest.raises(InputError, match="at least 10"):
+        devnet.up(Shape(production=True), capacity_bytes=GIB)
+    assert not devnet.exists
+
+
+def test_status_lists_every_parameter_that_differs_from_production(devnet: Devnet, capsys: pytest.CaptureFixture[str]) -> None:
+    devnet.up(Shape(3, 3, 3, epoch_ms=5_000))
+    edited = devnet.node_home("node-01").config_file
+    write_node_config(edited, replace(load_node_config(edited), read_price=7))
+    devnet.node_home("node-02").config_file.write_text("not toml")
+    command = ["devnet", "status", "--home", str(devnet.home.root)]
+
+    assert run([*command, "--json"]) == 0
+    listed = json.loads(capsys.readouterr().out)["parameters"]
+    assert {"scope": "ledger", "name": "down_epochs", "value": 4, "production": 24, "nodes": []} in listed
+    assert {"scope": "node", "name": "read_price", "value": 7, "production": 1_862, "nodes": ["node-01"]} in listed
+    assert {"scope": "home", "name": "archive", "value": "6+6", "production": "16+16", "nodes": []} in listed
+
+    assert run(command) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert "differs  node.read_price = 7 on node-01 (production: 1862)" in lines
+    assert sum(line.startswith("differs") for line in lines) == len(listed)

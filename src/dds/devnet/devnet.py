@@ -1,9 +1,9 @@
 """A local network of real node processes on 127.0.0.1: laid out, started, stopped, killed, paused.
 
 Decides ports, configuration files and the order of things; nothing about what nodes do. Names, labels and roles come from
-devnet/shape.py. A devnet's home is a complete client home, so `DDS_HOME=DIR dds put x` works at once. Every node's
-ports are chosen once, below the system's ephemeral range (a passing connection can then not take a stopped node's port), and
-kept.
+devnet/shape.py, settings from devnet/parameters.py. A devnet's home is a complete client home, so `DDS_HOME=DIR dds put x`
+works at once. Every node's ports are chosen once, below the system's ephemeral range (a passing connection can then not take a
+stopped node's port), and kept.
 
 `up` either brings all nodes up or none; `down` leaves none behind, nor the home's daemon, whoever started them and however that
 ended. How processes are recognised: runtime/processes.py. What keeps the ledger: devnet/engines.py.
@@ -17,8 +17,8 @@ import secrets
 import shutil
 import signal
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import asdict, dataclass, replace
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final, Literal
 
@@ -27,12 +27,14 @@ import psutil
 
 from dds.devnet.engines import PORTS_MAX, LedgerProcesses, LedgerStatus, require_program
 from dds.devnet.nursery import spawn_nodes
+from dds.devnet.parameters import EDGE_FREE_READ_BYTES_PER_DAY as EDGE_FREE_READ_BYTES_PER_DAY
+from dds.devnet.parameters import Difference, differences, home_config, node_config
 from dds.devnet.shape import HOME_REGION, Member, Site, places
 from dds.devnet.shape import Shape as Shape
+from dds.ledger.params import Params
 from dds.primitives.errors import ConfigError, InputError, UnavailableError
 from dds.primitives.ids import id_text
-from dds.primitives.money import TOKEN
-from dds.primitives.units import GIB, KIB
+from dds.primitives.units import GIB, human_bytes
 from dds.runtime import processes
 from dds.runtime.ports import free_ports
 from dds.storage.home import (
@@ -53,14 +55,9 @@ from dds.wire.codec import UPGRADE_HINT, newer
 READY_TIMEOUT_S: Final = 60.0
 READY_TIMEOUT_A_NODE_S: Final = 2.0  # more for each that starts: they share the machine
 STOP_GRACE_S: Final = 10.0
-TRASH_WINDOW_S: Final = 10
 CAPACITY_BYTES: Final = 20 * GIB
 DAEMON: Final = "dds.node.daemon"
 HOSTILE_DAEMON: Final = "dds.devnet.hostile"  # a test aid: serves altered bytes
-SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
-READING_DEPOSIT: Final = TOKEN  # what the home puts into its deposit when reads must be paid
-EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that an edge is soon paid, and that is seen
-ARCHIVE: Final = "6+6"  # class archive: twelve archive nodes are enough
 
 RUNNING, STOPPED, PAUSED, STARTING = "running", "stopped", "paused", "starting"
 
@@ -128,6 +125,18 @@ class Devnet:
     def ledger_status(self) -> LedgerStatus | None:
         """None where nobody keeps one."""
         return self._ledger.status()
+
+    def parameters(self) -> list[Difference]:
+        """Every setting that differs from production. Files that cannot be read are skipped; `dds doctor` reports those."""
+        genesis, nodes, home = None, {}, None
+        with suppress(ConfigError):
+            genesis = self._ledger.genesis()
+        with suppress(ConfigError):
+            home = self.home.client_config()
+        for member in self.members():
+            with suppress(ConfigError):
+                nodes[member.name] = load_node_config(self.node_home(member.name).config_file)
+        return differences(None if genesis is None else genesis.params, nodes, home)
 
     def up(
         self,
@@ -363,6 +372,7 @@ class Devnet:
 
     def _lay_out(self, shape: Shape, capacity_bytes: int) -> None:
         laid = places(shape)
+        _check_capacity(shape, capacity_bytes)
         require_program(shape.ledger)
         self._check_home_is_free()
         network = f"devnet-{secrets.token_hex(4)}"
@@ -385,25 +395,16 @@ class Devnet:
                 roles=member.roles,
                 ledger=ledger,
                 ledger_hosts=further,
-                settle_epochs=SETTLE_EPOCHS,
                 capacity_bytes=capacity_bytes,
-                trash_window_s=TRASH_WINDOW_S,
                 simulated_rtt_ms=shape.latency_ms,
                 bootstrap=tuple(peer for peer in peers if not peer.startswith(member.id)),
                 dht_bootstrap=tuple(host for host in hosts if host != member.address),
             )
-            if "ecn" in member.roles:
-                config = replace(config, free_read_bytes_per_day=EDGE_FREE_READ_BYTES_PER_DAY)
-            write_node_config(self.node_home(member.name).config_file, config)
-        own = ClientConfig(network, peers, hosts, ledger=ledger, ledger_hosts=further, accept_quotes=True)
-        own = replace(
-            own,
-            region=HOME_REGION,
-            simulated_rtt_ms=shape.latency_ms,
-            archive=ARCHIVE,
-            reading_deposit=READING_DEPOSIT if ledger else 0,
+            write_node_config(self.node_home(member.name).config_file, node_config(shape, config))
+        own = ClientConfig(
+            network, peers, hosts, ledger=ledger, ledger_hosts=further, region=HOME_REGION, simulated_rtt_ms=shape.latency_ms
         )
-        write_client_config(self.home.config_file, own)
+        write_client_config(self.home.config_file, home_config(shape, own))
         write_atomic(self._plan_file, msgspec.json.encode(_Plan(PLAN_VERSION, network, shape, tuple(members))))
 
     def _new_member(self, place: Site, port: int) -> Member:
@@ -420,7 +421,9 @@ class Devnet:
             return ""
         from dds.devnet.ledger import make_genesis
 
-        genesis = make_genesis(self.home, network, members, capacity_bytes=capacity_bytes, epoch_ms=shape.epoch_ms)
+        genesis = make_genesis(
+            self.home, network, members, capacity_bytes=capacity_bytes, epoch_ms=shape.epoch_ms, production=shape.production
+        )
         return self._ledger.lay_out(shape.ledger, genesis, ports)
 
     def _check_home_is_free(self) -> None:
@@ -464,6 +467,16 @@ class Devnet:
             ) from None
         finally:
             os.close(descriptor)
+
+
+def _check_capacity(shape: Shape, capacity_bytes: int) -> None:
+    """The genesis does not check the ledger's minimum, but every later change of a node's offer does."""
+    least = Params().capacity_bytes_min
+    if shape.production and shape.ledger != "none" and capacity_bytes < least:
+        raise InputError(
+            f"with production parameters a node offers at least {human_bytes(least)}, not {human_bytes(capacity_bytes)}",
+            hint="raise --capacity or leave it out; nodes use only the space that they fill",
+        )
 
 
 def _labels(member: Member) -> dict[Label, str]:

@@ -134,6 +134,14 @@ class LedgerProcesses:
         write_atomic(self._layout_file, msgspec.json.encode(_Layout(engine, tuple(parts))))
         return f"{id_text(keys[0])}@{hosts[0].address}"
 
+    def genesis(self) -> Genesis | None:
+        """None where there is no ledger.
+
+        Raises:
+            ConfigError: the first host's copy cannot be read.
+        """
+        return None if self._layout() is None else LedgerHome(self.root / f"{HOST}-0").genesis()
+
     def addresses(self) -> tuple[str, ...]:
         """NODEID@host:port of every host."""
         layout = self._layout()

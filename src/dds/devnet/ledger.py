@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from dds.devnet.parameters import ledger_params
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
-from dds.ledger.params import Params, devnet_params
+from dds.ledger.params import Params
 from dds.primitives.ids import parse_id
 from dds.primitives.money import TOKEN
 from dds.storage.clock import wall_clock_ms
@@ -29,13 +30,15 @@ NODE_POOL: Final = 100 * TOKEN
 TERM_EPOCHS_MAX: Final = 100_000_000
 
 
-def make_genesis(home: Home, network: str, members: Sequence[Member], *, capacity_bytes: int, epoch_ms: int) -> Genesis:
+def make_genesis(
+    home: Home, network: str, members: Sequence[Member], *, capacity_bytes: int, epoch_ms: int, production: bool = False
+) -> Genesis:
     """The first state: a funded creator, bonded operators, and every node with a collateral pool. Makes the keys it names."""
     private_directory(home.wallets_dir)
     names = list(dict.fromkeys(member.operator for member in members))
     accounts = {name: load_or_create_key(home.wallets_dir / f"{name}.key").public for name in names}
     regions = {name: sorted({each.region for each in members if each.operator == name}) for name in names}
-    params = devnet_params(wall_clock_ms(), epoch_ms)
+    params = ledger_params(wall_clock_ms(), epoch_ms, production=production)
     return new_genesis(
         network=network,
         params=params,

@@ -51,6 +51,7 @@ class Shape:
     ecn: int = 0  # edge caches beside them
     latency_ms: int = 0  # of a round trip between two regions, simulated
     roles: RolesOf = ()
+    production: bool = False  # default parameters throughout; only the clock is scaled (parameters.py)
 
     @property
     def total(self) -> int:
@@ -60,9 +61,10 @@ class Shape:
         beside = "".join(f", {count} {kind}" for kind, count in (("asn", self.asn), ("ecn", self.ecn)) if count)
         latency = f", {self.latency_ms} ms between regions" if self.latency_ms else ""
         roles = "".join(f", {name}={'+'.join(roles)}" for name, roles in self.roles)
+        preset = ", production parameters" if self.production else ""
         return (
             f"{self.nodes} nodes{beside}, {self.regions} regions, {self.operators} operators{latency}{roles}, "
-            f"ledger {self.ledger} with epochs of {self.epoch_ms / 1000:g} s"
+            f"ledger {self.ledger} with epochs of {self.epoch_ms / 1000:g} s{preset}"
         )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -13,6 +13,7 @@ from dds.primitives.errors import InputError
 if TYPE_CHECKING:
     from dds.devnet.devnet import Devnet, Label, NodeStatus
     from dds.devnet.engines import LedgerStatus
+    from dds.devnet.parameters import Difference
 
 
 def _node_names(ctx: typer.Context, incomplete: str) -> list[str]:
@@ -69,12 +70,15 @@ def up(
         list[str] | None,
         typer.Option("--role", "--roles", metavar="NAME=ROLE[,ROLE]", help="What one node does: node-03=ssn,ecn. Repeatable."),
     ] = None,
+    production: Annotated[
+        bool, typer.Option("--production", help="Keep every production parameter; only the clock runs faster (see --epoch).")
+    ] = False,
 ) -> None:
     """Start a network; the nodes outlive this command until 'dds devnet down'."""
     from dds.devnet.shape import EPOCH_MS, Shape, parse_roles
 
     shape = None
-    if any(given is not None for given in (nodes, regions, operators, ledger, epoch, asn, ecn, latency, roles)):
+    if production or any(given is not None for given in (nodes, regions, operators, ledger, epoch, asn, ecn, latency, roles)):
         count = 20 if nodes is None else nodes
         shape = Shape(
             count,
@@ -86,6 +90,7 @@ def up(
             ecn or 0,
             latency or 0,
             parse_roles(roles or []),
+            production,
         )
     devnet = _devnet(session, create=True)
     with _counting(session) as on_ready:
@@ -107,9 +112,13 @@ def down(
 
 
 def status(session: Session) -> None:
-    """Show the nodes (name, state, pid, address, region, operator, roles) and what keeps the ledger."""
+    """Show the nodes, the ledger's processes, and every parameter that differs from production."""
+    from dds.devnet.devnet import status_document
+
     devnet = _devnet(session)
-    _print(session, devnet, devnet.status())
+    rows, ledger, parameters = devnet.status(), devnet.ledger_status(), devnet.parameters()
+    document = {**status_document(rows, ledger), "parameters": [fields(each) for each in parameters]}
+    session.result(document, _status_text(rows, ledger, parameters))
 
 
 def kill(session: Session, nodes: NodesArgument) -> None:
@@ -196,15 +205,24 @@ def _print(session: Session, devnet: Devnet, rows: list[NodeStatus], head: str =
     from dds.devnet.devnet import status_document
 
     ledger = devnet.ledger_status()
-    lines = [head] if head else []
-    if not head:
-        lines += [
-            f"{row.name:<7}  {row.state:<8} {row.pid or '-':>8}  {row.address:<21}  {row.region:<10} {row.operator:<12} "
-            f"{'+'.join(row.roles):<11} {row.id}"
-            for row in rows
-        ]
-        lines += [_ledger_line(ledger)] if ledger else []
-    session.result(status_document(rows, ledger), "\n".join(lines))
+    session.result(status_document(rows, ledger), head or _status_text(rows, ledger))
+
+
+def _status_text(rows: list[NodeStatus], ledger: LedgerStatus | None, parameters: Sequence[Difference] = ()) -> str:
+    lines = [
+        f"{row.name:<7}  {row.state:<8} {row.pid or '-':>8}  {row.address:<21}  {row.region:<10} {row.operator:<12} "
+        f"{'+'.join(row.roles):<11} {row.id}"
+        for row in rows
+    ]
+    lines += map(_parameter_line, parameters)
+    return "\n".join([*lines, _ledger_line(ledger)] if ledger else lines)
+
+
+def _parameter_line(each: Difference) -> str:
+    import json
+
+    where = f" on {', '.join(each.nodes)}" if each.nodes else ""
+    return f"differs  {each.scope}.{each.name} = {json.dumps(each.value)}{where} (production: {json.dumps(each.production)})"
 
 
 def _ledger_line(ledger: LedgerStatus) -> str:

@@ -1,0 +1,88 @@
+"""How a devnet differs from a production network: by the parameters set here, and by nothing else.
+
+The default preset shortens waits so that payment and repair can be watched. The production preset keeps every default and
+scales only the clock: the epoch, and each duration in node.toml by the same factor. `differences` compares what is on disk with
+the defaults, so it also lists settings that were edited later. Source: docs/manual/devnet.md, "Parameters".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final, Literal
+
+from msgspec import structs
+
+from dds.devnet.shape import Shape
+from dds.ledger.params import Params, devnet_params
+from dds.primitives.money import TOKEN
+from dds.primitives.units import KIB
+from dds.storage.home import ClientConfig, NodeConfig
+
+TRASH_WINDOW_S: Final = 10
+SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
+READING_DEPOSIT: Final = TOKEN  # what the home puts into its deposit when reads must be paid
+EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that an edge is soon paid, and that is seen
+ARCHIVE: Final = "6+6"  # class archive: twelve archive nodes are enough
+
+# Who and where a member is. Every network has its own, so these are not differences.
+IDENTITY: Final = frozenset({
+    "name", "network", "port", "dht_port", "roles", "region", "operator", "subnet", "bootstrap", "dht_bootstrap",
+    "ledger", "ledger_hosts", "ledger_genesis", "genesis_ms",
+})  # fmt: skip
+
+Scope = Literal["ledger", "node", "home"]
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """One parameter that is not at its production default."""
+
+    scope: Scope  # the genesis, node.toml or config.toml
+    name: str
+    value: Any
+    production: Any
+    nodes: tuple[str, ...] = ()  # the nodes that have this value, unless all do
+
+
+def ledger_params(genesis_ms: int, epoch_ms: int, *, production: bool) -> Params:
+    return Params(genesis_ms=genesis_ms, epoch_ms=epoch_ms) if production else devnet_params(genesis_ms, epoch_ms)
+
+
+def node_config(shape: Shape, defaults: NodeConfig) -> NodeConfig:
+    """`defaults` with the shape's preset applied."""
+    if shape.production:
+        return replace(
+            defaults, trash_window_s=_scaled(defaults.trash_window_s, shape), edge_ttl_s=_scaled(defaults.edge_ttl_s, shape)
+        )
+    config = replace(defaults, settle_epochs=SETTLE_EPOCHS, trash_window_s=TRASH_WINDOW_S)
+    return replace(config, free_read_bytes_per_day=EDGE_FREE_READ_BYTES_PER_DAY) if "ecn" in config.roles else config
+
+
+def home_config(shape: Shape, defaults: ClientConfig) -> ClientConfig:
+    """`defaults` with the shape's preset applied."""
+    if shape.production:
+        return defaults
+    return replace(defaults, accept_quotes=True, archive=ARCHIVE, reading_deposit=READING_DEPOSIT if defaults.ledger else 0)
+
+
+def _scaled(seconds: int, shape: Shape) -> int:
+    """A duration that lasts as many of the shape's epochs as `seconds` lasts in production."""
+    return -(-seconds * shape.epoch_ms // Params().epoch_ms)
+
+
+def differences(params: Params | None, nodes: Mapping[str, NodeConfig], home: ClientConfig | None) -> list[Difference]:
+    """Every parameter that is not at its default. `nodes`: by name."""
+    found = [] if params is None else list(_compare("ledger", structs.asdict(params), structs.asdict(Params())))
+    names: dict[Difference, list[str]] = {}
+    for name, config in nodes.items():
+        for each in _compare("node", asdict(config), asdict(NodeConfig(config.name, config.network))):
+            names.setdefault(each, []).append(name)
+    found += [each if len(which) == len(nodes) else replace(each, nodes=tuple(which)) for each, which in names.items()]
+    return found if home is None else [*found, *_compare("home", asdict(home), asdict(ClientConfig(home.network)))]
+
+
+def _compare(scope: Scope, actual: Mapping[str, Any], defaults: Mapping[str, Any]) -> Iterator[Difference]:
+    for name, value in actual.items():
+        if name not in IDENTITY and value != defaults[name]:
+            yield Difference(scope, name, value, defaults[name])
