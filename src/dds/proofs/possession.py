@@ -7,19 +7,28 @@ tell (client/check/segment.py). Source: docs/spec/proofs.md, "Possession".
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import chain
 
+from dds.erasure.error_locator import wrong_by_column
 from dds.erasure.reed_solomon import decode
 
 
 def agreeing(k: int, m: int, folds: Mapping[int, bytes]) -> frozenset[int]:
-    """The indices whose folds lie on one codeword; none where no codeword was found that has more of them than any other can.
+    """The indices whose folds lie on one codeword; none unless it has (r + k) / 2 of the r folds, and so is the only one.
 
     Any k fit some codeword. Of a that agree either all are true, or at least a - k + 1 are false and made to fit.
     """
-    indices = sorted(folds)
-    for start in range(len(indices) if len(indices) > k else 0):
-        word = decode(k, m, {index: folds[index] for index in (indices * 2)[start : start + k]}, indices)
-        same = frozenset(index for index in indices if word[index] == folds[index])
-        if 2 * len(same) >= len(indices) + k:
+    if len(folds) <= k:
+        return frozenset()
+    trusted = set(folds)
+    for wrong in chain([set[int]()], wrong_by_column(k, folds)):
+        if trusted != set(folds) and not wrong & trusted:
+            continue
+        trusted -= wrong
+        if 2 * len(trusted) < len(folds) + k:
+            break
+        word = decode(k, m, {index: folds[index] for index in sorted(trusted)[:k]}, list(folds))
+        same = frozenset(index for index in folds if word[index] == folds[index])
+        if 2 * len(same) >= len(folds) + k:
             return same
     return frozenset()
