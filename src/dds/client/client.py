@@ -306,6 +306,9 @@ class Client:
 
         async with self.telling_its_end(content):
             found = await self._reading(content, _silent).stat(index_from(self._catalog), self._payers())
+        if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
+            note = await asyncio.to_thread(self._catalog.content, content)  # an older release imported it without noting that
+            await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
         return await self.with_term(found)
 
     async def home_stat(self, progress: Callable[[Progress], None] = _silent) -> HomeStat:

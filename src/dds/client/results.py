@@ -178,6 +178,7 @@ class ContentStat:
     in_grace: bool = False  # its term is over: it is kept until `paid_until` out of its repair reserve
     contracts: list[str] = field(default_factory=list)  # of its publisher, that pay for it: anybody may give to one
     sealed: str | None = None  # "all" or "partly": of how much its holders owe copies of their own; None: nothing, or unknown
+    partial: bool = False  # no manifest that was found covers every block
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ from dds.client.pay.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import own_daemon
+from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
 from dds.client.write.private import PrivateSource, name_of
 from dds.client.write.put import KeptSource, Put, Source
@@ -155,6 +156,10 @@ class Storing:
             raise InputError("a CAR file is stored under its own root, which cannot be private", hint="put the file itself")
         async with read_car(source, self._home.spool_dir, progress, partial=gaps) as dags:
             for dag in dags:
+                await self.network.keep_current()
+                if dag.missing and (unchanged := await stored_already(self.network, self._catalog, dag)) is not None:
+                    yield ImportedRoot(dag.root, unchanged)
+                    continue
                 choice = await self._choose(facts_of_dag(dag), replace(options, ack="all"))
                 kept = kept_source(dag, choice.options, self.network.key.public)
                 result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)

@@ -85,6 +85,10 @@ class ForeignDag:
                     continue
             part.below = part.below.plus(self._done[link])
 
+    def cids(self) -> set[CID]:
+        """After a walk: the blocks that it met."""
+        return {kept for kept in map(kept_cid, self._done) if kept is not None and self.source.length(kept) is not None}
+
     def _open(self, link: bytes, begins: int, sink: Sink | None) -> _Open | None:
         """Begin with a block that has not been met before; None: it is done already, for nothing lies below it."""
         kept = kept_cid(link)

@@ -202,6 +202,12 @@ class CarDag:
         """As a list of contents has it: what is stored is not the CAR file."""
         return self.car.name.removesuffix(".car") or self.car.name
 
+    def cids(self) -> set[CID]:
+        """Of its distinct blocks."""
+        walk = ForeignDag(self.car)
+        walk.run(self.root)
+        return walk.cids()
+
     def replay(self, sink: Sink) -> ImportedTree:
         """Hand every block with its position to `sink`, children first.
 

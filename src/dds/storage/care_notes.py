@@ -6,6 +6,7 @@
     manifests one row a content: the manifest that this home signed, for when no node has it any more
     privates  one row a private content: what is inside, and its salt, from which the home's identity gives its key
     guarded   one row a name that was put privately, or begun to be: it is not published unless its owner says so
+    partials  one row a content of which only a part is stored; void once it is put again
     lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
 
 Part of the catalog (storage/catalog.py), whose file it is in; releases before these tables leave them alone. Decides nothing of
@@ -32,6 +33,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS privates(cid BLOB PRIMARY KEY, salt BLOB, kind TEXT, size INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS guarded(name BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS hooked(segment BLOB PRIMARY KEY) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS partials(cid BLOB PRIMARY KEY, put_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS lacks(segment BLOB PRIMARY KEY, since_ms INT) WITHOUT ROWID",
 )
 
@@ -137,6 +139,14 @@ class CareNotes:
         row = self._run("looking up a manifest", lambda: self._db.execute(query, (cid,)).fetchone())
         return None if row is None else bytes(row[0])
 
+    def note_partial(self, cid: CID, put_ms: int | None) -> None:
+        """The put of that time stored only a part. None: the content is complete."""
+        self._run("noting a partial content", lambda: self._db.execute("REPLACE INTO partials VALUES (?, ?)", (cid, put_ms)))
+
+    def partials(self) -> set[CID]:
+        query = "SELECT cid FROM partials JOIN contents USING(cid, put_ms)"
+        return {CID(cid) for (cid,) in self._run("looking up partial contents", lambda: self._db.execute(query).fetchall())}
+
     # Private contents
 
     def note_private(self, cid: CID, note: Private) -> None:
@@ -185,5 +195,5 @@ class CareNotes:
 
     def forget(self, cid: CID) -> None:
         """Inside a transaction of the catalog's."""
-        for table in ("looks", "keeps", "manifests", "privates"):
+        for table in ("looks", "keeps", "manifests", "privates", "partials"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

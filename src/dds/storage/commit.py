@@ -20,12 +20,13 @@ from dds.storage.image import Image
 from dds.storage.index import Blob, Index
 from dds.storage.journal import Encoding, Hold, Manifest
 from dds.storage.manifest_index import Rank
+from dds.storage.manifest_order import named_segments, parse_stored
 from dds.storage.writer import Draft
 from dds.wire.api import ENCODINGS_PER_SEGMENT_MAX, MANIFESTS_PER_CONTENT_MAX
 from dds.wire.segment import FragmentRecord
 
 T = TypeVar("T")
-IsSound = Callable[[Blob], bool]  # whether a record that the index knows reads back; one that does not is written anew
+ReadBack = Callable[[Blob], bytes | None]  # a record that the index knows; None if it is damaged, and then it is written again
 INLINE_IMAGES_BYTES_MAX = 16 * MIB
 
 # Room for manifests that came without a segment, of all publishers together and of one. That of small content has some 600
@@ -100,7 +101,7 @@ class CommitPlan:
     carried: Wanted
     encoding_raw: bytes
     manifest: ManifestNote | None
-    is_sound: IsSound
+    read_back: ReadBack
 
     def prepare(self, rows: Index) -> Draft[Prepared | None]:
         """Check that every fragment is there, then say what to write: nothing at all where everything is held already.
@@ -114,12 +115,12 @@ class CommitPlan:
         if self.manifest is not None:
             is_own_word = self.owner == self.manifest.publisher
             draft.result = Prepared(
-                manifest_ops(rows, self.manifest, draft, Rank.STORED, self.is_sound, is_own_word=is_own_word)
+                manifest_ops(rows, self.manifest, draft, Rank.STORED, self.read_back, is_own_word=is_own_word)
             )
         hold = rows.hold_of(self.segment, self.segment_root, self.index)
         fresh = self.carried.fresh
         encoding = rows.encoding_of(self.segment, self.segment_root)
-        lacks_encoding = encoding is None or not self.is_sound(encoding)
+        lacks_encoding = encoding is None or self.read_back(encoding) is None
         has_news = lacks_encoding or hold is None or hold[2] is not None or fresh or rows.staged(self.upload, self.owner)
         if has_news or draft.operations:  # a hold in its record says that a manifest came with a segment
             draft.add_images(fresh)
@@ -162,40 +163,51 @@ class CommitPlan:
 
 
 def manifest_ops(
-    index: Index, manifest: ManifestNote, draft: Draft[T], rank: Rank, is_sound: IsSound, *, is_own_word: bool = False
+    index: Index, manifest: ManifestNote, draft: Draft[T], rank: Rank, read_back: ReadBack, *, is_own_word: bool = False
 ) -> bool:
     """Add what keeps a manifest, if it is to be kept; whether this very one is held afterwards.
 
     Whoever stores a segment with it, or has stored one that it names, always has a place. All others share a few places for
     each content, and nobody's manifest makes room for another's: anyone may name any content and date what he signs, and could
-    have every honest manifest of it forgotten. A later date wins over an earlier one of the same publisher, but what the
-    publisher sends himself with a segment (`is_own_word`) wins over any: his clock may have been wrong.
+    have every honest manifest of it forgotten. `is_own_word`: the publisher itself sends it, with a segment.
     """
     held = index.manifest_of(manifest.cid, manifest.publisher)
     crc = crc32(manifest.raw)
     is_same = held is not None and (held[0], held[1].crc, held[1].length) == (manifest.created_ms, crc, len(manifest.raw))
-    if not is_same and held is not None and held[0] >= manifest.created_ms and not is_own_word:
+    if not is_same and held is not None and not _replaces(index, manifest, held[0], read_back(held[1]), is_own_word):
         return False
     before = manifest_index.rank_of(index.db, manifest.cid, manifest.publisher)
     if held is None and rank == Rank.ALONE and manifest_index.strangers(index.db, manifest.cid) >= MANIFESTS_PER_CONTENT_MAX:
         return False
     if rank == Rank.OWNED:
         draft.noted |= manifest_index.raise_rank(index.db, manifest.cid, manifest.publisher, rank)
-    if not is_same or before < rank == Rank.STORED or (held is not None and not is_sound(held[1])):
+    if not is_same or before < rank == Rank.STORED or (held is not None and read_back(held[1]) is None):
         at = draft.add_blob(manifest.raw)
         op = Manifest(manifest.cid, manifest.publisher, manifest.created_ms, at, len(manifest.raw), crc)
         draft.operations.append(op)
     return True
 
 
-def draft_manifest(index: Index, manifest: ManifestNote, rank: Rank, capacity_bytes: int, is_sound: IsSound) -> Draft[bool]:
+def _replaces(index: Index, new: ManifestNote, held_ms: int, held_raw: bytes | None, is_own_word: bool) -> bool:
+    """Of one publisher's manifests the larger wins, as long as a segment that it names is held. Else the later date wins, or
+    what the publisher sends with a segment: its clock may have been wrong."""
+    offered, held = parse_stored(new.raw), parse_stored(held_raw)
+    if offered is not None and held is not None and offered.dag_bytes != held.dag_bytes:
+        is_larger = offered.dag_bytes > held.dag_bytes
+        holds = (hold for segment in named_segments(held) for hold in index.holds_of(segment))
+        if is_larger or any(released_ms is None for _, _, released_ms in holds):
+            return is_larger
+    return new.created_ms > held_ms or is_own_word
+
+
+def draft_manifest(index: Index, manifest: ManifestNote, rank: Rank, capacity_bytes: int, read_back: ReadBack) -> Draft[bool]:
     """What keeps a manifest that comes without a segment; the result says whether it is held afterwards.
 
     Raises:
         LimitError: there is no room for more of these.
     """
     draft: Draft[bool] = Draft(False)
-    draft.result = manifest_ops(index, manifest, draft, rank, is_sound)
+    draft.result = manifest_ops(index, manifest, draft, rank, read_back)
     if draft.operations and manifest_index.rank_of(index.db, manifest.cid, manifest.publisher) < Rank.STORED:
         _check_manifest_room(index, manifest, rank, capacity_bytes)
     return draft

@@ -325,7 +325,7 @@ class FragmentStore(FragmentReader):
         with disk_errors("committing a segment"), self._reserving(carried, extra):
             while True:
                 plan = CommitPlan(
-                    upload_id, owner, *key, records, self._compare(carried), encoding_raw, manifest, self._is_sound
+                    upload_id, owner, *key, records, self._compare(carried), encoding_raw, manifest, self._read_back
                 )
                 if (done := self.writer.submit(plan.prepare)) is not None:
                     break
@@ -392,7 +392,7 @@ class FragmentStore(FragmentReader):
     # Manifests
 
     def put_manifest(self, manifest: ManifestNote, rank: Rank = Rank.ALONE) -> bool:
-        """Keep a manifest durably that comes without a segment; whether it is held now. False when a newer one of the same
+        """Keep a manifest durably that comes without a segment; whether it is held now. False when a better one of the same
         publisher, or those of enough others, are.
 
         Raises:
@@ -401,7 +401,7 @@ class FragmentStore(FragmentReader):
         """
         capacity_bytes = self.config.capacity_bytes
         with disk_errors("keeping a manifest"), self._reserving([], len(manifest.raw)):
-            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self._is_sound))
+            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self._read_back))
 
     def drop_manifests(self, cid: CID, publisher: PublisherID | None = None) -> int:
         """Forget a content's manifests, of one publisher or all; returns how many."""

@@ -23,6 +23,7 @@ from dds.storage.fragment_files import FragmentFiles
 from dds.storage.image import ReadAt
 from dds.storage.index import OWN_FILE, Blob, FragmentPlace, Index, State
 from dds.storage.manifest_index import Rank, rank_of
+from dds.storage.manifest_order import covered_bytes
 from dds.storage.packs import PackLog
 
 T = TypeVar("T")
@@ -287,12 +288,11 @@ class FragmentReader:
 
         return _again_when_moved(take)
 
-    def _is_sound(self, blob: Blob) -> bool:
+    def _read_back(self, blob: Blob) -> bytes | None:
         try:
-            self._blob(blob, "a record")
+            return self._blob(blob, "a record")
         except (CorruptError, OSError):
-            return False
-        return True
+            return None
 
     def _blob(self, blob: Blob, what: str) -> bytes:
         raw = self.log.read(blob.pack, blob.length, blob.at)
@@ -315,8 +315,8 @@ class FragmentReader:
             return self._reader.db.execute(query).fetchall()
 
     def manifests(self, cid: CID, limit: int = MANIFESTS_READ_MAX, seed: bytes = b"") -> list[bytes]:
-        """Signed manifests of a content, the newest of each publisher: first those that came with a segment, in each rank the
-        newest first. Of more than `limit` in one rank, `seed` draws: at another node it is others, so that whoever has many
+        """Signed manifests of a content, one of each publisher: first those that came with a segment, in each rank the largest,
+        then the newest. Of more than `limit` in one rank, `seed` draws: at another node it is others, so that whoever has many
         keys and a date in the future cannot hide a manifest from those who ask several nodes.
 
         Raises:
@@ -327,6 +327,8 @@ class FragmentReader:
             rows = self._reader.manifests_to_read(cid, MANIFESTS_READ_MAX)
             if len(rows) > limit:
                 rows.sort(key=lambda row: (-row[1], sha256(seed + row[0])))
+            elif len(rows) > 1:
+                rows.sort(key=lambda row: (-row[1], -covered_bytes(self._read_back(row[2]) or b"")))
             return [row[2] for row in rows[:limit]]
 
         with disk_errors("reading manifests"):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dds.client.client import Client
     from dds.client.pay.home_list import ContentRow, HomeList
 
-HEALTH: Final = {"healthy": "healthy", "at-risk": "at risk", "lost": "LOST", "unknown": "?"}
+HEALTH: Final = {"healthy": "healthy", "at-risk": "at risk", "lost": "LOST", "partial": "partial", "unknown": "?"}
 
 
 def register(app: typer.Typer) -> None:

@@ -105,6 +105,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         f"segments     {len(result.segments)}, {sum(segment.stripes for segment in result.segments)} stripes",
         f"live         {live} of {fragments} places, on {result.nodes} nodes of {result.operators} operators "
         f"in {result.regions} regions",
+        *(["PARTIAL      some blocks are not stored, and cannot be read; put or import all of it"] if result.partial else []),
         f"may lose     {_losses(result.losses_survived)}",
         *([f"sealed       {result.sealed}: each holder owes a copy of its own"] if result.sealed else []),
         *([f"term         {term}"] if (term := term_text(result, wall_clock_ms())) else []),

@@ -16,10 +16,13 @@ from typing import Final
 
 from dds.client.find.holders import holders_among_known
 from dds.client.find.network import Network
-from dds.client.find.resolver import Resolver
+from dds.client.find.resolver import Found, Resolver
 from dds.client.pay.after_end import RESCUE
 from dds.client.pay.home_terms import HomeTerms, Term, contract_of, find_all, needs_by, read_books
 from dds.client.pay.renewal import RenewalResult
+from dds.client.read.completeness import by_best_manifest
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.fetcher import Fetcher
 from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
 from dds.ledger.records import CONTRACTS
 from dds.placement.roles import storage_role
@@ -52,6 +55,7 @@ class Adopted:
     manifest: Manifest
     needs: Mapping[SegmentID, Need]
     is_known: bool = False
+    is_partial: bool = False
 
 
 async def find_adopted(
@@ -85,29 +89,25 @@ async def _left_to_others(network: Network, catalog: Catalog, ledger: LedgerClie
 
 
 async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adopted:
-    """What a content needs that this home does not pay for, by the first manifest that serves.
+    """What a content needs that this home does not pay for, by the best manifest that serves.
 
     Raises:
         DDSError: nobody has it, or the index of a segment.
     """
     resolver = Resolver(network)
-    refused: DDSError | None = None
+
+    async def read(blocks: ContentBlocks) -> tuple[Found, dict[SegmentID, Need]]:
+        return blocks.found, await needs_by(network, catalog, resolver, blocks.found)
+
     try:
-        async for found in resolver.manifests(content):
-            try:
-                needs = await needs_by(network, catalog, resolver, found)
-            except DDSError as error:
-                refused = refused or error
-                continue
-            said, known = found.manifest, await asyncio.to_thread(catalog.content, content)
-            note = known or ContentNote(
-                content, cid_text(content), said.content_bytes, said.class_name, said.kind, network.now_ms(), (found.source,)
-            )
-            return Adopted(note, said, needs, known is not None)
+        (found, needs), is_partial = await by_best_manifest(resolver.manifests(content), resolver, Fetcher(network), read)
     finally:
         resolver.close()
-    assert refused is not None, "or the resolver says that nobody has one"
-    raise refused
+    said, known = found.manifest, await asyncio.to_thread(catalog.content, content)
+    note = known or ContentNote(
+        content, cid_text(content), said.content_bytes, said.class_name, said.kind, network.now_ms(), (found.source,)
+    )
+    return Adopted(note, said, needs, known is not None, is_partial)
 
 
 @dataclass(slots=True)
@@ -172,6 +172,7 @@ async def _take_over(network: Network, catalog: Catalog, adopted: Adopted, contr
     tier = TierNote(contract.k, contract.m) if note.class_name in (CUSTOM_CLASS, SMALL_CLASS) else None
     if adopted.is_known:
         tier = await asyncio.to_thread(catalog.tier, note.cid)
+    await asyncio.to_thread(catalog.care.note_partial, note.cid, note.put_ms if adopted.is_partial else None)
     await asyncio.to_thread(catalog.add_content, note, tier)
     await asyncio.to_thread(catalog.terms.set_needs, note.cid, adopted.needs)
 

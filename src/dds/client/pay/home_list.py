@@ -34,7 +34,7 @@ from dds.storage.term_notes import Need
 NODES_ASKED_AT_ONCE: Final = 64
 RISK_PART: Final = 3  # at risk: no more than m // 3 further nodes may be lost
 
-Health = Literal["healthy", "at-risk", "lost", "unknown"]
+Health = Literal["healthy", "at-risk", "lost", "partial", "unknown"]
 TermState = Literal["paid", "ended", "unknown", "none"]  # none: nobody pays on this network
 
 
@@ -129,7 +129,7 @@ def _row(
         class_name=note.class_name,
         size_bytes=inside.size_bytes,
         put_ms=note.put_ms,
-        health="unknown" if look is None else health_of(Need(0, look.k, look.n), look.live),
+        health=_health(note.cid, look, found),
         live=None if look is None else look.live,
         fragments=None if look is None else look.n,
         term=state,
@@ -149,6 +149,12 @@ def _row(
         held_until_ms=held_ms,
         private=note.cid in found.privates,
     )
+
+
+def _health(content: CID, look: Look | None, found: HomeTerms) -> Health:
+    """Enough fragments make a content healthy only if all of it can be read."""
+    health = "unknown" if look is None else health_of(Need(0, look.k, look.n), look.live)
+    return "partial" if content in found.partials and health in ("healthy", "unknown") else health
 
 
 def renew_command(name: str, content: CID) -> str:

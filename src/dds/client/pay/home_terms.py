@@ -252,6 +252,7 @@ class HomeTerms:
     looks: Mapping[CID, Look] = field(default_factory=dict)  # how each was when its holders were asked last
     keeps: Mapping[CID, Keep] = field(default_factory=dict)  # what the home's daemon renews
     privates: Mapping[CID, Private] = field(default_factory=dict)
+    partials: Collection[CID] = ()  # only a part of these is stored
 
 
 async def look_at_terms(
@@ -282,6 +283,7 @@ def noted_terms(catalog: Catalog) -> HomeTerms:
 
 def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
     found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
+    found.partials = catalog.care.partials()
     noted, kept = catalog.terms.ends(), catalog.terms.kept()
     ahead = None if found.books is None else looking_ahead(found.books)
     fresh: dict[CID, int] = {}

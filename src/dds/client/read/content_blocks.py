@@ -20,7 +20,7 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.read.read_ahead import ReadAhead
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text, matches
-from dds.primitives.errors import FormatError, IntegrityError, LongBlockError, NotEnoughFragments, NotFoundError
+from dds.primitives.errors import DDSError, FormatError, IntegrityError, LongBlockError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.tasks import gather_all
 from dds.wire.manifest import Body, Run, SegmentRow, decode_section
@@ -54,6 +54,7 @@ class ContentBlocks:
         self._rows: dict[SegmentID, SegmentRow] = {}  # of the segments that are in use
         self._replacing = asyncio.Lock()
         self._sections: dict[CID, Body] = {}
+        self._root_block: bytes | DDSError | None = None
         manifest = found.manifest
         self.root = Ref(manifest.content, 0, manifest.dag_bytes)
         self.kind = manifest.kind
@@ -83,6 +84,21 @@ class ContentBlocks:
             for at, block in zip(group, got, strict=True):
                 blocks[at] = block
         return blocks
+
+    async def root_block(self) -> bytes:
+        """Fetched once; a failure is remembered too. Raises as `fetch`."""
+        if self._root_block is None:
+            try:
+                (self._root_block,) = await self.fetch([self.root])
+            except DDSError as error:
+                self._root_block = error
+        if isinstance(self._root_block, DDSError):
+            raise self._root_block
+        return self._root_block
+
+    async def has(self, ref: Ref) -> bool:
+        """Whether a segment that the manifest names lists the block. Only indexes are fetched."""
+        return await self._place_of(ref) is not None
 
     async def bodies(self) -> AsyncIterator[Body]:
         """What the manifest says of the content's blocks, section by section."""
@@ -148,6 +164,15 @@ class ContentBlocks:
     # -- where a block is -------------------------------------------------------------------------------------------------
 
     async def _locate(self, ref: Ref) -> tuple[Segment, IndexEntry]:
+        place = await self._place_of(ref)
+        if place is None:
+            raise NotFoundError(
+                f"the manifest does not say where block {cid_text(ref.cid)} is",
+                hint="its publisher stored only a part of the content, or made the manifest wrongly",
+            )
+        return place
+
+    async def _place_of(self, ref: Ref) -> tuple[Segment, IndexEntry] | None:
         for body, run in await self._likely(ref):
             segment = await self._loaded(body.segments[run.segment])
             entry = segment.entry_of(ref.cid)
@@ -166,7 +191,7 @@ class ContentBlocks:
         at = bisect_right(body.runs, last, key=lambda run: run.position) - 1
         return [(body, body.runs[at])] if at >= 0 else []
 
-    async def _search(self, cid: CID) -> tuple[Segment, IndexEntry]:
+    async def _search(self, cid: CID) -> tuple[Segment, IndexEntry] | None:
         """Look everywhere the manifest names: indexes already loaded, then the others one by one."""
         for task in list(self._segments.values()):
             if task.done() and not _has_failed(task):
@@ -180,7 +205,7 @@ class ContentBlocks:
                 entry = segment.entry_of(cid)
                 if entry is not None:
                     return segment, entry
-        raise NotFoundError(f"the manifest does not say where block {cid_text(cid)} is", hint="its publisher made it wrongly")
+        return None
 
     # -- what is loaded once ----------------------------------------------------------------------------------------------
 

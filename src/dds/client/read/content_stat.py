@@ -77,7 +77,7 @@ async def usage_of(blocks: ContentBlocks) -> Usage:
     usage = Usage()
     async for body in blocks.bodies():
         usage.add(body)
-    (root,) = await blocks.fetch([blocks.root])
+    root = await blocks.root_block()
     usage.logical_bytes = len(root)
     if codec_of(blocks.root.cid) == DAG_PB:
         usage.logical_bytes += sum(link.tsize or 0 for link in decode_node(root).links)

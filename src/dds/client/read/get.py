@@ -14,13 +14,14 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from dds.client.find.network import Network
 from dds.client.find.patience import SILENCE_BORNE_S, Patience
 from dds.client.find.resolver import Found, Resolver
+from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import ContentStatistics, KnownIndex, Payers, Usage, no_index, usage_of
 from dds.client.read.dag_host import READ_WINDOW, drive
@@ -31,7 +32,7 @@ from dds.client.read.lone_block import as_file
 from dds.client.read.paths import check_kept, check_readable, find_path, split_path
 from dds.client.read.private import Key, plain_source
 from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard, UnsignedSizeError
-from dds.client.read.sources import MANIFESTS_TRIED_MAX, Sources
+from dds.client.read.sources import Sources
 from dds.client.read.write_behind import WriteBehind, Writer
 from dds.client.results import ContentStat, Entry, GetResult, LeftOut, Progress
 from dds.content.block import Ref
@@ -169,51 +170,36 @@ class Reading:
 
         `known` gives the indexes that need not be fetched, `payers` what a ledger has of segments.
         """
-        try:
-            return await self._first_manifest(lambda blocks: ContentStatistics(self.network, blocks, known, payers).run())
-        finally:
-            self.resolver.close()
+        stat, is_partial = await self._best_manifest(
+            lambda blocks: ContentStatistics(self.network, blocks, known, payers).run()
+        )
+        return replace(stat, partial=is_partial)
 
     async def usage(self) -> Usage:
         """Which rows of which segments the content uses."""
-        try:
-            return await self._first_manifest(usage_of)
-        finally:
-            self.resolver.close()
+        return (await self._best_manifest(usage_of))[0]
 
     async def segments(self) -> tuple[Found, list[SegmentRow]]:
-        """The first manifest whose root block can be read, and every segment that it names."""
+        """The best manifest whose root block can be read, and every segment that it names."""
 
         async def named(blocks: ContentBlocks) -> tuple[Found, list[SegmentRow]]:
-            await blocks.fetch([blocks.root])
+            await blocks.root_block()
             return blocks.found, await blocks.rows()
 
-        try:
-            return await self._first_manifest(named)
-        finally:
-            self.resolver.close()
+        return (await self._best_manifest(named))[0]
 
-    async def _first_manifest(self, use: Callable[[ContentBlocks], Awaitable[T]]) -> T:
-        """What `use` makes of the first manifest that serves for it.
+    async def _best_manifest(self, use: Callable[[ContentBlocks], Awaitable[T]]) -> tuple[T, bool]:
+        """What `use` makes of the best manifest that serves for it, and whether that one is partial.
 
         Raises:
             InputError: the ContentID has its block in itself, and nobody stores it.
         """
         if inline_block(self.content) is not None:
             raise InputError(f"{cid_text(self.content)} has all its bytes in itself: no node keeps any of it")
-        last: DDSError | None = None
-        async with contextlib.aclosing(self.resolver.manifests(self.content, self.hints)) as manifests:
-            tried = 0
-            async for found in manifests:
-                try:
-                    return await use(ContentBlocks(found, self.resolver, self.fetcher))
-                except (FormatError, NotFoundError, NotEnoughFragments) as error:
-                    last = last or error
-                tried += 1
-                if tried == MANIFESTS_TRIED_MAX:
-                    break
-        assert last is not None  # without any manifest the resolver has raised
-        raise last
+        try:
+            return await by_best_manifest(self.resolver.manifests(self.content, self.hints), self.resolver, self.fetcher, use)
+        finally:
+            self.resolver.close()
 
     # -- sources, one after the other -------------------------------------------------------------------------------------
 

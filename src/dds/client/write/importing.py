@@ -89,4 +89,4 @@ def kept_source(dag: CarDag, options: PutOptions, publisher: bytes) -> KeptSourc
     """As a put takes it. The same DAG with the same options goes on where a put of it stopped, whichever file it comes from."""
     described = repr(replace(options, archive_after_days=None)).encode()
     packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), dag.unique_bytes, dag.blocks)
-    return KeptSource(dag, dag.name, tagged_hash(b"dds/put-dag/v1", publisher, dag.content, described), packed)
+    return KeptSource(dag, dag.name, tagged_hash(b"dds/put-dag/v1", publisher, dag.content, described), packed, dag.missing > 0)

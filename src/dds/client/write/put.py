@@ -71,6 +71,7 @@ class KeptSource:
     name: str
     key: bytes
     packed_bytes: int | None = None  # in segments at most, for the quote
+    is_partial: bool = False  # some links lead to no block
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,6 +351,8 @@ class Put:
 
     def _remember(self, source: Source, manifest: Manifest) -> None:
         name = source.name if isinstance(source, Path | KeptSource) else "-"
+        if isinstance(source, KeptSource) and source.is_partial:
+            self.catalog.care.note_partial(manifest.content, manifest.created_ms)
         self.catalog.add_content(
             ContentNote(
                 cid=manifest.content,

@@ -30,6 +30,7 @@ from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.storage.commit import Committed, ManifestNote
 from dds.storage.fragment_store import FragmentStore
 from dds.storage.manifest_index import Rank
+from dds.storage.manifest_order import named_segments as named_segments
 from dds.storage.refused import RefusedList
 from dds.storage.upkeep import Upkeep
 from dds.transport.routes import Span
@@ -163,7 +164,7 @@ class NodeService:
         """Keep a manifest of content whose segments, or some of them, are held here.
 
         Returns:
-            the manifest, and False when a newer one of the same publisher, or enough of publishers who have stored nothing of
+            the manifest, and False when a better one of the same publisher, or enough of publishers who have stored nothing of
             it here, are held.
 
         Raises:
@@ -341,11 +342,6 @@ def check_read_request(request: ReadRequest) -> None:
         raise FormatError("a malformed range")
     if sum(item.length for item in request.items) > FRAME_BODY_BYTES_MAX:
         raise LimitError(f"at most {FRAME_BODY_BYTES_MAX} bytes in one request")
-
-
-def named_segments(manifest: Manifest) -> list[SegmentID]:
-    """The segments that a root section names itself, data first."""
-    return [row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments]
 
 
 def _check_paid_for(encoding: EncodingRecord, request: CommitRequest, bytes_max: int) -> None:

@@ -1,0 +1,99 @@
+"""Whether a manifest covers the whole DAG, and the choice of one that does.
+
+A manifest does not say that it is partial. The root block does: the ContentID binds the sizes in its links. Where these exceed
+what the manifest covers, or links have no sizes, the DAG is walked until a block is missing, because other software may write
+wrong sizes. Source: docs/spec/manifest.md, "Partial manifests".
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Final, TypeVar
+
+from dds.client.find.resolver import Found, Resolver
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.dag_export import Wanted, all_links
+from dds.client.read.fetcher import Fetcher
+from dds.client.read.sources import MANIFESTS_TRIED_MAX
+from dds.content.dagpb import decode_node
+from dds.content.reader import EMPTY_BLOCK
+from dds.primitives.cid import CID, DAG_PB, RAW, codec_of
+from dds.primitives.errors import DDSError, FormatError, NotEnoughFragments, NotFoundError, UnavailableError
+from dds.primitives.foreign_cid import inline_block, kept_cid
+
+T = TypeVar("T")
+
+WALKED_NODES_MAX: Final = 256  # fetched one at a time; beyond either limit the root's sizes decide
+WALKED_LINKS_MAX: Final = 65_536
+
+
+async def is_partial(blocks: ContentBlocks) -> bool:
+    """True only on evidence: False too where the root block cannot be read."""
+    is_short = False
+    try:
+        declared = _declared_bytes(blocks.root.cid, await blocks.root_block())
+        is_short = declared is not None and declared > blocks.found.manifest.dag_bytes
+        if declared == blocks.found.manifest.dag_bytes:
+            return False
+        has_gap = await _has_gap(blocks)
+    except (FormatError, UnavailableError):
+        return is_short
+    return is_short if has_gap is None else has_gap
+
+
+def _declared_bytes(cid: CID, root: bytes) -> int | None:
+    """Of the whole DAG, by its root block; None if that does not say."""
+    if codec_of(cid) != DAG_PB:
+        return len(root) if codec_of(cid) == RAW else None
+    sizes = [link.tsize for link in decode_node(root).links]
+    return None if None in sizes else len(root) + sum(size or 0 for size in sizes)
+
+
+async def _has_gap(blocks: ContentBlocks) -> bool | None:
+    """None: a limit was reached first. Leaves are looked up, not fetched."""
+    stack = list(all_links(Wanted(blocks.root.cid, blocks.root), await blocks.root_block()))[::-1]
+    seen, fetched = set[bytes](), 0
+    while stack:
+        link = stack.pop()
+        if link.cid in seen or link.ref.cid == EMPTY_BLOCK or inline_block(CID(link.cid)) is not None:
+            continue
+        seen.add(link.cid)
+        if kept_cid(link.cid) is None or not await blocks.has(link.ref):
+            return True
+        if codec_of(link.ref.cid) != RAW:
+            fetched += 1
+            stack += list(all_links(link, (await blocks.fetch([link.ref]))[0]))[::-1]
+        if fetched > WALKED_NODES_MAX or len(seen) + len(stack) > WALKED_LINKS_MAX:
+            return None
+    return False
+
+
+async def by_best_manifest(
+    manifests: AsyncGenerator[Found, None], resolver: Resolver, fetcher: Fetcher, use: Callable[[ContentBlocks], Awaitable[T]]
+) -> tuple[T, bool]:
+    """What `use` makes of the first complete manifest that serves, else of the largest partial one; and whether it is partial.
+
+    Raises:
+        DDSError: there is no manifest, or `use` failed on each.
+    """
+    first_error: DDSError | None = None
+    largest: tuple[int, T] | None = None
+    tried = 0
+    async with contextlib.aclosing(manifests):
+        async for found in manifests:
+            blocks = ContentBlocks(found, resolver, fetcher)
+            try:
+                if not await is_partial(blocks):
+                    return await use(blocks), False
+                if largest is None or found.manifest.dag_bytes > largest[0]:
+                    largest = found.manifest.dag_bytes, await use(blocks)
+            except (FormatError, NotFoundError, NotEnoughFragments) as error:
+                first_error = first_error or error
+            tried += 1
+            if tried == MANIFESTS_TRIED_MAX:
+                break
+    if largest is not None:
+        return largest[1], True
+    assert first_error is not None  # without any manifest the resolver has raised
+    raise first_error

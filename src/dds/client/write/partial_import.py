@@ -1,0 +1,90 @@
+"""Keeps a partial import from taking blocks away: a publisher has one manifest of a content, and an import replaces it.
+
+Nodes refuse a smaller manifest themselves, but older releases do not, and none can tell that a larger part lacks some blocks of
+a smaller one. Source: docs/spec/manifest.md, "Partial manifests".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+
+from dds.client.find.network import Network
+from dds.client.find.resolver import Resolver, own_manifest
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.content_stat import Usage, used_entries
+from dds.client.read.fetcher import Fetcher
+from dds.client.results import PutResult
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, UnavailableError
+from dds.storage.car_file import CarDag
+from dds.storage.catalog import Catalog, ContentNote
+from dds.wire.manifest import Manifest
+
+
+async def stored_already(network: Network, catalog: Catalog, dag: CarDag) -> PutResult | None:
+    """The import's result where this home stores these blocks and more. None: the import takes nothing away, and may go on.
+
+    Raises:
+        InputError: it would make blocks unreadable that this identity has stored.
+        UnavailableError: what was stored before cannot be read now, so that is not known.
+    """
+    note, name = await asyncio.to_thread(catalog.content, dag.content), cid_text(dag.content)
+    cids = await asyncio.to_thread(dag.cids)
+    with closing(Resolver(network)) as resolver:
+        try:
+            found = await own_manifest(network, resolver, note or ContentNote(dag.content, "", 0, "", "", 0))
+            has_more, has_all = await _compare(ContentBlocks(found, resolver, Fetcher(network)), cids)
+        except (NotFoundError, NotEnoughFragments) as error:
+            if note is None:
+                return None
+            raise UnavailableError(
+                f"this home stored {name} before, and a part must not replace it while it cannot be read: {error.message}",
+                hint=f"dds repair {name}; if it is gone for good, dds rm {name} and import again",
+            ) from error
+    if not has_more:
+        return None
+    if has_all and note is not None:
+        return _unchanged(dag, found.manifest)
+    raise InputError(
+        f"this identity has stored blocks of {name} that {dag.car.name} lacks: importing it would make them unreadable",
+        hint="import a CAR file that has those blocks too, or import this one from another home",
+    )
+
+
+async def _compare(blocks: ContentBlocks, cids: set[CID]) -> tuple[bool, bool]:
+    """Whether the manifest has blocks beside `cids`, and whether it has all of these."""
+    usage, unseen, has_more = Usage(), set(cids), False
+    async for body in blocks.bodies():
+        usage.add(body)
+    for segment_id, bits in usage.bits.items():
+        stored = {entry.cid for entry in used_entries(await blocks.load_index(usage.rows[segment_id]), bits)}
+        blocks.forget(segment_id)
+        has_more |= not stored <= cids
+        unseen -= stored
+        if has_more and not unseen:
+            break
+    return has_more, not unseen
+
+
+def _unchanged(dag: CarDag, manifest: Manifest) -> PutResult:
+    return PutResult(
+        content=manifest.content,
+        kind=manifest.kind,
+        files=dag.sums.files,
+        content_bytes=manifest.content_bytes,
+        dag_bytes=manifest.dag_bytes,
+        unique_bytes=manifest.unique_bytes,
+        stored_bytes=0,
+        encoded_bytes=0,
+        sent_bytes=0,
+        reused_bytes=manifest.unique_bytes,
+        segments=0,
+        nodes=0,
+        regions=0,
+        operators=0,
+        seconds=0.0,
+        notes=["this home already stores these blocks and more of the content: its class and term stay as they are"],
+        class_name=manifest.class_name,
+        link=cid_text(manifest.content),
+    )
