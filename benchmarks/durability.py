@@ -2,7 +2,7 @@
 
 `python -m benchmarks durability`. A life here has what protocol/durability.py leaves out: absences that end, silence that must
 last before it counts, repairs that all take the same time, operators and regions that vanish at once, and the queue that a
-vanished region leaves behind. When a segment is repaired is protocol/healing.py's word, and who holds it comes from real draws
+vanished region leaves behind. protocol/repair/policy.py says when a segment is repaired, and its holders are really drawn
 among 10,000 nodes. A subnet has one fragment of a segment: its loss is a node's.
 
 Losses are far too rare to wait for. A life is cut where the segment is whole again, for then it begins anew. Of many lives with
@@ -30,8 +30,8 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.units import GIB, MIB
 from dds.protocol.durability import YEAR_DAYS, outlook
-from dds.protocol.healing import is_worth_it, urgency
 from dds.protocol.plan import nines_of
+from dds.protocol.repair.policy import is_worth_it, urgency
 
 NODES: Final = 10_000
 PLACEMENTS: Final = 16  # drawn of each geometry; a life has one of them

@@ -28,8 +28,8 @@ from benchmarks.network import NODES, Bench, random_file, running_devnet
 from benchmarks.rows import Row, print_rows
 from dds.client.client import Client, open_client
 from dds.client.find.network import Network
-from dds.client.mend.contents import Repair
-from dds.client.mend.segment_mend import mend
+from dds.client.repair.contents import Repair
+from dds.client.repair.segment import repair_segment
 from dds.client.results import Progress, PutOptions
 from dds.node.reads.repairs import BUSY_BYTES_PER_S
 from dds.primitives.amounts import parse_size
@@ -90,7 +90,7 @@ async def _one_lost(bench: Bench, contents: Sequence[CID]) -> list[Row]:
             idle = (bench.cpu_s() - idle_cpu) / (time.perf_counter() - began)
             for segment in (each.segment for each in found if each.health != "whole"):
                 cpu_s, began = bench.cpu_s(), time.perf_counter()
-                done = await mend(client.network, None, segment)
+                done = await repair_segment(client.network, None, segment)
                 seconds = time.perf_counter() - began
                 assert done.is_whole, done.problem
                 ours_s += bench.cpu_s() - cpu_s - idle * seconds

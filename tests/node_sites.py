@@ -17,8 +17,8 @@ from pathlib import Path
 import msgspec
 
 from dds.client.find.network import Network
-from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import ContractDesk
+from dds.client.repair.segment import repair_for_put
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Put, Source
 from dds.node.keep.admission import Admission
@@ -159,7 +159,7 @@ async def put(
         room = inline_bytes or INLINE_BODY_BYTES_MAX
         spool = directory / "spool"
         one = Put(network, catalog, spool, options, lambda progress: None, desk=desk, inline_body_bytes_max=room, serve=False)
-        one.mend = mend_for_put
+        one.mend = repair_for_put
         return await one.run(source)
 
 

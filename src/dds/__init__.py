@@ -7,10 +7,13 @@ What the names below stand for is imported when it is first asked for: `import d
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 
 TYPE_CHECKING = False  # true for whoever checks types; `typing` alone would take longer than all the rest
 if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+
     from dds.api.client import Client as Client
     from dds.api.sync import SyncClient as SyncClient
     from dds.primitives.errors import DDSError as DDSError
@@ -29,3 +32,17 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+class _MovedModules:
+    """The last finder that Python asks: it knows the old names of modules that have moved (moved.py)."""
+
+    @staticmethod
+    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if not name.startswith("dds.") or name == "dds.moved":
+            return None
+        spec: ModuleSpec | None = import_module("dds.moved").spec_of(name)
+        return spec
+
+
+sys.meta_path.append(_MovedModules())

@@ -56,7 +56,7 @@ def serve(requests: socket.socket) -> int:
     """Divide for every request, and tell its sender how the child ended."""
     from dds.apps.cli import main, warm
 
-    for name in ("dds.devnet.devnet", "dds.client.mend.contents", "dds.client.move.tiering"):
+    for name in ("dds.devnet.devnet", "dds.client.repair.contents", "dds.client.move.tiering"):
         import_module(name)
     warm.load([*main.COMMANDS, *main.GROUPS])
     with selectors.DefaultSelector() as selector:

@@ -33,5 +33,6 @@ def test_rows_are_those_that_were_told_last(steps, lost):
     assert list(neighbours.rows()) == [known[segment] for segment in sorted(known)]
     assert all(neighbours.get(segment) == known.get(segment) for segment in IDS)
     assert neighbours.among(lost) == {number for row in known.values() for number in row.holders} & lost
+    assert neighbours.nodes() == {number for row in known.values() for number in row.named}
     harmed = {segment for segment, row in known.items() if {*lost, NOBODY} & set(row.holders)}
     assert {row.segment_id for row in neighbours.lacking(lost)} == harmed

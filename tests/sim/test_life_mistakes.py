@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from dds.ledger.records import Course, Holding, NodeStatus
 from dds.ledger.rules.standing import standing_of
 from dds.placement.draw import Rules
-from dds.protocol.healing import Levels, Urgency
 from dds.protocol.letting_go import Fate
+from dds.protocol.repair.policy import Levels, Urgency
 from dds.sim.life.life import play
 
 SEEDS_MAX: Final = 10
@@ -48,6 +48,8 @@ def is_away_at_once(state: Any, number: int) -> bool:
 
 def tries_at_once(queue: Any, segment_id: Any, problem: str, now_ms: int) -> None:
     queue._taken.discard(segment_id)
+    if segment_id in queue.entries:
+        queue._file(queue.entries[segment_id])
 
 
 def all_end_with_one(right: Any) -> Any:
@@ -117,7 +119,7 @@ MISTAKES: Final = (
     Mistake(
         "a repair that failed is tried again at once",
         "times within a day",
-        {"dds.protocol.repair_queue.RepairQueue.failed": always(tries_at_once)},
+        {"dds.protocol.repair.queue.RepairQueue.failed": always(tries_at_once)},
     ),
     Mistake(
         "nodes that are silent for some hours are written off",
@@ -146,7 +148,7 @@ MISTAKES: Final = (
     Mistake(
         "a repair waits until nothing more may be lost",
         "",
-        {"dds.protocol.healing.levels": always(lambda k, m: Levels(k, k, k))},
+        {"dds.protocol.repair.policy.levels": always(lambda k, m: Levels(k, k, k))},
     ),
     Mistake(
         "all that lacks something is moved while a region is silent",
@@ -160,7 +162,7 @@ MISTAKES: Final = (
     Mistake(
         "data is moved for a single missing fragment",
         "moves data for 1 missing",
-        {"dds.protocol.healing.levels": always(lambda k, m: Levels(k + m - 1, k + 2, k + 1))},
+        {"dds.protocol.repair.policy.levels": always(lambda k, m: Levels(k + m - 1, k + 2, k + 1))},
     ),
     Mistake(
         "readers take bytes as they come",

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from dds.primitives.ids import SegmentID, id_text
-from dds.protocol.healing import Urgency
-from dds.protocol.repair_queue import RepairQueue
+from dds.protocol.repair.policy import Urgency
+from dds.protocol.repair.queue import RepairQueue
 from dds.storage.repair_notes import ROWS_MAX, Outcome, RepairBook, load_repair_notes
 from tests.ledger_desk import LedgerDesk, ledger_desk
 

@@ -220,6 +220,8 @@ def test_a_production_devnet_scales_only_the_clock(devnet: Devnet) -> None:
         ("ledger", "epoch_ms"): 2_000,
         ("node", "trash_window_s"): 168 * 2,  # a week of epochs
         ("node", "edge_ttl_s"): 168 * 2,
+        ("node", "scrub_period_s"): 720 * 2,
+        ("node", "scrub_round_s"): 6 * 2,
     }
 
 

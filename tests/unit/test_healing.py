@@ -2,14 +2,14 @@
 
 import pytest
 
-from dds.client.mend.explaining import _why
-from dds.client.mend.segment_mend import Mended
+from dds.client.repair.explain import _why
+from dds.client.repair.segment import SegmentReport
 from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.healing import Levels, Urgency, is_worth_it, levels, live_count, risk, urgency
-from dds.protocol.lacking import Member, judge
 from dds.protocol.neighbours import NOBODY, Neighbours, Row
-from dds.protocol.repair_queue import RETRY_MS_MAX, RETRY_MS_MIN, RepairQueue
+from dds.protocol.repair.health import Member, judge
+from dds.protocol.repair.policy import Levels, Urgency, is_worth_it, levels, live_count, risk, urgency
+from dds.protocol.repair.queue import RETRY_MS_MAX, RETRY_MS_MIN, RepairQueue
 
 HOUR_MS = 3_600_000
 
@@ -118,7 +118,7 @@ def test_a_hopeless_segment_takes_nobodys_time_and_returns_with_its_holders():
 
 
 def test_a_queue_that_is_full_keeps_the_most_endangered(monkeypatch):
-    monkeypatch.setattr("dds.protocol.repair_queue.ENTRIES_MAX", 3)
+    monkeypatch.setattr("dds.protocol.repair.queue.ENTRIES_MAX", 3)
     queue = RepairQueue()
     for name, how in [(b"a", Urgency.DUE), (b"b", Urgency.AT_ONCE), (b"c", Urgency.URGENT), (b"d", Urgency.URGENT)]:
         seen(queue, name, how)
@@ -139,8 +139,8 @@ def members_of(*labels: tuple[str, bool]) -> dict[int, Member]:
 def test_holders_that_answer_and_miss_their_audits_are_named_as_the_reason_for_waiting():
     row = Row(SegmentID(b"s" * 32), 2, (0, 1, 2, 3))
     lack = judge(row, members_of(("anna", True), ("bert", True), ("carl", True), ("dora", False)), 0, TURN)
-    found = Mended(row.segment_id, Urgency.AT_ONCE, k=2, width=4, loss_tolerance=2, share_bytes=1, before=3, there=3)
-    assert _why(found, lack, eager=True).startswith("only 1 of its holders pass their audits")
+    found = SegmentReport(row.segment_id, Urgency.AT_ONCE, k=2, width=4, loss_tolerance=2, share_bytes=1, before=3, there=3)
+    assert _why(found, lack).startswith("only 1 of its holders pass their audits")
 
 
 def test_nobody_whose_operator_lost_a_fragment_has_a_turn():

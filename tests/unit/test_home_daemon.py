@@ -16,10 +16,10 @@ from dds.client.find.network import open_network
 from dds.client.pay.care import troubles
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, contract_id
-from dds.node.home.mending import Mending
 from dds.node.home.renewing import Renewing
 from dds.node.home.session import HomeSession
 from dds.node.home.watching import Watching
+from dds.node.repair.home import HomeRepair
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.money import TOKEN
@@ -227,7 +227,7 @@ async def test_what_lost_fragments_is_repaired_once_that_is_no_mere_silence(tmp_
             """Fragments at nodes that run."""
             return sum(bool(node.store.segments_after(b"", 1)) for node in nodes if node not in gone)
 
-        async def look(session: HomeSession, mending: Mending) -> int:
+        async def look(session: HomeSession, mending: HomeRepair) -> int:
             """The next look, 6 hours later, and what the daemon does then."""
             now[0] += 8 * EPOCH_MS
             assert await Watching(session, OWN, mending).rounds.look(now[0])
@@ -237,7 +237,7 @@ async def test_what_lost_fragments_is_repaired_once_that_is_no_mere_silence(tmp_
         gone = holders[:1]
         await gone[0].stop()
         session = HomeSession(home, config, Bandwidth(), DHTNode(NETWORK))
-        mending = Mending(session)
+        mending = HomeRepair(session)
         assert [await look(session, mending), await look(session, mending)] == [5, 6]
         gone = holders[:3]
         for node in gone[1:]:

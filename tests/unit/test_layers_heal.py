@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from dds.client.find.network import Network
-from dds.client.mend.contents import Repair
 from dds.client.pay.contract_desk import open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import accept
+from dds.client.repair.contents import Repair
 from dds.client.results import PutOptions
 from dds.client.write import dedup
 from dds.client.write.put import KeptPack, KeptSource, Put

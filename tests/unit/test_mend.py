@@ -11,13 +11,13 @@ import pytest
 
 from dds.client.find.network import Network
 from dds.client.find.segments import open_segment
-from dds.client.mend.new_share import NewShare
-from dds.client.mend.segment_mend import mend
 from dds.client.read.get import Reading
+from dds.client.repair.new_share import NewShare
+from dds.client.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
-from dds.protocol.healing import Urgency
+from dds.protocol.repair.policy import Urgency
 from dds.transport.routes import Request, Response
 from dds.wire.segment import EncodingRecord, FragmentRecord
 from tests.discovery_samples import NETWORK
@@ -73,7 +73,7 @@ async def test_what_is_missing_is_rebuilt_from_k_fragments_and_nothing_else_move
         async with reader(left) as other:
             before = other.client.total()
             (manifest,) = left[0].store.manifests(content)
-            result = await mend(other, None, segment, manifest=manifest)
+            result = await repair_segment(other, None, segment, manifest=manifest)
             record = record_of(left, segment)
             assert (result.before, result.there, result.width) == (3, 6, 6) and result.is_whole and not result.problem
             assert result.read_bytes == sum(shape.k * shape.slot_bytes for shape in record.stripes)
@@ -82,7 +82,7 @@ async def test_what_is_missing_is_rebuilt_from_k_fragments_and_nothing_else_move
             moved = other.client.total()
             assert moved.received_bytes - before.received_bytes < result.read_bytes + 200_000
             assert {index: len(found) for index, found in holders(left, segment).items()} == dict.fromkeys(range(6), 1)
-            again = await mend(other, None, segment, [node for node in result.holders if node is not None])
+            again = await repair_segment(other, None, segment, [node for node in result.holders if node is not None])
             assert (again.urgency, again.read_bytes, again.written_bytes) == (Urgency.WHOLE, 0, 0)
             survivors = await lose(left, segment, 1, 2, 3)  # all that held it at first are gone
             async with reader(survivors) as last:
@@ -99,7 +99,7 @@ async def test_who_sends_wrong_bytes_counts_as_one_that_has_nothing(tmp_path: Pa
         (liar,) = holders(left, segment)[0]
         liar.lies["GET", "/v1/fragments/{root}"] = altered
         async with reader(left) as other:
-            result = await mend(other, None, segment)
+            result = await repair_segment(other, None, segment)
             assert other.ranking.is_liar(liar.node_id)
         assert result.is_whole and set(result.made) == {0, 5} and liar.node_id not in result.made.values()
         honest = [node for node in left if node is not liar]
@@ -120,8 +120,8 @@ async def test_a_repair_that_was_cut_off_goes_on_with_what_its_nodes_had_staged(
             with monkeypatch.context() as cut:
                 cut.setattr(NewShare, "commit", killed)
                 with pytest.raises(asyncio.CancelledError):
-                    await mend(other, None, segment)
-            result = await mend(other, None, segment)
+                    await repair_segment(other, None, segment)
+            result = await repair_segment(other, None, segment)
         assert result.is_whole and (result.read_bytes, result.written_bytes) == (0, 0)
         assert {index: len(found) for index, found in holders(left, segment).items()} == dict.fromkeys(range(6), 1)
 
@@ -132,12 +132,12 @@ async def test_too_few_fragments_are_hopeless_until_a_holder_returns(tmp_path: P
         found = holders(nodes, segment)
         left = await lose(nodes, segment, 0, 1, 2, 3)
         async with reader(left) as other:
-            result = await mend(other, None, segment)
+            result = await repair_segment(other, None, segment)
             assert result.is_hopeless and result.problem == "3 fragments are needed and 2 answer" and not result.read_bytes
         (back,) = found[3]
         await back.start(nodes)
         async with reader([*left, back]) as other:
-            result = await mend(other, None, segment)
+            result = await repair_segment(other, None, segment)
             assert result.is_whole and set(result.made) == {0, 1, 2}
 
 
@@ -153,7 +153,7 @@ async def test_new_holders_that_refuse_are_replaced_and_too_few_nodes_take_what_
         for node in others[:3]:
             node.lies["PUT", "/v1/uploads/{upload}/{root}"] = full
         async with reader(left) as network_now:
-            result = await mend(network_now, None, segment)
+            result = await repair_segment(network_now, None, segment)
         assert result.there == 5 and list(result.made.values()) == [others[3].node_id]
         assert result.problem
 
@@ -169,7 +169,7 @@ async def test_a_lost_fragment_that_somebody_else_has_is_copied_and_not_computed
 
         left = await lose(nodes, segment, 3)
         async with reader(left) as other:
-            result = await mend(other, None, segment, at_hand=at_hand)
+            result = await repair_segment(other, None, segment, at_hand=at_hand)
         record = record_of(left, segment)
         assert result.is_whole and result.read_bytes == sum((K - 1) * shape.slot_bytes for shape in record.stripes)
 
@@ -179,7 +179,7 @@ async def test_small_content_of_whole_copies_is_copied_once_for_each_missing_one
         content, segment = await stored(network, nodes, tmp_path, 500)
         left = await lose(nodes, segment, 0, 2)
         async with reader(left) as other:
-            result = await mend(other, None, segment)
+            result = await repair_segment(other, None, segment)
             size = record_of(left, segment).stripes[0].slot_bytes
             assert result.is_whole and (result.read_bytes, result.written_bytes) == (size, 2 * size)
             assert await read(other, content, tmp_path / "out") == (tmp_path / "file").read_bytes()

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.mend.explaining import explain
-from dds.client.mend.segment_mend import mend
+from dds.client.repair.explain import explain
+from dds.client.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.ledger.records import SEGMENTS, Holding, receipt_contract
 from dds.primitives.cid import CID
@@ -51,13 +51,13 @@ async def test_who_is_away_for_long_is_replaced_by_whom_the_ledger_draws(tmp_pat
         content, segment = await stored(paid)
         left = await lose(paid.nodes, segment, 1, 3)
         gone = [node for node in paid.nodes if node not in left]
-        early = await mend(paid.network, paid.ledger, segment)
+        early = await repair_segment(paid.network, paid.ledger, segment)
         assert (early.there, early.made) == (2, {}) and "still counts on 2" in early.problem
         told = await explain(paid.network, paid.ledger, segment)
         assert all(f"{id_text(node.node_id)[:8]} does not answer" in told.why for node in gone)
         await paid.pass_epochs(AWAY + 2, without=gone)
         made, written = {}, 0
-        while not (result := await mend(paid.network, paid.ledger, segment)).is_whole or result.made:
+        while not (result := await repair_segment(paid.network, paid.ledger, segment)).is_whole or result.made:
             made |= result.made
             written += result.written_bytes
             assert result.read_bytes == 2 * result.written_bytes // len(result.made) if result.made else not result.read_bytes
@@ -75,14 +75,14 @@ async def test_who_was_away_and_is_back_with_his_share_keeps_his_place(tmp_path:
         (node,) = await without(paid, segment, 1)
         await node.start(paid.nodes)
         async with reader(paid.nodes, CREATOR) as network:
-            result = await mend(network, paid.ledger, segment)
+            result = await repair_segment(network, paid.ledger, segment)
             assert result.is_whole and not result.made and not paid.segment(segment).redraws
 
             async def has_no_leaf(_: Request) -> Response:
                 raise NotFoundError("not here")
 
             node.lies["POST", "/v1/leaves"] = has_no_leaf
-            await mend(network, paid.ledger, segment)
+            await repair_segment(network, paid.ledger, segment)
             assert paid.segment(segment).redraws == 1
 
 
@@ -106,9 +106,9 @@ async def test_receipts_that_a_kill_kept_from_the_ledger_are_given_again_and_no_
             while not was_killed:
                 await paid.pass_epochs(1, without=gone)  # the ledger may have drawn one that is away
                 with suppress(UnavailableError):
-                    await mend(paid.network, paid.ledger, segment)
+                    await repair_segment(paid.network, paid.ledger, segment)
         assert paid.segment(segment).assignments[2].state == Holding.PENDING
-        result = await mend(paid.network, paid.ledger, segment)
+        result = await repair_segment(paid.network, paid.ledger, segment)
         assert result.is_whole and set(result.made) == {2}
         assert (result.read_bytes, result.written_bytes) == (0, 0)
 
@@ -120,7 +120,7 @@ async def test_a_holder_that_lost_its_share_gets_it_back(tmp_path: Path) -> None
         (hold,) = node.store.holds([segment])
         assert node.store.release(segment, hold.place, hold.root)
         async with reader(paid.nodes, OPERATOR) as other:  # anybody brings it
-            result = await mend(other, paid.ledger, segment)
+            result = await repair_segment(other, paid.ledger, segment)
         assert result.is_whole and result.made == {1: node.node_id}
         assert node.store.holding([segment]) == [[1]]
 
@@ -131,7 +131,7 @@ async def test_whoever_has_no_account_is_told_so(tmp_path: Path) -> None:
         await without(paid, segment, 0)
         async with reader(paid.nodes, STRANGER) as other:
             with pytest.raises(UnavailableError, match="no account"):
-                await mend(other, paid.ledger, segment)
+                await repair_segment(other, paid.ledger, segment)
 
 
 async def test_a_repairs_ticket_opens_one_door_for_one_share(tmp_path: Path) -> None:

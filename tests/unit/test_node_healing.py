@@ -12,17 +12,18 @@ from typing import Any
 
 import pytest
 
+from dds.client.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import SEGMENTS, Holding
-from dds.node.heal.own_client import HealParts
-from dds.node.heal.part import Healing
 from dds.node.keep.let_go import LAST_ID
 from dds.node.node import open_node
+from dds.node.repair.own_client import RepairContext
+from dds.node.repair.service import NodeRepair
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.healing import Urgency
+from dds.protocol.repair.policy import Urgency
 from dds.runtime.ledger_client import TxDone, open_ledger
 from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.metrics import Registry
@@ -50,15 +51,20 @@ async def stored(paid: PaidNetwork, size: int = 300_000) -> tuple[CID, SegmentID
     return content, segment
 
 
+def notes_of(paid: PaidNetwork, site: Site) -> Path:
+    (paid.directory / f"repair-{site.number}").mkdir(exist_ok=True)
+    return paid.directory / f"repair-{site.number}" / "repairs"
+
+
 @asynccontextmanager
-async def healing(paid: PaidNetwork, sites: Sequence[Site]) -> AsyncIterator[dict[Site, Healing]]:
+async def healing(paid: PaidNetwork, sites: Sequence[Site]) -> AsyncIterator[dict[Site, NodeRepair]]:
     """The repairing part of each of these nodes."""
     address = paid.desk.home.client_config().ledger
     async with AsyncExitStack() as stack:
         pool, found = stack.enter_context(ThreadPoolExecutor(1)), {}
         for site in sites:
             ledger = await stack.enter_async_context(open_ledger(address, network=NETWORK, key=site.key))
-            parts = HealParts(
+            parts = RepairContext(
                 config=NodeConfig(f"node-{site.number}", NETWORK),
                 key=site.key,
                 store=site.store,
@@ -68,14 +74,14 @@ async def healing(paid: PaidNetwork, sites: Sequence[Site]) -> AsyncIterator[dic
                 dht=None,
                 distance=None,
                 peers=lambda: [node.record() for node in paid.nodes],
-                repairs_file=paid.directory / f"repairs-{site.number}",
+                repairs_file=notes_of(paid, site),
             )
-            found[site] = Healing(parts, ledger)
+            found[site] = NodeRepair(parts, ledger)
             stack.push_async_callback(found[site].stop)
         yield found
 
 
-async def look(paid: PaidNetwork, parts: dict[Site, Healing]) -> list[Site]:
+async def look(paid: PaidNetwork, parts: dict[Site, NodeRepair]) -> list[Site]:
     """An epoch's look of each; whose turn it is."""
     epoch = paid.desk.replica.params.epoch_of(paid.desk.now_ms[0])
     for site, part in parts.items():
@@ -87,7 +93,7 @@ async def look(paid: PaidNetwork, parts: dict[Site, Healing]) -> list[Site]:
     return [site for site, part in parts.items() if part.queue.next_ms() is not None]
 
 
-async def mended(paid: PaidNetwork, parts: dict[Site, Healing], gone: Sequence[Site]) -> int:
+async def mended(paid: PaidNetwork, parts: dict[Site, NodeRepair], gone: Sequence[Site]) -> int:
     """Until nobody has anything to do; in how many epochs somebody had. The ledger may draw one that is away, too."""
     rounds = 0
     while at_work := await look(paid, parts):
@@ -118,7 +124,7 @@ async def test_one_of_the_holders_repairs_what_others_have_lost(tmp_path: Path) 
                 assert result is not None and result.read_bytes <= result.share_bytes  # the other of two is at hand
                 await part.hand_on_supplied()  # a next loss may come before the next epoch does
                 assert set(result.made.values()) <= {site.node_id for site in holders_of(paid.nodes, content)}
-                notes = load_repair_notes(tmp_path / f"repairs-{at_work[0].number}")
+                notes = load_repair_notes(notes_of(paid, at_work[0]))
                 assert notes is not None and notes.outcomes[0].segment_id == segment
                 await paid.pass_epochs(EXPIRES, without=gone)  # the ledger may have drawn one that is away, too
             assert rounds
@@ -135,17 +141,36 @@ async def test_under_a_slow_ledger_a_node_learns_who_is_gone_and_looks_once_a_tu
         async with healing(paid, left) as parts:
             assert not await look(paid, parts)
             await paid.pass_epochs(AWAY + 2, without=[away])
-            late = parts[left[0]].absence
+            late, absences = parts[left[0]].absence, parts[left[0]].absences
             for _ in range(AWAY):
-                assert not await late.look()
+                await late.look({0, 1, 2, 3})
+                assert not absences.gone
                 await late.hear(late.heard_epoch + 1)  # long over
-            assert await late.look() == {away.number}
+            await late.look({0, 1, 2, 3})
+            assert absences.gone.keys() == {away.number}
 
             (site,) = await look(paid, parts)
             found = await parts[site].repair(parts[site].queue.take(paid.desk.now_ms[0]))
             assert found.is_whole and not found.made and not await look(paid, parts)
-            await paid.pass_epochs(late.params.repair_turn_epochs * len(left), without=[away])
+            await paid.pass_epochs(absences.params.repair_turn_epochs * len(left), without=[away])
             assert await look(paid, parts) == [site]
+
+
+async def test_a_restarted_node_knows_at_once_what_it_is_to_repair_and_skips_what_another_has_repaired(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 5, down_epochs=AWAY) as paid:
+        _, segment = await stored(paid)
+        async with healing(paid, paid.nodes) as parts:
+            await look(paid, parts)
+        left = await lose(paid.nodes, segment, 1)
+        await paid.pass_epochs(AWAY + 2, without=[node for node in paid.nodes if node not in left])
+        async with healing(paid, left) as parts:  # they have heard neither their segments' entries nor any votes
+            for part in parts.values():
+                await part.look(paid.desk.replica.params.epoch_of(paid.desk.now_ms[0]), paid.desk.now_ms[0])
+            (part,) = (part for part in parts.values() if part.queue.entries)
+            assert (await repair_segment(paid.network, paid.ledger, segment)).made
+            assert await part.repair(part.queue.take(paid.desk.now_ms[0])) is None and not part.queue.entries
+            await part.holders.flush()
+            assert part.neighbours.get(segment).holders == tuple(each.node for each in paid.segment(segment).assignments)
 
 
 async def test_two_that_repair_the_same_at_once_harm_nothing(tmp_path: Path) -> None:
@@ -302,7 +327,7 @@ async def test_a_running_node_does_all_that_by_itself(tmp_path: Path, monkeypatc
         create_key(files.key_file, first.key.seed)
         config = NodeConfig("daemon", NETWORK, region="region-9", ledger=paid.desk.home.client_config().ledger)
         async with open_node(config, files) as node:
-            (part,) = (each for each in node._parts if isinstance(each, Healing))
+            (part,) = (each for each in node._parts if isinstance(each, NodeRepair))
             for site in paid.nodes:
                 if site not in (first, second):
                     node.peers.offer(site.record(), site.node_id)

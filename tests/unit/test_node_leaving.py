@@ -15,13 +15,13 @@ import pytest
 
 from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import NODES, Holding, Node, NodeStatus, number_key
-from dds.node.heal import own_losses
-from dds.node.heal.handing_over import TOO_FEW
-from dds.node.heal.leaving_free import LeavingFree
-from dds.node.heal.leaving_ledger import LeavingLedger
-from dds.node.heal.own_client import HealParts, OwnClient
-from dds.node.heal.own_losses import OwnLosses, is_sure
-from dds.node.heal.refusing import Refusing
+from dds.node.denylist import Denylist
+from dds.node.exit.handover import TOO_FEW
+from dds.node.exit.paid import PaidExit
+from dds.node.exit.unpaid import UnpaidExit
+from dds.node.repair import own_losses
+from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.node.repair.own_losses import OwnLosses, is_sure
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
@@ -50,7 +50,7 @@ class Parts:
 
     site: Site
     root: Path
-    heal: HealParts
+    heal: RepairContext
     client: OwnClient
 
     @property
@@ -63,7 +63,7 @@ async def parts_of(site: Site, nodes: list[Site], directory: Path) -> AsyncItera
     root = directory / f"daemon-{site.number}"
     root.mkdir(exist_ok=True)
     with ThreadPoolExecutor(1) as pool:
-        heal = HealParts(
+        heal = RepairContext(
             config=NodeConfig(f"node-{site.number}", NETWORK),
             key=site.key,
             store=site.store,
@@ -108,7 +108,7 @@ async def test_a_node_hands_all_over_and_may_stay_after_all(tmp_path: Path) -> N
         site = first_holder(paid, segment)
         before = on_ledger(paid, site)
         async with paid_parts(paid, site) as (parts, ledger):
-            leaving = LeavingLedger(parts.files, parts.heal, parts.client, ledger)
+            leaving = PaidExit(parts.files, parts.heal, parts.client, ledger)
             parts.files.wish()
             await leaving.go_on()
             node, notes = on_ledger(paid, site), parts.files.notes()
@@ -129,7 +129,7 @@ async def test_a_retired_node_hands_over_by_itself(tmp_path: Path) -> None:
     async with paid_network(tmp_path, 8) as paid:
         site = first_holder(paid, (await stored(paid))[1])
         async with paid_parts(paid, site) as (parts, ledger):
-            leaving = LeavingLedger(parts.files, parts.heal, parts.client, ledger)
+            leaving = PaidExit(parts.files, parts.heal, parts.client, ledger)
             await leaving.wish_if_retired()
             assert not parts.files.is_wished()
             await ledger.submit(site.key, RetireNode(site.number))
@@ -147,7 +147,7 @@ async def test_an_operator_leaves_in_the_middle_of_an_outage(tmp_path: Path) -> 
             await each.stop()
         async with paid_parts(paid, site) as (parts, ledger):
             parts.files.wish()
-            leaving = LeavingLedger(parts.files, parts.heal, parts.client, ledger)
+            leaving = PaidExit(parts.files, parts.heal, parts.client, ledger)
             for _ in range(3):
                 await leaving.go_on()
                 await paid.pass_epochs(1, without=off)
@@ -184,7 +184,7 @@ async def test_a_leaving_node_that_is_killed_in_any_phase_goes_on(
                     case "commit":
                         cut.setattr(ShareUpload, "commit", die)
                 with pytest.raises(Killed):
-                    await LeavingLedger(parts.files, parts.heal, parts.client, ledger).go_on()
+                    await PaidExit(parts.files, parts.heal, parts.client, ledger).go_on()
         drawn = paid.segment(segment).successors
         async with paid_parts(paid, site) as (parts, ledger):  # started anew
             network, sent = await parts.client.network(), []
@@ -195,7 +195,7 @@ async def test_a_leaving_node_that_is_killed_in_any_phase_goes_on(
                 return await put(node, path, data, **named)
 
             monkeypatch.setattr(network.client, "put", counted)
-            await LeavingLedger(parts.files, parts.heal, parts.client, ledger).go_on()
+            await PaidExit(parts.files, parts.heal, parts.client, ledger).go_on()
         entry = paid.segment(segment)
         assert on_ledger(paid, site).assignments == 0 and not entry.successors
         assert not drawn or entry.assignments[0].node == drawn[0].taker.node
@@ -228,7 +228,7 @@ async def test_a_share_that_has_just_come_is_handed_over_too(tmp_path: Path) -> 
         _, first = await stored(paid)
         site = first_holder(paid, first)
         async with paid_parts(paid, site) as (parts, ledger):
-            leaving = LeavingLedger(parts.files, parts.heal, parts.client, ledger)
+            leaving = PaidExit(parts.files, parts.heal, parts.client, ledger)
             parts.files.wish()
             await leaving.go_on()
             parts.files.cancel()
@@ -252,7 +252,7 @@ async def test_what_nobody_can_take_now_is_told_and_stays(tmp_path: Path) -> Non
         site = first_holder(paid, segment)
         async with paid_parts(paid, site) as (parts, ledger):
             parts.files.wish()
-            await LeavingLedger(parts.files, parts.heal, parts.client, ledger).go_on()
+            await PaidExit(parts.files, parts.heal, parts.client, ledger).go_on()
             notes = parts.files.notes()
             assert notes is not None and notes.waiting == {TOO_FEW: 1} and (notes.left, notes.empty_epoch) == (1, -1)
         assert on_ledger(paid, site).assignments == 1
@@ -265,7 +265,7 @@ async def test_a_refused_content_goes_to_others_and_the_rest_stays(tmp_path: Pat
         async with paid_parts(paid, site) as (parts, ledger):
             refused = RefusedList(parts.root)
             refused.add([cid_text(content)])
-            assert await Refusing(refused, parts.heal, parts.client, ledger).give_away()
+            assert await Denylist(refused, parts.heal, parts.client, ledger).give_away()
             assert refused.segments() == {segment}
         assert on_ledger(paid, site).assignments == 1
         assert site.number not in [each.node for each in paid.segment(segment).assignments]
@@ -421,7 +421,7 @@ async def test_where_nobody_pays_shares_are_copied_once(tmp_path: Path) -> None:
         async with parts_of(site, nodes, tmp_path) as parts:
             parts.files.wish()
             for handed in (1, 1):  # the second time another node has it
-                leaving = LeavingFree(parts.files, parts.heal, parts.client)
+                leaving = UnpaidExit(parts.files, parts.heal, parts.client)
                 await leaving.go_on()
                 notes = parts.files.notes()
                 assert notes is not None and (notes.handed, notes.left, notes.empty_epoch) == (handed, 0, 0)

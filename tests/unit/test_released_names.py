@@ -1,5 +1,6 @@
 """What programs and service files of users name goes on working, wherever the code lives now."""
 
+import importlib
 import subprocess
 import sys
 
@@ -7,6 +8,7 @@ import pytest
 
 import dds.client.client
 import dds.client.results
+import dds.moved
 import dds.runtime.client
 import dds.runtime.results
 from tests.patience import HANG_S
@@ -16,6 +18,22 @@ def test_the_client_and_its_results_are_imported_from_where_they_were() -> None:
     assert dds.runtime.client.open_client is dds.client.client.open_client
     assert dds.runtime.client.Client is dds.client.client.Client
     assert dds.runtime.results.PutOptions is dds.client.results.PutOptions
+
+
+def test_modules_that_have_moved_are_imported_by_their_old_names() -> None:
+    for old, new in dds.moved.MODULES.items():
+        before, now = importlib.import_module(old), importlib.import_module(new)
+        renamed = dds.moved.NAMES.get(old, {})
+        assert all(getattr(before, was) is getattr(now, name) for was, name in renamed.items())
+    from dds.client.mend.results import RepairResult
+    from dds.client.mend.segment_mend import mend
+
+    from dds.protocol import healing
+
+    assert RepairResult.__module__ == "dds.client.repair.results" and mend.__name__ == "repair_segment"
+    assert healing.levels(10, 6).due == 14
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module("dds.client.mend.nothing")
 
 
 @pytest.mark.parametrize("daemon", ["dds.runtime.daemon", "dds.runtime.ledger_daemon"])

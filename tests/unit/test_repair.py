@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from dds.client.find.network import Network
-from dds.client.mend.contents import Repair
-from dds.client.mend.results import RepairResult
+from dds.client.repair.contents import Repair
+from dds.client.repair.results import RepairResult
 from dds.client.results import Progress
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey

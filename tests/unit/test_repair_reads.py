@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from dds.node.heal.part import Healing
 from dds.node.node import open_node
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.repairs import BUSY_BYTES_PER_S, SHARES_PER_DAY, Owed, Repairs
+from dds.node.repair.service import NodeRepair
 from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
@@ -111,7 +111,7 @@ async def test_a_node_owes_the_other_holders_what_they_repair_and_strangers_noth
         address = paid.desk.home.client_config().ledger
         config = NodeConfig("daemon", NETWORK, ledger=address, free_read_bytes_per_day=0, read_debt_bytes_max=0)
         async with open_node(config, files) as node:
-            (part,) = (each for each in node._parts if isinstance(each, Healing))
+            (part,) = (each for each in node._parts if isinstance(each, NodeRepair))
             while part.neighbours.get(segment) is None:
                 await asyncio.sleep(0.02)
             ((_, (index,)),) = node.store.segment(segment)

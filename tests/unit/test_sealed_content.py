@@ -15,11 +15,11 @@ from random import Random
 import pytest
 
 from dds.client.client import Client, open_client
-from dds.client.mend.segment_mend import mend
+from dds.client.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.ledger.scans import challenge_of
 from dds.node.audit.sealer import Sealer
-from dds.node.heal.leaving_ledger import LeavingLedger
+from dds.node.exit.paid import PaidExit
 from dds.node.origin.gathering import terms_of
 from dds.node.reads.meter import PaidMeter
 from dds.primitives.errors import InputError
@@ -91,7 +91,7 @@ async def test_sealed_copies_are_handed_over_repaired_and_moved_and_sealed_anew_
         first, segment = await sealed_at(paid), only_segment(paid)
 
         async with paid_parts(paid, paid.nodes[min(first)]) as (parts, ledger):
-            leaving = LeavingLedger(parts.files, parts.heal, parts.client, ledger)
+            leaving = PaidExit(parts.files, parts.heal, parts.client, ledger)
             parts.files.wish()
             await leaving.go_on()
         assert first - await sealed_at(paid) == {min(first)}
@@ -99,7 +99,7 @@ async def test_sealed_copies_are_handed_over_repaired_and_moved_and_sealed_anew_
         loser = paid.nodes[paid.segment(segment).assignments[1].node]
         loser.store.release(segment, 1)
         await paid.ledger.submit(loser.key, ReportLoss([Loss(segment, 1)]))
-        assert (await mend(paid.network, paid.ledger, segment)).is_whole
+        assert (await repair_segment(paid.network, paid.ledger, segment)).is_whole
         repaired = await sealed_at(paid)
         assert loser.number not in repaired
 

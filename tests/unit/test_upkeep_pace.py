@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import fields, replace
 from pathlib import Path
 
 from dds.node.keep.upkeep import Pace, StoreKeeper, pace_for
 from dds.primitives.units import KIB
 from dds.runtime.metrics import Registry
 from dds.storage.fileops import FileOps
-from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.fragment_store import FragmentStore, Stats, StoreConfig
+from dds.storage.image import build_image
 from tests.patience import HANG_S
 
 UPLOAD, OWNER = b"u" * 16, b"o" * 32
@@ -19,12 +21,14 @@ EAGER = Pace(sweep_every_s=0.01, step_pause_s=0.0, compact_every_s=0.01, scrub_f
 
 
 @asynccontextmanager
-async def _keeping(store: FragmentStore, job: str, sweeps: Callable[[], None] = lambda: None) -> AsyncIterator[Registry]:
+async def _keeping(
+    store: FragmentStore, job: str, sweeps: Callable[[], None] = lambda: None, pace: Pace = EAGER
+) -> AsyncIterator[Registry]:
     async def on_sweep() -> None:
         sweeps()
 
     metrics = Registry()
-    keeper = StoreKeeper(store, EAGER, metrics, on_sweep=on_sweep)
+    keeper = StoreKeeper(store, pace, metrics, on_sweep=on_sweep)
     task = asyncio.ensure_future(keeper.jobs()[job]())
     try:
         yield metrics
@@ -89,5 +93,25 @@ def test_a_short_trash_window_is_swept_in_time() -> None:
     assert pace_for(7 * 86_400).sweep_every_s == 60.0
 
 
-def test_a_trial_networks_damage_is_found_in_minutes() -> None:
-    assert (pace_for(60).scrub_round_s, pace_for(7 * 86_400).scrub_round_s) == (60.0, 6 * 3600.0)
+def test_the_scrub_of_a_large_store_is_fast_enough_to_finish_in_its_period() -> None:
+    empty, pace = Stats(*[0] * len(fields(Stats))), Pace()
+    assert pace.scrub_rate(replace(empty, committed_bytes=10**9, committed_count=1000)) == pace.scrub_bytes_per_s
+    large = replace(empty, committed_bytes=16 * 10**12, committed_count=15_000_000, hold_count=15_000_000)
+    assert 28 * 86_400 < large.used_bytes / pace.scrub_rate(large) <= 30 * 86_400
+
+
+async def test_the_scrub_goes_on_after_a_step_that_is_too_small_to_show_in_its_position(tmp_path: Path) -> None:
+    """As in every store of more than 256 GiB: the position is the first two bytes of a root."""
+    by_position: dict[bytes, bytes] = {}
+    for data in (b"%d" % number for number in range(1 << 17)):
+        if (twin := by_position.setdefault(build_image(data).root[:2], data)) != data:
+            break
+    large = (bytes([number]) * 256 * KIB for number in range(256))
+    behind = next(each for each in large if build_image(each).root > build_image(data).root)
+    with FragmentStore(tmp_path / "store", StoreConfig(1 << 26)) as store:
+        for each in (data, twin, behind):
+            store.stage(UPLOAD, OWNER, each)
+        (file,) = [path for path in (tmp_path / "store" / "frags").rglob("*") if path.is_file()]
+        file.write_bytes(file.read_bytes()[:-1] + b"?")
+        async with _keeping(store, "scrub", pace=replace(EAGER, scrub_step_bytes=1)) as metrics:
+            await _until(metrics.render, 'dds_scrub_problems_total{kind="fragment"} 1')

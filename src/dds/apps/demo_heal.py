@@ -1,7 +1,7 @@
 """The demonstration's part about loss: six holders are killed, the network heals itself, and six others are killed.
 
 What is there is counted by asking the holders that the ledger counts on, as `dds repair explain` does; nobody repairs anything
-by hand. Decides who is lost and what is shown meanwhile; nothing about how nodes repair (docs/spec/healing.md).
+by hand. Decides who is lost and what is shown meanwhile; nothing about how nodes repair (docs/spec/repair.md).
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 One seed plays one content life, one upload and one read, and tells what happened; many seeds run on all cores, and those that
 broke a promise are named. Ends with 1 when one did, with 130 when it was interrupted.
 
-Decides nothing about what is promised (docs/spec/healing.md, "The simulator").
+Decides nothing about what is promised (docs/spec/repair.md, "The simulator").
 """
 
 from __future__ import annotations

@@ -47,7 +47,6 @@ from dds.storage.standing_terms import StandingTerms
 
 if TYPE_CHECKING:
     from dds.client.class_choice import Explanation
-    from dds.client.mend.results import ExplainedSegment, RepairResult
     from dds.client.move.tier_status import TierStatus
     from dds.client.move.tiering import MovePlan, MoveResult
     from dds.client.own_terms import OwnTerms
@@ -56,6 +55,7 @@ if TYPE_CHECKING:
     from dds.client.pay.home_list import HomeList
     from dds.client.pay.renewal import RenewalOffer, RenewalResult
     from dds.client.read.exporting import ExportResult
+    from dds.client.repair.results import ExplainedSegment, RepairResult
     from dds.client.storing import Storing
     from dds.client.write.importing import ImportedRoot
     from dds.runtime.ledger_client import LedgerClient
@@ -375,7 +375,7 @@ class Client:
         Raises:
             RemoteError: the ledger does not answer. What is wrong with one content is told in its row.
         """
-        from dds.client.mend.contents import Repair
+        from dds.client.repair.contents import Repair
 
         return await Repair(self.network, self._catalog, self._paying_ledger(), progress).run(contents)
 
@@ -385,7 +385,7 @@ class Client:
         Raises:
             DDSError: a content's segments cannot be found out. What is wrong with one segment is told in its row.
         """
-        from dds.client.mend.contents import Repair
+        from dds.client.repair.contents import Repair
 
         return await Repair(self.network, self._catalog, self._paying_ledger()).explain(contents, segments)
 

@@ -22,7 +22,7 @@ from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.primitives.units import KIB
-from dds.protocol.healing import Urgency, urgency
+from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.metrics import read_page
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.home import Home
@@ -244,7 +244,7 @@ class Observer:
 
 
 def segments_of(seen: Seen) -> Mapping[str, int] | None:
-    """How many are whole, and how urgent the repair of the others is (protocol/healing.py)."""
+    """How many are whole, and how urgent the repair of the others is (protocol/repair/policy.py)."""
     if seen.live is None or seen.is_offline:
         return None
     needs = {segment: need for each in seen.terms.needs.values() for segment, need in each.items()}

@@ -14,11 +14,11 @@ from typing import BinaryIO, Final
 from dds.client.class_choice import Choice, Explanation, choose_class, explain_put, fit_network
 from dds.client.find.network import Network
 from dds.client.links import link_text
-from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import NO_NODES, ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
 from dds.client.pay.registry import NodeCounts
+from dds.client.repair.segment import repair_for_put
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
 from dds.client.write.origin_client import own_daemon
@@ -117,7 +117,7 @@ class Storing:
         desk = self._desk(options, confirm)
         packed_bytes = None if desk is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
-            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=mend_for_put)
+            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=repair_for_put)
             with self._watching_size(options):
                 result = await put.run(source, total_bytes, packed_bytes)
         else:

@@ -13,10 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from dds.client.mend.new_share import NewShare
-from dds.client.mend.segment_mend import _SegmentMend
+from dds.client.repair.new_share import NewShare
+from dds.client.repair.segment import _SegmentRepair
 from dds.node import daemon
-from dds.node.heal.handing_over import HandingOver
+from dds.node.exit.handover import HandingOver
 
 MODULE: Final = "dds.devnet.doomed"
 PHASES: Final = ("drawn", "read", "staged", "committed", "told")
@@ -62,7 +62,7 @@ def main() -> int:
     _watch(NewShare, "begin", before="drawn")
     _watch(NewShare, "add", before="read", after="staged")
     _watch(NewShare, "commit", after="committed")
-    _watch(_SegmentMend, "_tell", after="told")
+    _watch(_SegmentRepair, "_tell", after="told")
     _watch(HandingOver, "_tell", after="told")
     return daemon.main()
 

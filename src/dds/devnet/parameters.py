@@ -20,6 +20,8 @@ from dds.primitives.units import KIB
 from dds.storage.home import ClientConfig, NodeConfig
 
 TRASH_WINDOW_S: Final = 10
+SCRUB_ROUND_S: Final = 60  # so that damage is found soon
+SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s")  # durations in node.toml
 SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
 READING_DEPOSIT: Final = TOKEN  # what the home puts into its deposit when reads must be paid
 EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that an edge is soon paid, and that is seen
@@ -52,10 +54,16 @@ def ledger_params(genesis_ms: int, epoch_ms: int, *, production: bool) -> Params
 def node_config(shape: Shape, defaults: NodeConfig) -> NodeConfig:
     """`defaults` with the shape's preset applied."""
     if shape.production:
-        return replace(
-            defaults, trash_window_s=_scaled(defaults.trash_window_s, shape), edge_ttl_s=_scaled(defaults.edge_ttl_s, shape)
-        )
-    config = replace(defaults, settle_epochs=SETTLE_EPOCHS, trash_window_s=TRASH_WINDOW_S)
+        durations: dict[str, Any] = {name: _scaled(getattr(defaults, name), shape) for name in SCALED}
+        return replace(defaults, **durations)
+    config = replace(
+        defaults,
+        settle_epochs=SETTLE_EPOCHS,
+        trash_window_s=TRASH_WINDOW_S,
+        scrub_round_s=SCRUB_ROUND_S,
+        repair_after_losses=1,
+        repair_brake_periods=0,  # six of twenty nodes would be an outage
+    )
     return replace(config, free_read_bytes_per_day=EDGE_FREE_READ_BYTES_PER_DAY) if "ecn" in config.roles else config
 
 

@@ -48,9 +48,8 @@ from dds.node.roles import (
     make_audits,
     make_dialback,
     make_edge,
-    make_healing,
+    make_exit,
     make_home,
-    make_leaving,
     make_letting_go,
     make_meter,
     make_own_losses,
@@ -58,6 +57,7 @@ from dds.node.roles import (
     make_peer_cache,
     make_purse,
     make_rendezvous,
+    make_repair,
 )
 from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import tagged_hash
@@ -254,10 +254,13 @@ class Node:
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
-        healing = make_healing(context, audits, let_go)
-        losses = make_own_losses(context, audits, healing, let_go, self.refused)
+        repair = make_repair(context, audits, let_go)
+        losses = make_own_losses(context, audits, repair, let_go, self.refused)
         recheck = partial(keep_without_ledger, self.store, self.announcer) if let_go is None else let_go.recheck
-        pace = pace_for(self.config.trash_window_s)
+        config = self.config
+        pace = replace(
+            pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
+        )
         parts = [
             make_paying(context, purse, audits),
             self._reach,
@@ -273,8 +276,8 @@ class Node:
             meter,
             popularity,
             let_go,
-            healing,
-            *make_leaving(context, healing, self.refused),
+            repair,
+            *make_exit(context, repair, self.refused),
             losses,
             None if audits is None or let_go is None else audits.sealing(self.store, let_go, context.repairs.others_wait),
             Folds(self.store, None if losses is None else losses.damaged) if self._stores else None,

@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from dds.ledger.records import Segment
     from dds.node.audit.audits import NodeAudits
     from dds.node.edge.part import EdgePart
-    from dds.node.heal.own_client import HealParts
-    from dds.node.heal.own_losses import OwnLosses
-    from dds.node.heal.part import Healing
     from dds.node.keep.let_go import LetGo
     from dds.node.origin.part import OriginPart
     from dds.node.reads.meter import PaidMeter
     from dds.node.reads.paying import PaysForReads
+    from dds.node.repair.own_client import RepairContext
+    from dds.node.repair.own_losses import OwnLosses
+    from dds.node.repair.service import NodeRepair
 
 WITNESS_DIRECTORY: Final = "witness"
 
@@ -91,23 +91,23 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     if "origin" not in node.config.roles:
         return None, gateway
     from dds.node.home.lending import Lending
-    from dds.node.home.mending import Mending
     from dds.node.home.renewing import Renewing
     from dds.node.home.session import HomeSession
     from dds.node.home.upgrading import Upgrading
     from dds.node.home.watching import Watching
     from dds.node.origin.part import OriginPart
     from dds.node.origin.puts import Origin, OriginParts
+    from dds.node.repair.home import HomeRepair
 
     home = Home(node.files.root.parent)
     session = HomeSession(home, node.config, node.bandwidth, node.dht, node.peers.shared)
-    mending = Mending(session)
-    watching = Watching(session, NodeID(node.key.public), mending)
+    repair = HomeRepair(session)
+    watching = Watching(session, NodeID(node.key.public), repair)
     origin = OriginPart(Origin(session, node.config, OriginParts(node.key, node.dht, node.addresses)))
     return origin, [
         session,
         origin,
-        mending,
+        repair,
         watching,
         Renewing(session, watching),
         Upgrading(session),
@@ -172,11 +172,11 @@ def make_letting_go(node: NodeContext, audits: NodeAudits | None) -> LetGo | Non
     return None if audits is None else audits.letting_go(node.store, node.files.root, node.announcer)
 
 
-def _heal_parts(node: NodeContext) -> HealParts:
-    from dds.node.heal.own_client import HealParts
+def _repair_context(node: NodeContext) -> RepairContext:
     from dds.node.reads.repairs import BUSY_BYTES_PER_S
+    from dds.node.repair.own_client import RepairContext
 
-    return HealParts(
+    return RepairContext(
         node.config,
         node.key,
         node.store,
@@ -190,36 +190,36 @@ def _heal_parts(node: NodeContext) -> HealParts:
     )
 
 
-def make_healing(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | None) -> Healing | None:
+def make_repair(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | None) -> NodeRepair | None:
     """Of a node that is paid for what it keeps; `let_go` hears of each segment what the ledger has of it."""
     if audits is None or let_go is None:
         return None
-    from dds.node.heal.part import Healing
     from dds.node.reads.repairs import LedgerHolders
+    from dds.node.repair.service import NodeRepair
 
-    healing = Healing(_heal_parts(node), audits.ledger)
-    let_go.heard = healing.heard
-    node.repairs.holders = LedgerHolders(healing.neighbours, audits.ledger)
-    return healing
+    repair = NodeRepair(_repair_context(node), audits.ledger)
+    let_go.heard = repair.heard
+    node.repairs.holders = LedgerHolders(repair.neighbours, audits.ledger)
+    return repair
 
 
 def make_own_losses(
-    node: NodeContext, audits: NodeAudits | None, healing: Healing | None, let_go: LetGo | None, refused: RefusedList
+    node: NodeContext, audits: NodeAudits | None, repair: NodeRepair | None, let_go: LetGo | None, refused: RefusedList
 ) -> OwnLosses | None:
     """Of a node that is paid for what it keeps: it hears of each segment what the ledger has of it, as repairs do."""
-    if audits is None or healing is None or let_go is None:
+    if audits is None or repair is None or let_go is None:
         return None
-    from dds.node.heal.own_losses import OwnLosses
+    from dds.node.repair.own_losses import OwnLosses
 
-    leaving, heals = LeavingFiles(node.files.root), healing.heard
+    leaving, tell_repair = LeavingFiles(node.files.root), repair.heard
 
     def is_unwanted(segment: SegmentID) -> bool:
         return leaving.is_wished() or segment in refused.segments()
 
-    losses = OwnLosses(healing.node, healing.client, healing.ledger, node.files.root, is_unwanted)
+    losses = OwnLosses(repair.node, repair.client, repair.ledger, node.files.root, is_unwanted)
 
     def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
-        heals(after, last, entries)
+        tell_repair(after, last, entries)
         losses.heard(entries)
 
     let_go.heard = heard
@@ -228,24 +228,24 @@ def make_own_losses(
     return losses
 
 
-def make_leaving(node: NodeContext, healing: Healing | None, refused: RefusedList) -> list[Part]:
+def make_exit(node: NodeContext, repair: NodeRepair | None, refused: RefusedList) -> list[Part]:
     """Of a node that keeps something for others: giving all of it away, or what its operator does not want to serve."""
-    from dds.node.heal.refusing import Refusing
+    from dds.node.denylist import Denylist
 
     files = LeavingFiles(node.files.root)
-    if healing is not None:
-        from dds.node.heal.leaving_ledger import LeavingLedger
+    if repair is not None:
+        from dds.node.exit.paid import PaidExit
 
-        leaving = LeavingLedger(files, healing.node, healing.client, healing.ledger)
-        return [leaving, Refusing(refused, healing.node, healing.client, healing.ledger)]
+        leaving = PaidExit(files, repair.node, repair.client, repair.ledger)
+        return [leaving, Denylist(refused, repair.node, repair.client, repair.ledger)]
     if not node.stores:
         return []
-    from dds.node.heal.leaving_free import LeavingFree
-    from dds.node.heal.own_client import OwnClient
+    from dds.node.exit.unpaid import UnpaidExit
+    from dds.node.repair.own_client import OwnClient
 
-    parts = _heal_parts(node)
+    parts = _repair_context(node)
     client = OwnClient(parts)
-    return [LeavingFree(files, parts, client), Refusing(refused, parts, client, None)]
+    return [UnpaidExit(files, parts, client), Denylist(refused, parts, client, None)]
 
 
 def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None:

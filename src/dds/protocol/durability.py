@@ -4,7 +4,7 @@ The Markov chain of the fragments that are left: each is lost at the same rate, 
 that makes a segment due (healing.py), a repair ends at a steady rate and gives back all that is missing. So a repair takes its
 time on average, and now and then several times as long: real ones vary less, and lose less. Nodes that vanish together are
 not in it, but it says what that would do. `python -m benchmarks durability` holds it against simulated lives.
-Source: docs/spec/healing.md, "Durability".
+Source: docs/spec/repair.md, "Durability".
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from math import comb
 from typing import Final
 
 from dds.erasure.geometry import Geometry
-from dds.protocol.healing import is_worth_it, urgency
+from dds.protocol.repair.policy import is_worth_it, urgency
 
 YEAR_DAYS: Final = 365.25
 

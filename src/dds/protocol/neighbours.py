@@ -1,18 +1,17 @@
-"""Who else holds the segments that a node holds, as the ledger said when it was asked last: small enough for millions of them.
+"""Who else holds the segments that a node holds, as the ledger last said: compact enough for millions of segments.
 
-A node is told once an epoch which nodes are gone, not which segments that harms. So it remembers the holders of each of its own
-segments, by the ledger's node numbers, and finds here what it has to look at. Memory: 35 bytes a segment and 4 for each holder,
-about 100 MB for a million segments of 16 fragments.
+A node learns once an epoch which nodes are gone, not which segments that harms. So it remembers the holders of each of its own
+segments by the ledger's node numbers: 35 bytes a segment and 4 for each holder, about 100 MB for a million segments of 16
+fragments. Rows are packed in buckets, which a node keeps on disk (storage/holder_files.py) and reads one at a time.
 
-Decides nothing. Does not decide when the ledger is asked: rows are replaced a range of segments at a time, in whatever order.
+Decides nothing. Rows are replaced a range of segments at a time, in any order.
 """
 
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from dds.ledger import rent
 from dds.ledger.records import Holding, Segment
@@ -21,7 +20,8 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 
 NOBODY: Final = 0xFFFF_FFFF  # in the place of a holder
 PREFIX_BITS: Final = 12  # of a segment's id: so many buckets, of 250 segments each where there are a million
-_HEAD_BYTES: Final = ID_BYTES + 3
+_HEAD: Final = struct.Struct(f">{ID_BYTES}sBBB")  # id, k, how many holders and losers follow
+_HEAD_BYTES: Final = _HEAD.size
 
 
 class Row(NamedTuple):
@@ -49,49 +49,66 @@ def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
     return Row(segment_id, max(run.k for run in entry.stripes), holders, tuple(sorted(losers(entry)))) if holders else None
 
 
+class Buckets(Protocol):
+    """Packed rows, ascending, by the first bits of their ids. A dict is one."""
+
+    def __iter__(self) -> Iterator[int]: ...
+
+    def get(self, number: int, default: bytes, /) -> bytes: ...
+
+    def __setitem__(self, number: int, packed: bytes, /) -> None: ...
+
+
+def just_before(segment_id: SegmentID) -> bytes:
+    """The `after` of a range that begins with this segment."""
+    number = int.from_bytes(segment_id, "big")
+    return (number - 1).to_bytes(ID_BYTES, "big") if number else b""
+
+
 class Neighbours:
     """The rows of one node's segments. One thread may replace rows while others read."""
 
-    def __init__(self) -> None:
-        self._buckets: dict[int, bytes] = {}  # by the first bits of the id: rows, one behind the other, ascending
-        self._count = 0
+    def __init__(self, buckets: Buckets | None = None) -> None:
+        self._buckets: Buckets = dict[int, bytes]() if buckets is None else buckets
 
     def __len__(self) -> int:
-        return self._count
+        """Reads all buckets."""
+        return sum(1 for _ in self.rows())
 
     def replace(self, after: bytes, last: bytes, rows: Mapping[SegmentID, Row]) -> dict[SegmentID, set[int]]:
-        """From now on just these `rows` are there of all segments with after < id <= last. Of those that got other holders
-        since they were here last: who these are.
-
-        `after` may be empty: from the first one on.
-        """
-        changed, given = dict[SegmentID, set[int]](), sorted(rows.values())
-        there = {bucket for bucket in self._buckets if _bucket_of(after) <= bucket <= _bucket_of(last)}
-        for bucket in there.union(_bucket_of(row.segment_id) for row in given):
-            old = list(_unpack(self._buckets.get(bucket, b"")))
-            first, end = (bisect_right(old, key, key=lambda row: row.segment_id) for key in (after, last))
-            begin = bisect_left(given, bucket, key=lambda row: _bucket_of(row.segment_id))
-            new = given[begin : bisect_right(given, bucket, key=lambda row: _bucket_of(row.segment_id))]
-            before = {row.segment_id: row.holders for row in old[first:end]}
-            came = {row.segment_id: set(row.holders) - {*before.get(row.segment_id, row.holders), NOBODY} for row in new}
-            changed |= {segment_id: numbers for segment_id, numbers in came.items() if numbers}
-            self._count += len(new) - (end - first)
-            packed = b"".join(map(_pack, (*old[:first], *new, *old[end:])))
-            if packed:
-                self._buckets[bucket] = packed
-            else:
-                self._buckets.pop(bucket, None)
+        """Make `rows` the only ones with after < id <= last; `after` may be empty. Returns the new holders of segments that
+        were here before. A bucket that does not change is not written."""
+        changed, given = dict[SegmentID, set[int]](), dict[int, list[Row]]()
+        for row in sorted(rows.values()):
+            given.setdefault(_bucket_of(row.segment_id), []).append(row)
+        lowest, highest = _bucket_of(after), _bucket_of(last)
+        for bucket in {each for each in list(self._buckets) if lowest <= each <= highest}.union(given):
+            old, new = self._buckets.get(bucket, b""), given.get(bucket, [])
+            begin = _seek(old, 0, after)
+            end, packed = _seek(old, begin, last), b"".join(map(_pack, new))
+            if packed != old[begin:end]:
+                before = {row.segment_id: row.holders for row in _unpack(old[begin:end])}
+                came = {row.segment_id: set(row.holders) - {*before.get(row.segment_id, row.holders), NOBODY} for row in new}
+                changed |= {segment_id: numbers for segment_id, numbers in came.items() if numbers}
+                self._buckets[bucket] = old[:begin] + packed + old[end:]
         return changed
 
     def get(self, segment_id: SegmentID) -> Row | None:
-        return next(
-            (row for row in _unpack(self._buckets.get(_bucket_of(segment_id), b"")) if row.segment_id == segment_id), None
-        )
+        packed = self._buckets.get(_bucket_of(segment_id), b"")
+        found = next(_unpack(packed, _seek(packed, 0, just_before(segment_id))), None)
+        return found if found is not None and found.segment_id == segment_id else None
 
     def rows(self) -> Iterator[Row]:
         """Ascending. What is replaced meanwhile may be seen as it was."""
         for bucket in sorted(self._buckets):
             yield from _unpack(self._buckets.get(bucket, b""))
+
+    def nodes(self) -> set[int]:
+        """All that any row names."""
+        found = set[int]()
+        for row in self.rows():
+            found.update(row.holders, row.losers)
+        return found - {NOBODY}
 
     def among(self, numbers: Collection[int]) -> set[int]:
         """Which of these nodes hold something beside this one."""
@@ -115,10 +132,16 @@ def _pack(row: Row) -> bytes:
     return struct.pack(f">{ID_BYTES}sBBB{len(numbers)}I", row.segment_id, row.k, len(row.holders), len(row.losers), *numbers)
 
 
-def _unpack(packed: bytes) -> Iterator[Row]:
-    at = 0
+def _seek(packed: bytes, at: int, after: bytes) -> int:
+    """The offset of the first row from `at` on whose id is greater than `after`."""
+    while at < len(packed) and packed[at : at + ID_BYTES] <= after:
+        at += _HEAD_BYTES + 4 * (packed[at + ID_BYTES + 1] + packed[at + ID_BYTES + 2])
+    return at
+
+
+def _unpack(packed: bytes, at: int = 0) -> Iterator[Row]:
     while at < len(packed):
-        k, width, lost = packed[at + ID_BYTES : at + _HEAD_BYTES]
+        segment_id, k, width, lost = _HEAD.unpack_from(packed, at)
         numbers = struct.unpack_from(f">{width + lost}I", packed, at + _HEAD_BYTES)
-        yield Row(SegmentID(packed[at : at + ID_BYTES]), k, numbers[:width], numbers[width:])
+        yield Row(segment_id, k, numbers[:width], numbers[width:])
         at += _HEAD_BYTES + 4 * len(numbers)

@@ -3,7 +3,7 @@
 Decides which classes are held against each other, which geometry of one's own is worth naming beside them, and which suffices
 at least cost; where none does, what would. Does not know prices: whoever asks tells what a geometry costs. How likely a loss
 is: durability.py.
-Source: docs/spec/healing.md, "Durability".
+Source: docs/spec/repair.md, "Durability".
 """
 
 from __future__ import annotations

@@ -205,6 +205,11 @@ class NodeConfig:
     gateway_dns: DnsResolver = ""  # who is asked for DNSLink names
     ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
     ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
+    repair_workers: Annotated[int, msgspec.Meta(ge=1, le=64)] = 4  # segments that it repairs at a time
+    repair_after_losses: Annotated[int, msgspec.Meta(ge=0, le=128)] = 0  # repair at the latest after so many; 0: by class
+    repair_brake_periods: Annotated[int, msgspec.Meta(ge=0, le=30)] = 3  # times down_epochs that an outage brakes; 0: never
+    scrub_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = 30 * DAY_S  # the scrub reads the whole store within so long
+    scrub_round_s: Annotated[int, seconds(1, TIME_S_MAX)] = 6 * 3600  # pause between two rounds of the scrub
 
     @property
     def ledger_access(self) -> LedgerAccess:

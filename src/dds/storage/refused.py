@@ -8,7 +8,7 @@ People may edit it at any time: it is read anew when it has changed. A line that
 others hold. Whoever serves anything out of a node's directory can ask here. Which segments a content lies in follows from its
 manifest; whoever has read that notes it beside the list, so that it holds from the first moment after a restart.
 
-Decides what is on the list. Does not decide what becomes of it (node/keep/service.py, node/heal/refusing.py).
+Decides what is on the list. Does not decide what becomes of it (node/keep/service.py, node/denylist.py).
 """
 
 from __future__ import annotations

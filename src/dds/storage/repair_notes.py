@@ -5,6 +5,7 @@ One small file, replaced as a whole. A memory for people: whoever repairs looks 
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.primitives.errors import ConfigError, FormatError
-from dds.protocol.repair_queue import RepairQueue
+from dds.protocol.repair.queue import RepairQueue
 from dds.storage.fileops import write_atomic
 from dds.wire.codec import Message, decode, encode
 
@@ -73,6 +74,9 @@ class RepairBook:
         self._path = path
         self._outcomes: list[Outcome] = [] if before is None else list(before.outcomes)
         self._health: dict[str, int] = {}
+        self._latest: RepairNotes | None = None
+        self._written: RepairNotes | None = None
+        self._writing = threading.Lock()
 
     @property
     def outcomes(self) -> Sequence[Outcome]:
@@ -88,12 +92,20 @@ class RepairBook:
         self._outcomes = [outcome, *self._outcomes][:ROWS_MAX]
 
     def save(self, queue: RepairQueue, now_ms: int) -> None:
-        """A disk that takes nothing costs the note, not the repair."""
-        rows = sorted(queue.entries.values(), key=lambda each: each.rank)[:ROWS_MAX]
-        waiting = [
+        self.note(queue, now_ms)
+        self.write()
+
+    def note(self, queue: RepairQueue, now_ms: int) -> None:
+        """What the next `write` is to say. For the thread that changes the queue."""
+        waiting = tuple(
             Waiting(each.segment_id, each.urgency.text, each.since_ms, each.not_before_ms, each.problem[:PROBLEM_CHARS_MAX])
-            for each in rows
-        ]
-        notes = RepairNotes(FILE_VERSION, now_ms, self._health, len(queue.entries), tuple(waiting), tuple(self._outcomes))
-        with suppress(ConfigError):
-            write_atomic(self._path, encode(notes))
+            for each in queue.head(ROWS_MAX)
+        )
+        self._latest = RepairNotes(FILE_VERSION, now_ms, self._health, len(queue.entries), waiting, tuple(self._outcomes))
+
+    def write(self) -> None:
+        """From any thread. A disk that takes nothing costs the note, not the repair."""
+        with self._writing, suppress(ConfigError):
+            if (notes := self._latest) is not None and notes is not self._written:
+                write_atomic(self._path, encode(notes))
+                self._written = notes

@@ -32,6 +32,7 @@ SWEEP_ITEMS = 64
 SHORT_PART = 20  # of the capacity: with less than a 20th of it left, on the quota or the device, a store is short of space
 COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
+SCRUB_ITEM_BYTES_MIN = 16 << 10  # what a node's scrub counts for a smaller item: a lookup and a seek cost as much
 _LIVE_RECORD_BYTES = 160  # what a live fragment or hold occupies in the journal beside its blobs, about
 
 
@@ -73,6 +74,8 @@ def begin_window_anew(store: FragmentStore, holds: Sequence[HoldKey]) -> None:
 
 class Upkeep:
     """For one thread at a time."""
+
+    scrub_rounds = 0  # that `scrub_step` has finished
 
     def __init__(self, store: FragmentStore) -> None:
         self._store = store
@@ -235,7 +238,7 @@ class Upkeep:
 
     # Scrubbing
 
-    def scrub_step(self, budget_bytes: int = SCRUB_BUDGET_BYTES) -> list[Problem]:
+    def scrub_step(self, budget_bytes: int = SCRUB_BUDGET_BYTES, item_bytes_min: int = 0) -> list[Problem]:
         """Read about `budget_bytes` more from the disk, check them, and go round and round. Returns what was found rotten.
 
         A rotten fragment is remembered: it no longer counts as held when a segment is committed again.
@@ -252,9 +255,10 @@ class Upkeep:
                 checked = self._scrub_next(cursor)
                 if checked is None:
                     cursor, rounds = bytes([(cursor[0] + 1) % len(_SCRUBBED)]), rounds + 1
+                    self.scrub_rounds += cursor[0] == 0
                     continue
                 key, size, problem = checked
-                cursor, left = cursor[:1] + key, left - size
+                cursor, left = cursor[:1] + key, left - max(size, item_bytes_min)
                 problems += [problem] if problem else []
             self._store.writer.submit(lambda index: self._note_scrub(index, cursor, problems))
         return problems

@@ -1,6 +1,6 @@
 """`dds node leave`: have this home's node hand over all that it holds, and see how far that is.
 
-The command only says what is wished, in the node's directory; the running node does it (node/heal/leaving.py), whether or not
+The command only says what is wished, in the node's directory; the running node does it (node/exit/graceful.py), whether or not
 anybody watches. How it stands is read from the node's notes and, where it is paid, from the ledger (leaving_view.py).
 """
 

@@ -18,7 +18,7 @@ from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.client import Client
-    from dds.client.mend.results import RepairedContent, RepairResult
+    from dds.client.repair.results import RepairedContent, RepairResult
 
 
 def register(app: typer.Typer) -> None:

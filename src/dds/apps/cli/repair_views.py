@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from dds.client.client import Client
-    from dds.client.mend.results import ExplainedSegment
+    from dds.client.repair.results import ExplainedSegment
     from dds.primitives.cid import CID
     from dds.storage.repair_notes import Outcome, RepairNotes, Waiting
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.questions import are_proven, leaves_of
-from dds.client.mend.holdings import look_at
-from dds.client.mend.places import assigned
+from dds.client.repair.holdings import look_at
+from dds.client.repair.places import assigned
 from dds.client.transfer.fragment import Downloader
 from dds.erasure.fragment_tree import matches_record
 from dds.primitives.errors import DDSError, LinkDown, PeerRefused

@@ -22,7 +22,7 @@ from dds.client.pay.home_terms import HomeTerms, Term, find_all
 from dds.ledger.records import NODES, Holding, number_key
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.healing import live_count
+from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import Books, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ledger_client import LedgerClient

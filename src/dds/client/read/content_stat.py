@@ -29,7 +29,7 @@ from dds.ledger.records import Segment as LedgerSegment
 from dds.primitives.cid import DAG_PB, codec_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import NodeID, SegmentID, id_text
-from dds.protocol.healing import live_count
+from dds.protocol.repair.policy import live_count
 from dds.runtime.tasks import gather_all
 from dds.storage.distinct import DistinctBlocks
 from dds.wire.manifest import Body, Manifest, SegmentRow

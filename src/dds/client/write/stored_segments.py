@@ -44,7 +44,7 @@ ASKED_TIMES_MAX: Final = 2  # a node that does not answer at once may be busy: s
 MENDED_BYTES_FREE: Final = 16 * MIB  # that any put reads to repair a segment,
 MENDED_TIMES_MAX: Final = 2  # and so many times its own size: a small put does not wait for a large segment
 
-Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/mend)
+Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/repair)
 
 log = logging.getLogger(__name__)
 

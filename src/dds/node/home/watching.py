@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Protocol
 
-from dds.client.pay.care import has_worsened, look
+from dds.client.pay.care import Seen, has_worsened, look
 from dds.client.pay.home_terms import MANIFESTS_PATIENCE_S
-from dds.node.home.mending import WATCH, Mending
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part
@@ -24,16 +23,23 @@ from dds.runtime.logs import event
 from dds.storage.catalog import Catalog
 from dds.storage.term_notes import soon_ms
 
+WATCH: Final = "watch"  # the name of this round
 WATCH_EVERY_MS: Final = 6 * 3_600_000
 
 _log: Final = logging.getLogger("dds.home")
 
 
-class Watching(Part):
-    """`own`: the daemon's node. `mending` repairs what a look finds lacking."""
+class Repairer(Protocol):
+    """Is told what each health check found."""
 
-    def __init__(self, session: HomeSession, own: NodeID, mending: Mending | None = None) -> None:
-        self._session, self._own, self._mending = session, own, mending
+    async def see(self, seen: Seen, now_ms: int) -> None: ...
+
+
+class Watching(Part):
+    """`own`: the daemon's node."""
+
+    def __init__(self, session: HomeSession, own: NodeID, mending: Repairer | None = None) -> None:
+        self._session, self._own, self._repairer = session, own, mending
         self.rounds = Rounds(WATCH, WATCH_EVERY_MS, session, self.look)
 
     def jobs(self) -> Mapping[str, Job]:
@@ -56,8 +62,8 @@ class Watching(Part):
         for cid, now in after.items():
             if now.looked_ms == now_ms and has_worsened(before.get(cid), now):
                 event(_log, logging.WARNING, "content at risk", content=cid_text(cid), live=now.live, needed=now.k, of=now.n)
-        if self._mending is not None:
-            await self._mending.see(seen, now_ms)
+        if self._repairer is not None:
+            await self._repairer.see(seen, now_ms)
         looked_ms = max((each.looked_ms for each in before.values()), default=0)
         await asyncio.to_thread(_tell_ends, catalog, looked_ms, now_ms)
 

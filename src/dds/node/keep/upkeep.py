@@ -4,7 +4,7 @@ Decides how often and at what pace. Does not decide what is expired or rotten (s
 runs in a thread of its own, so requests wait for one step's turn at most; between steps of one job lies a pause that bounds
 what it can cost.
 
-Idle cost: one look at the store a minute, and a scrub that reads at most `scrub_bytes_per_s`, with hours between its rounds.
+Idle cost: one look at the store a minute, and a scrub that reads the store once in `scrub_period_s`, a small one sooner.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragment_store import FragmentStore, Stats
 from dds.storage.reader import HoldKey
-from dds.storage.upkeep import SWEEP_ITEMS, Problem, Upkeep
+from dds.storage.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
 
 T = TypeVar("T")
 Recheck = Callable[[Sequence[HoldKey]], Awaitable[Collection[HoldKey]]]
 Damaged = Callable[[Sequence[tuple[SegmentID, int]]], None]
 
-SCRUB_ROUND_S_MIN: Final = 60.0
+ITEMS_PER_SHARE: Final = 2  # that the scrub reads beside its fragments, at most: an encoding record and a manifest
 
 _log: Final = logging.getLogger("dds.upkeep")
 
@@ -42,20 +42,22 @@ class Pace:
     sweep_every_s: float = 60.0
     step_pause_s: float = 0.05  # between steps of a sweep or a compaction that has more to do
     compact_every_s: float = 300.0
-    scrub_bytes_per_s: int = 512 * KIB  # 1 TB takes 24 days
+    scrub_bytes_per_s: int = 512 * KIB  # at least
+    scrub_period_s: float = 30 * 86_400.0  # a round takes no longer, however large the store
     scrub_step_bytes: int = 4 * MIB
     scrub_first_s: float = 120.0
     scrub_round_s: float = 6 * 3600.0  # between rounds, so that a small store is not read without end
 
+    def scrub_rate(self, stats: Stats) -> float:
+        """Bytes a second, as the scrub counts them."""
+        items = stats.committed_count + stats.staged_count + stats.trash_count + ITEMS_PER_SHARE * stats.hold_count
+        return max(self.scrub_bytes_per_s, (stats.used_bytes + items * SCRUB_ITEM_BYTES_MIN) / self.scrub_period_s)
+
 
 def pace_for(trash_window_s: int) -> Pace:
-    """A short trash window (a devnet's) asks for a sweep that keeps up with it, and for damage that is found soon."""
+    """With a sweep that keeps up with the trash window."""
     usual = Pace()
-    return replace(
-        usual,
-        sweep_every_s=min(usual.sweep_every_s, max(1.0, trash_window_s / 4)),
-        scrub_round_s=min(usual.scrub_round_s, max(SCRUB_ROUND_S_MIN, trash_window_s)),
-    )
+    return replace(usual, sweep_every_s=min(usual.sweep_every_s, max(1.0, trash_window_s / 4)))
 
 
 class StoreKeeper(Part):
@@ -74,7 +76,7 @@ class StoreKeeper(Part):
         """`recheck`: says which of these shares of the trash may go now; without it all whose window is over. `damaged`: is
         told which shares the scrub found to be no longer what was stored."""
         self._upkeep, self._pace, self._on_sweep, self._recheck = Upkeep(store), pace, on_sweep, recheck
-        self._damaged = damaged
+        self._store, self._damaged = store, damaged
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="upkeep")
         self._swept = metrics.counter("dds_swept_total", "Expired fragments, purged holds, unlinked files.", "what")
         self._scrub_position: float | None = None
@@ -108,15 +110,18 @@ class StoreKeeper(Part):
             await asyncio.sleep(self._pace.step_pause_s if more else self._pace.compact_every_s)
 
     async def _scrub(self) -> None:
-        pace = self._pace
+        pace, clock_s = self._pace, asyncio.get_running_loop().time
         await asyncio.sleep(pace.scrub_first_s)
         while True:
-            before = self._scrub_position or 0.0
-            for problem in await self._step(self._upkeep.scrub_step, pace.scrub_step_bytes):
+            rounds, began_s = self._upkeep.scrub_rounds, clock_s()
+            for problem in await self._step(self._upkeep.scrub_step, pace.scrub_step_bytes, SCRUB_ITEM_BYTES_MIN):
                 self._report(problem)
-            now = self._scrub_position = await self._step(self._upkeep.scrub_position)
-            is_new_round = now < before or now == before < 1.0
-            await asyncio.sleep(pace.scrub_round_s if is_new_round else pace.scrub_step_bytes / pace.scrub_bytes_per_s)
+            self._scrub_position = await self._step(self._upkeep.scrub_position)
+            if self._upkeep.scrub_rounds > rounds:
+                await asyncio.sleep(pace.scrub_round_s)
+                continue
+            step_s, took_s = pace.scrub_step_bytes / pace.scrub_rate(await self._step(self._store.stats)), clock_s() - began_s
+            await asyncio.sleep(max(step_s - took_s, took_s))  # never more than half of the disk's time
 
     def _report(self, problem: Problem) -> None:
         self._rotten.add(1, problem.kind)

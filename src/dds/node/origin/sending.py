@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import fields, replace
 
 from dds.client.find.network import Network
-from dds.client.mend.segment_mend import mend_for_put
 from dds.client.pay.contract_desk import ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import accept
+from dds.client.repair.segment import repair_for_put
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.dedup import HOME
 from dds.client.write.put import KeptPack, KeptSource, Packed, Put
@@ -72,7 +72,7 @@ class Sending:
                 job.done_bytes = progress.done_bytes
 
         catalog, spool_dir = await self._session.catalog(), self._session.home.spool_dir
-        return Put(network, catalog, spool_dir, options, on_progress, serve=False, desk=desk, mend=mend_for_put)
+        return Put(network, catalog, spool_dir, options, on_progress, serve=False, desk=desk, mend=repair_for_put)
 
     def _desk(self, network: Network, options: PutOptions) -> ContractDesk | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)

@@ -8,8 +8,8 @@ repairs are what the network owes its contents, and would else stop at what is f
 in general, that has a bound of its own: a few times this node's share of the segment, a day. What is beyond it is read like
 anything else.
 
-Decides whose turn it is and what is owed. Does not decide what other reads cost (meter.py), nor who repairs (node/heal).
-Source: docs/spec/healing.md, "Reading for a repair".
+Decides whose turn it is and what is owed. Does not decide what other reads cost (meter.py), nor who repairs (node/repair).
+Source: docs/spec/repair.md, "Reading for a repair".
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Who repairs in a simulated life: the holder whose turn it is, and the home's daemon where nobody has done it.
 
-When, in which order and whose turn it is `protocol/healing.py`, `lacking.py` and `repair_queue.py` decide; whom the ledger
+When, in which order and whose turn it is `protocol/repair` decides; whom the ledger
 draws is its affair. This is their host: it looks, draws, reads k fragments, rebuilds what is missing and nothing else, and
 hands in receipts. Killed at any step it begins again with what the ledger and the nodes say.
 """
@@ -18,10 +18,10 @@ from dds.ledger.records import NODES, STANDINGS, Assignment, Holding, Segment, n
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.healing import Urgency, is_worth_it, ppm, risk, urgency
-from dds.protocol.lacking import Lack, Member, judge, member_of
 from dds.protocol.neighbours import Row, row_of
-from dds.protocol.repair_queue import RepairQueue
+from dds.protocol.repair.health import Lack, Member, judge, member_of
+from dds.protocol.repair.policy import Urgency, is_worth_it, ppm, risk, urgency
+from dds.protocol.repair.queue import RepairQueue
 from dds.sim.life.contents import Content, Encoding
 from dds.sim.life.envelope import DAY_EPOCHS, EPOCH_S, HOUR_S
 from dds.sim.life.promises import Promises, Reason
@@ -32,7 +32,7 @@ from dds.wire.ledger import Redraw
 
 MendSteps = Generator[float, None, str | None]
 LOOK_MS: Final = int(EPOCH_S * 1000) - 3_600_000  # from one look to shortly before the next
-OWN_EPOCHS: Final = 24  # so long a home leaves it to the holders, as node/home/mending.py does
+OWN_EPOCHS: Final = 24  # so long a home leaves it to the holders, as node/repair/home.py does
 
 
 @dataclass(slots=True)

@@ -1,7 +1,7 @@
 """What the nodes of a simulated life do about their own places on the ledger: who leaves hands its shares over, one after the
 other, and who comes back takes up again what it was let go for and still has.
 
-This is the host of what node/heal does on a real node; whom the ledger draws, and who may have an index again, is its affair.
+This is the host of what node/repair does on a real node; whom the ledger draws, and who may have an index again, is its affair.
 Killed at any step it begins again with what the ledger and the nodes say.
 """
 

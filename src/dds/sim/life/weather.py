@@ -166,7 +166,7 @@ class Weather:
             node = world.books.find(NODES, number_key(site.number))
             assert node is not None
             room = max(node.promised_bytes, capacity_least(world.books.params, node.roles))
-            world.submit(site.key, SetAsk(site.number, node.ask_price, room, 0))  # as node/heal/leaving_ledger.py does
+            world.submit(site.key, SetAsk(site.number, node.ask_price, room, 0))  # as node/exit/paid.py does
             node = world.books.find(NODES, number_key(site.number))  # it counts even where the answer was lost
             if node is not None and not node.term_epochs_max:
                 self.leaving += 1

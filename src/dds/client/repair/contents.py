@@ -5,8 +5,8 @@ other content its manifest names them. All are looked at first, and those that l
 danger. Then the manifest is given to as many nodes as must keep it, and who holds it is announced again, with the hooks that
 lead to the segments; the home notes the new holders.
 
-Decides what belongs to a content, and what its owner is told. Does not decide how one segment is mended (segment_mend.py).
-Source: docs/spec/healing.md, "Mending".
+Decides what belongs to a content, and what its owner is told. Does not decide how one segment is repaired (segment.py).
+Source: docs/spec/repair.md, "Repairing a segment".
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from typing import Final
 from dds.client.find.hooks import Hooks, NewHook
 from dds.client.find.network import Network
 from dds.client.find.resolver import Resolver, own_manifest
-from dds.client.mend.explaining import explain
-from dds.client.mend.results import ExplainedSegment, NewHolder, RepairedContent, RepairResult
-from dds.client.mend.segment_mend import Mended, look, mend, stripe_room
 from dds.client.pay.home_terms import needs_of_home
 from dds.client.read.get import Reading
+from dds.client.repair.explain import explain
+from dds.client.repair.results import ExplainedSegment, NewHolder, RepairedContent, RepairResult
+from dds.client.repair.segment import SegmentReport, check_segment, repair_segment, stripe_room
 from dds.client.results import Progress
 from dds.client.write.committing import takes_manifest
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.healing import Urgency
 from dds.protocol.hooks import hooks_of
+from dds.protocol.repair.policy import Urgency
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
@@ -106,7 +106,7 @@ class Repair:
         subjects = await self._subjects(contents)
         named = {segment: holders for each in subjects for segment, holders in each.segments.items()}
         await self._look(named)
-        await self._mend(named, subjects)
+        await self._repair(named, subjects)
         for subject in subjects:
             if subject.problem is None:
                 await self._tell(subject)
@@ -208,7 +208,7 @@ class Repair:
                 cached = await asyncio.to_thread(self.catalog.segment, segment)
                 encoding = b"" if cached is None else cached.encoding_raw
                 try:
-                    found = await look(self.network, self.ledger, segment, holders, encoding=encoding)
+                    found = await check_segment(self.network, self.ledger, segment, holders, encoding=encoding)
                 except DDSError as error:
                     self._failures[segment] = error
                 else:
@@ -219,12 +219,12 @@ class Repair:
 
         await gather_all([one(segment, holders) for segment, holders in named.items()])
 
-    def _note(self, found: Mended) -> None:
+    def _note(self, found: SegmentReport) -> None:
         holders = tuple(node for node in found.holders if node is not None)
         shape = found.k, found.there, found.width, found.loss_tolerance, found.share_bytes
         self._states[found.segment_id] = _State(found.urgency, *shape, holders, len(found.made), found.problem)
 
-    async def _mend(self, named: dict[SegmentID, tuple[NodeID, ...]], subjects: Sequence[_Subject]) -> None:
+    async def _repair(self, named: dict[SegmentID, tuple[NodeID, ...]], subjects: Sequence[_Subject]) -> None:
         """What lacks anything, the most endangered first. Small ones wait for answers more than for bytes: so some at once."""
         lacking = [each for each, state in self._states.items() if state.there < state.width]
         lacking = [each for each in lacking if self._states[each].urgency != Urgency.HOPELESS]
@@ -244,7 +244,7 @@ class Repair:
                 manifest = await self._manifest_of(segment, subjects)
                 cached = await asyncio.to_thread(self.catalog.segment, segment)
                 try:
-                    found = await mend(
+                    found = await repair_segment(
                         self.network,
                         self.ledger,
                         segment,
@@ -273,7 +273,7 @@ class Repair:
                     return raw
         return None
 
-    async def _remember(self, found: Mended, cached: CachedSegment | None) -> None:
+    async def _remember(self, found: SegmentReport, cached: CachedSegment | None) -> None:
         """Who holds it now, where that is news: in this home, and in the hooks that lead others there."""
         holders = tuple(node for node in found.holders if node is not None)
         if cached is None or len(holders) < found.width or holders == cached.holders:

@@ -1,12 +1,11 @@
-"""When a segment that lost fragments is made whole again, and which one first.
+"""When a segment that lost fragments is repaired, and which one first.
 
-Moving data costs a network more than waiting, so a segment waits until several of its fragments are missing: one look at k
-fragments then gives back all of them. How long it may wait follows from how many more it could lose. When much of the network
-is silent at the same time, the fault is more likely a cable than so many disks: then only what could be lost is touched.
+Moving data costs a network more than waiting, so a segment waits until several fragments are missing: one read of k fragments
+then restores all of them. How long it may wait follows from how many more it could lose. When much of the network falls silent
+at once, an outage is likelier than so many failed disks: then only endangered segments are repaired (the brake).
 
-Decides from counts alone, so that a daemon, a node, the simulator and a person who asks come to the same. Does not decide who
-counts as lost (the ledger's witnesses do, or a holder's silence), nor where new fragments go or whose turn it is (placement).
-Source: docs/spec/healing.md.
+Decides from counts alone, so that nodes, a home's daemon, the simulator and `dds plan` agree. Does not decide who is gone
+(absence.py) or whose turn it is (health.py). Source: docs/spec/repair.md, "When" and "The outage brake".
 """
 
 from __future__ import annotations
@@ -17,10 +16,15 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
+from dds.ledger.params import Params
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 
-MASS_PPM: Final = 100_000  # of all nodes, silent at once: more than ever fail for themselves
+MASS_PPM: Final = 100_000  # of the live nodes, recently silent: more than ever fail independently
+MASS_NODES_MIN: Final = 3  # fewer are no outage, however small the network
+BRAKE_PERIODS: Final = 3  # times `down_epochs`: for so long a silent node counts for the brake
+PUBLISHER_WAIT_MS: Final = 4 * 3_600_000  # of a home, where nobody pays: a silent holder may return
+PUBLISHER_WAIT_EPOCHS: Final = 24  # of a home, on a ledger: the nodes repair it meanwhile
 
 
 class Urgency(IntEnum):
@@ -71,13 +75,34 @@ def urgency(k: int, m: int, there: int) -> Urgency:
 
 
 def is_worth_it(found: Urgency, silent_ppm: int, *, eager: bool = False) -> bool:
-    """Whether to repair now. `silent_ppm`: of the nodes that answered lately, how many have fallen silent at once. `eager`: for
-    a person who asked, and on a network to look at: nothing waits for more to be lost."""
+    """Whether to repair now. `silent_ppm`: how many of the live nodes fell silent recently. `eager`: do not wait for more
+    losses."""
     if found in (Urgency.WHOLE, Urgency.HOPELESS):
         return False
     if silent_ppm >= MASS_PPM:
         return found >= Urgency.URGENT
     return eager or found >= Urgency.DUE
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """What an operator may set: `repair_after_losses` and `repair_brake_periods` of node.toml."""
+
+    after_losses: int = 0  # so many missing fragments make a segment due at the latest; 0: as `levels` says
+    brake_periods: int = BRAKE_PERIODS  # 0: no brake
+
+    def is_due(self, found: Urgency, missing: int, silent_ppm: int) -> bool:
+        return is_worth_it(found, silent_ppm, eager=0 < self.after_losses <= missing)
+
+    def brake_epochs(self, params: Params) -> int:
+        """A node that has missed more epochs in a row is a loss like any other, and no sign of an outage."""
+        return self.brake_periods * params.down_epochs
+
+
+def publisher_repairs(found: Urgency, lacking_ms: int, epoch_ms: int | None, silent_ppm: int) -> bool:
+    """Whether a home's daemon repairs a segment that has been due for `lacking_ms`. `epoch_ms`: None without a ledger."""
+    wait_ms = PUBLISHER_WAIT_MS if epoch_ms is None else PUBLISHER_WAIT_EPOCHS * epoch_ms
+    return (found >= Urgency.URGENT or lacking_ms >= wait_ms) and is_worth_it(found, silent_ppm)
 
 
 def risk(k: int, there: int, places: Iterable[Hashable]) -> tuple[int, int]:

@@ -1,6 +1,6 @@
 """A node as a client: it reads from others and gives them fragments, slower than its own readers, and has its own at hand.
 
-For repairs and for leaving. Decides nothing about what is moved.
+For repair, graceful exit and the denylist. Decides nothing about what is moved.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from dds.client.find.network import Network
+from dds.client.repair.segment import STRIPES_AT_ONCE
 from dds.primitives.errors import NotFoundError, StorageError
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
@@ -26,7 +27,7 @@ from dds.wire.segment import FragmentRecord
 
 
 @dataclass(frozen=True, slots=True)
-class HealParts:
+class RepairContext:
     """What a node lends to its repairs."""
 
     config: NodeConfig
@@ -44,10 +45,12 @@ class HealParts:
 class OwnClient:
     """One node's. `stop` it at the end."""
 
-    def __init__(self, parts: HealParts) -> None:
+    def __init__(self, parts: RepairContext) -> None:
         self._parts = parts
         self._stack = AsyncExitStack()
         self._network: Network | None = None
+        self._opening = asyncio.Lock()
+        self.stripes = asyncio.Semaphore(max(STRIPES_AT_ONCE, parts.config.repair_workers // 2))  # bounds all repairs' memory
 
     async def stop(self) -> None:
         await self._stack.aclose()
@@ -63,12 +66,13 @@ class OwnClient:
 
     async def network(self) -> Network:
         """This node as a client, with everybody it knows now; slower than its own readers."""
-        if self._network is None:
-            node, config = self._parts, self._parts.config
-            client = PeerClient(node.key, network=config.network, bandwidth=node.bandwidth, distance=node.distance)
-            await self._stack.enter_async_context(client)
-            known = ClientConfig(config.network, region=config.region, simulated_rtt_ms=config.simulated_rtt_ms)
-            self._network = Network(node.key, known, client, node.dht)
-            self._stack.push_async_callback(self._network.stop)
+        async with self._opening:
+            if self._network is None:
+                node, config = self._parts, self._parts.config
+                client = PeerClient(node.key, network=config.network, bandwidth=node.bandwidth, distance=node.distance)
+                await self._stack.enter_async_context(client)
+                known = ClientConfig(config.network, region=config.region, simulated_rtt_ms=config.simulated_rtt_ms)
+                self._network = Network(node.key, known, client, node.dht)
+                self._stack.push_async_callback(self._network.stop)
         self._network.learn(self._parts.peers())
         return self._network

@@ -1,10 +1,10 @@
 """Leaving a ledger: all that it counts on this node for is handed over, and the collateral comes back whole.
 
-    the offer is closed -> the shares go to successors (handing_over.py) -> nothing is left: it is no witness any more either
+    the offer is closed -> the shares go to successors (handover.py) -> nothing is left: it is no witness any more either
 
 The offer is closed by a longest term of 0 epochs, for which nobody stores, and not by retiring: from that there is no way back.
 A node that its operator has retired leaves by itself: others could renew what it holds, and so keep its bond, for ever.
-Source: docs/spec/healing.md, "Leaving".
+Source: docs/spec/repair.md, "Graceful exit".
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Node, NodeStatus, Upgrade
 from dds.ledger.requirements import capacity_least
 from dds.ledger.rules.losses import MENDED
-from dds.node.heal.assigned_here import assigned_here, own_entry
-from dds.node.heal.handing_over import HandingOver
-from dds.node.heal.leaving import SEGMENTS_AT_ONCE, Leaving
-from dds.node.heal.manifests import hand_on
-from dds.node.heal.own_client import HealParts, OwnClient
+from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
+from dds.node.exit.handover import HandingOver
 from dds.node.part import Job
+from dds.node.repair.inventory import assigned_here, own_entry
+from dds.node.repair.manifests import hand_on
+from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.ledger_client import LedgerClient
@@ -42,10 +42,10 @@ WITNESS: Final = "witness"
 _log: Final = logging.getLogger("dds.leave")
 
 
-class LeavingLedger(Leaving):
+class PaidExit(GracefulExit):
     """One paid node's; it uses the network and the disk as its repairs do."""
 
-    def __init__(self, files: LeavingFiles, node: HealParts, client: OwnClient, ledger: LedgerClient) -> None:
+    def __init__(self, files: LeavingFiles, node: RepairContext, client: OwnClient, ledger: LedgerClient) -> None:
         super().__init__(files)
         self._node, self._client, self._ledger = node, client, ledger
         self._idle_epoch = -1  # since when nothing was left that others could take

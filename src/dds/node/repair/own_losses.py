@@ -6,7 +6,7 @@
 
 Only when it is sure. A disk that is not mounted looks like one that has lost everything: where more than a few shares are
 missing, or all, nothing is done before the operator has said what it is (storage/lost_word.py).
-Source: docs/spec/healing.md, "Coming back".
+Source: docs/spec/repair.md, "Recovering own shares".
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from dds.client.mend.segment_mend import mend
+from dds.client.repair.segment import repair_segment
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, Holding, Node, NodeStatus, Segment
-from dds.node.heal.assigned_here import assigned_here, own_entry
-from dds.node.heal.own_client import HealParts, OwnClient
 from dds.node.part import Job, Part
+from dds.node.repair.inventory import assigned_here, own_entry
+from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
 from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
+from dds.runtime.tasks import gather_all
 from dds.storage.lost_word import LostWord, forget_lost_word, read_lost_word
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
@@ -46,7 +47,7 @@ class OwnLosses(Part):
     """One node's. `is_unwanted` says of a segment that the node gives it away."""
 
     def __init__(
-        self, node: HealParts, client: OwnClient, ledger: LedgerClient, root: Path, is_unwanted: Callable[[SegmentID], bool]
+        self, node: RepairContext, client: OwnClient, ledger: LedgerClient, root: Path, is_unwanted: Callable[[SegmentID], bool]
     ) -> None:
         self._node, self._client, self._ledger, self._root, self._is_unwanted = node, client, ledger, root, is_unwanted
         self.missing: set[Share] = set()  # the ledger counts on them, and this disk has them not
@@ -190,7 +191,7 @@ class OwnLosses(Part):
             await self._report(sorted(self.missing))
         else:
             wanted = [share for share in sorted(self.missing) if not self._is_unwanted(share[0])]  # others are to have the rest
-            failed = [share for share in wanted if not await self._rebuilt(share)]
+            failed = await self._rebuild_all(wanted)
             self._failed = {share: self._failed.get(share, epoch) for share in failed}
             await self._report([share for share, since in self._failed.items() if epoch >= since + REPORTED_AFTER])
         if word is not None and not self.missing:
@@ -220,6 +221,16 @@ class OwnLosses(Part):
         self._damaged -= set(there) - found  # more may have been found meanwhile
         return found
 
+    async def _rebuild_all(self, shares: Sequence[Share]) -> list[Share]:
+        """Several at a time; those that could not be rebuilt."""
+        waiting, failed = iter(shares), list[Share]()
+
+        async def work() -> None:
+            failed.extend([share for share in waiting if not await self._rebuilt(share)])
+
+        await gather_all([work() for _ in range(self._node.config.repair_workers)])
+        return sorted(failed)
+
     async def _rebuilt(self, share: Share) -> bool:
         """Have it from other nodes, as anybody would bring it. A damaged share stays in its place meanwhile: all but a
         fragment of it may be whole, and readers and witnesses ask for that."""
@@ -227,7 +238,9 @@ class OwnLosses(Part):
         damaged = index if share in self._damaged else None
         try:
             network = await self._client.network()
-            why = (await mend(network, self._ledger, segment_id, at_hand=self._client.at_hand, damaged=damaged)).problem
+            at_hand, stripes = self._client.at_hand, self._client.stripes
+            found = await repair_segment(network, self._ledger, segment_id, at_hand=at_hand, stripes=stripes, damaged=damaged)
+            why = found.problem
         except DDSError as error:
             why = error.message
         if not await asyncio.to_thread(self._is_whole, *share):

@@ -4,8 +4,8 @@
 
 Until its receipt is there this node holds the index, proves it and is paid. Nothing is remembered here: the ledger knows who
 was drawn, and he knows what he has been sent. So whatever is cut off goes on when the same segments are given again. What is
-not on this disk any more is computed from what others hold (client/mend). Does not decide what is handed over (leaving.py).
-Source: docs/spec/healing.md, "Leaving".
+not on this disk any more is computed from what others hold (client/repair). Does not decide what is handed over (graceful.py).
+Source: docs/spec/repair.md, "Graceful exit".
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.segments import open_segment
-from dds.client.mend.new_share import NewShare
-from dds.client.mend.places import Assigned, Place, assigned
-from dds.client.mend.segment_mend import AtHand, mend
+from dds.client.repair.new_share import NewShare
+from dds.client.repair.places import Assigned, Place, assigned
+from dds.client.repair.segment import AtHand, repair_segment
 from dds.ledger.awaited import awaited
 from dds.ledger.records import CHAIN, SEGMENTS, Holding, Segment
 from dds.primitives.errors import DDSError, LedgerRefused
@@ -152,7 +152,7 @@ class HandingOver:
 
     async def _rebuild(self, share: _Share) -> Handed:
         """Out of what others hold; they and the successor see to the rest."""
-        made = await mend(self.network, self.ledger, share.segment_id, at_hand=self.at_hand)
+        made = await repair_segment(self.network, self.ledger, share.segment_id, at_hand=self.at_hand)
         to = made.made.get(share.index)
         problem = made.problem or "what this disk has lost of it cannot be rebuilt now"
         return Handed(share.segment_id, to, share.size, "" if to else problem)

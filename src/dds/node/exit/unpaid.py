@@ -2,7 +2,7 @@
 
 Nobody keeps a list there of who holds what, so the holders are asked, segment by segment; a share that another node has too is
 done. So it goes on after any end. The shares stay here as well: the node may be switched off when every one is elsewhere.
-Source: docs/spec/healing.md, "Leaving".
+Source: docs/spec/repair.md, "Graceful exit".
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from collections import Counter
 from typing import Final
 
 from dds.client.find.segments import Segment, open_segment
-from dds.client.mend.holdings import look_at
-from dds.client.mend.new_share import NewShare
-from dds.client.mend.places import Place, draw_places
-from dds.node.heal.handing_over import TOO_FEW, copy_share
-from dds.node.heal.leaving import SEGMENTS_AT_ONCE, Leaving
-from dds.node.heal.manifests import hand_on
-from dds.node.heal.own_client import HealParts, OwnClient
+from dds.client.repair.holdings import look_at
+from dds.client.repair.new_share import NewShare
+from dds.client.repair.places import Place, draw_places
+from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
+from dds.node.exit.handover import TOO_FEW, copy_share
+from dds.node.repair.manifests import hand_on
+from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
@@ -29,10 +29,10 @@ TAKERS_MAX: Final = 3  # that are asked for one share at a time
 DAMAGED: Final = "they are damaged here: dds repair makes them whole from other nodes"
 
 
-class LeavingFree(Leaving):
+class UnpaidExit(GracefulExit):
     """One node's that names no ledger."""
 
-    def __init__(self, files: LeavingFiles, node: HealParts, client: OwnClient) -> None:
+    def __init__(self, files: LeavingFiles, node: RepairContext, client: OwnClient) -> None:
         super().__init__(files)
         self._node, self._client = node, client
 
@@ -66,7 +66,9 @@ class LeavingFree(Leaving):
         return AGAIN_S
 
 
-async def copy_elsewhere(node: HealParts, client: OwnClient, segment: Segment, index: int) -> tuple[NodeID | None, int, str]:
+async def copy_elsewhere(
+    node: RepairContext, client: OwnClient, segment: Segment, index: int
+) -> tuple[NodeID | None, int, str]:
     """Who got this node's share, how many bytes, and why nobody did; neither where another node has it already."""
     network, record, own = await client.network(), segment.record, NodeID(node.key.public)
     try:

@@ -3,8 +3,8 @@
     the wish is there (storage/leaving_notes.py) -> `go_on`: once through all that is left; what nobody takes now is tried again
     the wish is gone                             -> `stay`: as before
 
-How shares are handed over is for the two kinds of it: leaving_ledger.py where a ledger pays, leaving_free.py where nobody does.
-Decides when, and keeps the notes for people. Source: docs/spec/healing.md, "Leaving".
+How shares are handed over is for the two kinds of it: paid.py where a ledger pays, unpaid.py where nobody does.
+Decides when, and keeps the notes for people. Source: docs/spec/repair.md, "Graceful exit".
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FAILED_S: Final = 10.0  # until it is tried again after an error
 _log: Final = logging.getLogger("dds.leave")
 
 
-class Leaving(Part):
+class GracefulExit(Part):
     """One node's."""
 
     def __init__(self, files: LeavingFiles) -> None:

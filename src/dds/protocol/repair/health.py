@@ -1,26 +1,24 @@
-"""What a paid segment lacks, and which of its holders is to repair it now: from who holds it and who of them is gone.
+"""The health of one paid segment, and which of its holders is to repair it now: from who holds it and who of them is gone.
 
-Every holder comes to the same from the ledger's entries, so nobody asks anybody. Turns go by the ledger's epochs, so who was
-down or came late knows whose turn it is. None of the losers' operators has one: nobody is to gain by losing.
+Every holder computes the same from the ledger's entries, so they need not coordinate. Turns follow the ledger's epochs. The
+operators of failed holders have no turn: nobody is to gain by losing a fragment.
 
-Decides that from counts and labels. Does not decide who is gone (the ledger's witnesses do), nor whether a repair is worth it
-(healing.py). Source: docs/spec/healing.md, "By themselves".
+Does not decide who is gone (absence.py), nor whether a repair is due (policy.py).
+Source: docs/spec/repair.md, "Automatic repair".
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Standing
 from dds.placement.turns import whose_turn
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.healing import Urgency, risk, urgency
 from dds.protocol.neighbours import NOBODY, Row
-
-LOOKED_AT_EPOCH_MS: Final = 60_000  # epochs of less are those of a network to look at: there nothing waits for more to be lost
+from dds.protocol.repair.policy import Urgency, risk, urgency
 
 
 class Member(NamedTuple):
@@ -37,10 +35,6 @@ def member_of(node: Node, standing: Standing | None, params: Params) -> Member:
     missed = 0 if standing is None else standing.missed_in_row
     is_gone = node.status == NodeStatus.FAULTED or missed >= params.down_epochs
     return Member(NodeID(node.node_id), node.operator, node.region, node.subnet, is_gone)
-
-
-def is_eager(params: Params) -> bool:
-    return params.epoch_ms < LOOKED_AT_EPOCH_MS
 
 
 @dataclass(frozen=True, slots=True)

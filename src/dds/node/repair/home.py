@@ -1,11 +1,8 @@
-"""Repairing by itself what a home has stored, after each look of the daemon's at it.
+"""A home's daemon repairs what the home has stored, after each health check (node/home/watching.py).
 
-A look says how many fragments of each segment answer. What is worth a repair then (protocol/healing.py) waits in a queue, the
-most endangered first. Who is silent at one look may be back at the next: so what is only due waits until it was found so for
-LOST_MS; where the ledger pays, for PAID_EPOCHS, because the nodes repair it themselves meanwhile. What is urgent is repaired at
-once. Since when a segment lacks something is noted in the home, so a restart neither waits anew nor forgets it.
-
-Decides when the daemon repairs. How that is done is client/mend's. Source: docs/spec/healing.md, "Mending".
+A check says how many fragments of each segment answer. Urgent segments are queued at once; those that are only due wait first
+(`publisher_repairs` in protocol/repair/policy.py). The home records since when a segment lacks fragments, so a restart neither
+waits again nor forgets it. Source: docs/spec/repair.md, "Automatic repair".
 """
 
 from __future__ import annotations
@@ -17,31 +14,31 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from dds.client.mend.contents import Repair
-from dds.client.mend.results import RepairResult
 from dds.client.pay.care import Seen
+from dds.client.repair.contents import Repair
+from dds.client.repair.results import RepairResult
 from dds.node.home.session import HomeSession
+from dds.node.home.watching import WATCH
 from dds.node.part import Job, Part
+from dds.node.repair.workers import drain
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID, id_text
-from dds.protocol.healing import Urgency, is_worth_it, ppm, urgency
-from dds.protocol.repair_queue import RepairQueue
+from dds.protocol.repair.policy import Urgency, ppm, publisher_repairs, urgency
+from dds.protocol.repair.queue import Entry, RepairQueue
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
 from dds.storage.clock import wall_clock_ms
 from dds.storage.repair_notes import Outcome, RepairBook
 
-WATCH: Final = "watch"  # the round that looks
 WORK_EVERY_S: Final = 60.0
 FIRST_S: Final = 10.0
-LOST_MS: Final = 4 * 3_600_000
-PAID_EPOCHS: Final = 24
+WORKERS: Final = 1  # a home shares its link and its memory with its user
 
 _log: Final = logging.getLogger("dds.home")
 
 
-class Mending(Part):
+class HomeRepair(Part):
     """`see` what each look found."""
 
     def __init__(self, session: HomeSession) -> None:
@@ -53,7 +50,7 @@ class Mending(Part):
         self._has_begun = False
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"home-mend": partial(every, WORK_EVERY_S, self._work_now, first_s=FIRST_S)}
+        return {"home-repair": partial(every, WORK_EVERY_S, self._work_now, first_s=FIRST_S)}
 
     async def _work_now(self) -> None:
         await self.work(wall_clock_ms())
@@ -75,15 +72,15 @@ class Mending(Part):
         lacking = [segment for segment, (how, _) in found.items() if how >= Urgency.DUE]
         catalog = await self._session.catalog()
         since = await asyncio.to_thread(catalog.care.note_lacking, lacking, now_ms)
-        patience_ms = LOST_MS if seen.terms.books is None else PAID_EPOCHS * seen.terms.books.params.epoch_ms
+        epoch_ms = None if seen.terms.books is None else seen.terms.books.params.epoch_ms
         for segment, (how, to_spare) in found.items():
-            is_time = how >= Urgency.URGENT or now_ms - since.get(segment, now_ms) >= patience_ms
-            is_now = how == Urgency.HOPELESS or (is_time and is_worth_it(how, silent_ppm))
+            lacking_ms = now_ms - since.get(segment, now_ms)
+            is_now = how == Urgency.HOPELESS or publisher_repairs(how, lacking_ms, epoch_ms, silent_ppm)
             self.queue.see(segment, how if is_now else Urgency.WAITING, (to_spare, to_spare), now_ms)
         self._contents = {segment: needed_by[segment] for segment in self.queue.entries if segment in needed_by}
         counted = Counter(how.text for how, _ in found.values())
         self.book.count({each.text: counted[each.text] for each in Urgency})
-        await asyncio.to_thread(self.book.save, self.queue, now_ms)
+        await self._save(now_ms)
 
     def _fallen_silent_ppm(self, seen: Seen) -> int:
         """Of the holders that answered at the last look. At the first look of a daemon every silent one is taken for new."""
@@ -98,27 +95,37 @@ class Mending(Part):
             self._has_begun = True
             if await asyncio.to_thread(catalog.care.has_lacking):  # a daemon that was ended had something to repair
                 await asyncio.to_thread(catalog.care.set_due, WATCH, 0)
-        made = 0
-        while (entry := self.queue.take(now_ms)) is not None:
-            result, problem = None, ""
-            try:
-                result = await self._mend(entry.segment_id)
-                problem = next((row.problem for row in result.contents if row.problem is not None), "")
-            except DDSError as error:
-                problem = error.message
-            except BaseException:
-                self.queue.failed(entry.segment_id, "broken off", now_ms)
-                raise
-            made += 0 if result is None else result.made
-            if problem:
-                self.queue.failed(entry.segment_id, problem, now_ms)
-                event(_log, logging.INFO, "not repaired", segment=id_text(entry.segment_id), why=problem)
-            else:
-                self.queue.done(entry.segment_id)
-            self._note(entry.segment_id, result, problem, now_ms)
-            await asyncio.to_thread(self.book.save, self.queue, now_ms)
-        if made:
+        made: list[int] = []
+
+        async def repair(entry: Entry) -> None:
+            made.append(await self._work_on(entry.segment_id, now_ms))
+
+        await drain(self.queue, repair, WORKERS, lambda: now_ms)
+        if any(made):
             await asyncio.to_thread(catalog.care.set_due, WATCH, 0)  # how the contents are now
+
+    async def _work_on(self, segment: SegmentID, now_ms: int) -> int:
+        """How many fragments were rebuilt."""
+        result, problem = None, "broken off"
+        try:
+            result = await self._repair(segment)
+            problem = next((row.problem for row in result.contents if row.problem is not None), "")
+        except DDSError as error:
+            problem = error.message
+        finally:
+            if problem:
+                self.queue.failed(segment, problem, now_ms)
+            else:
+                self.queue.done(segment)
+        if problem:
+            event(_log, logging.INFO, "not repaired", segment=id_text(segment), why=problem)
+        self._note(segment, result, problem, now_ms)
+        await self._save(now_ms)
+        return 0 if result is None else result.made
+
+    async def _save(self, now_ms: int) -> None:
+        self.book.note(self.queue, now_ms)
+        await asyncio.to_thread(self.book.write)
 
     def _note(self, segment: SegmentID, result: RepairResult | None, problem: str, now_ms: int) -> None:
         """For `dds repair status`."""
@@ -128,7 +135,7 @@ class Mending(Part):
         if problem or moved[0]:
             self.book.add(Outcome(segment, now_ms, *moved, problem))
 
-    async def _mend(self, segment: SegmentID) -> RepairResult:
+    async def _repair(self, segment: SegmentID) -> RepairResult:
         catalog, network = await self._session.catalog(), await self._session.network()
         repair = Repair(network, catalog, self._session.ledger(network), only=(segment,))
         result = await repair.run(self._contents.get(segment, []))

@@ -7,8 +7,8 @@ Anybody may do this who can read the segment, for every byte proves itself: what
 where that fails, what was read. Where a missing fragment still lies with somebody who is not counted on for it, it is copied
 and not computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
 
-Memory: STRIPES_AT_ONCE stripes. Does not decide whether it is worth it (protocol/healing.py), nor when.
-Source: docs/spec/healing.md, "Mending".
+Memory: STRIPES_AT_ONCE stripes. Does not decide whether it is worth it (protocol/repair/policy.py), nor when.
+Source: docs/spec/repair.md, "Repairing a segment".
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.patience import may_pass
-from dds.client.mend.holdings import Holdings, Worst, keep_proven, look_at, worst_stripe
-from dds.client.mend.new_share import NewShare, upload_of
-from dds.client.mend.places import Assigned, Place, assigned, draw_places, paid_places
+from dds.client.repair.holdings import Holdings, Worst, keep_proven, look_at, worst_stripe
+from dds.client.repair.new_share import NewShare, upload_of
+from dds.client.repair.places import Assigned, Place, assigned, draw_places, paid_places
 from dds.client.transfer.fragment import Downloader
 from dds.client.transfer.share import ShareUpload
 from dds.client.transfer.stripe import Piece, StripeDownload
@@ -34,7 +34,7 @@ from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEn
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import MIB
 from dds.protocol.download import StripeRead, Stuck, Wanted
-from dds.protocol.healing import Urgency
+from dds.protocol.repair.policy import Urgency
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.wire.ledger import AddReceipts, HandOver
@@ -46,11 +46,11 @@ RESUMED_BYTES_MIN: Final = MIB  # a smaller share is sent again sooner than look
 
 log = logging.getLogger(__name__)
 
-AtHand = Callable[[FragmentRecord], Awaitable[bytes | None]]  # what whoever mends holds itself
+AtHand = Callable[[FragmentRecord], Awaitable[bytes | None]]  # what the repairer holds itself
 
 
 @dataclass(frozen=True, slots=True)
-class Mended:
+class SegmentReport:
     """What came of one segment. `there`: fragments, of `width`, that somebody holds who is counted on for it."""
 
     segment_id: SegmentID
@@ -79,7 +79,7 @@ class Mended:
         return self.urgency == Urgency.HOPELESS
 
 
-async def mend(
+async def repair_segment(
     network: Network,
     ledger: LedgerClient | None,
     segment_id: SegmentID,
@@ -91,7 +91,7 @@ async def mend(
     count: Callable[[int], None] = lambda sent: None,
     stripes: asyncio.Semaphore | None = None,
     damaged: int | None = None,
-) -> Mended:
+) -> SegmentReport:
     """Look at a segment and repair what it lacks, whatever that is.
 
     Args:
@@ -102,45 +102,45 @@ async def mend(
         at_hand: gives fragments that need not be read from others.
         count: hears how many bytes went out, each time some did.
         stripes: a `stripe_room` that it shares with others.
-        damaged: an index that whoever mends holds itself, and is to be given anew.
+        damaged: an index that the repairer holds itself, and is to be given anew.
 
     Raises:
         NotFoundError: nobody has its encoding record. UnavailableError: nobody pays for it.
         RemoteError: the ledger does not answer.
     """
-    one = _SegmentMend(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
+    one = _SegmentRepair(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
     await one.look(damaged)
     return await one.repair()
 
 
-async def mend_for_put(network: Network, ledger: LedgerClient, segment_id: SegmentID) -> int:
+async def repair_for_put(network: Network, ledger: LedgerClient, segment_id: SegmentID) -> int:
     """As a sponsor that cannot wait: silent holders are replaced as soon as they have missed an audit. How many fragments were
     rebuilt; none where the ledger lets one of the silent stay, for the put has to store the blocks anew then.
 
     Raises:
-        DDSError: as of `mend`.
+        DDSError: as of `repair_segment`.
     """
-    one = _SegmentMend(network, ledger, segment_id, (), b"", None, None, lambda sent: None, stripe_room())
+    one = _SegmentRepair(network, ledger, segment_id, (), b"", None, None, lambda sent: None, stripe_room())
     await one.look()
     return len((await one.repair()).made) if await one.replace_silent() else 0
 
 
 def stripe_room() -> asyncio.Semaphore:
-    """What bounds the memory of all segments that are mended with it."""
+    """What bounds the memory of all segments that are repaired with it."""
     return asyncio.Semaphore(STRIPES_AT_ONCE)
 
 
-async def look(
+async def check_segment(
     network: Network, ledger: LedgerClient | None, segment_id: SegmentID, named: Sequence[NodeID] = (), *, encoding: bytes = b""
-) -> Mended:
-    """The same without repairing anything: how it is. Raises as `mend` does."""
-    one = _SegmentMend(network, ledger, segment_id, named, encoding, None, None, lambda sent: None, stripe_room())
+) -> SegmentReport:
+    """The same without repairing anything: how it is. Raises as `repair_segment` does."""
+    one = _SegmentRepair(network, ledger, segment_id, named, encoding, None, None, lambda sent: None, stripe_room())
     await one.look()
     return one.result()
 
 
 @dataclass(slots=True)
-class _SegmentMend:
+class _SegmentRepair:
     network: Network
     ledger: LedgerClient | None
     segment_id: SegmentID
@@ -160,7 +160,7 @@ class _SegmentMend:
     _written: dict[NodeID, int] = field(default_factory=dict)
     _problem: str = ""
 
-    async def repair(self) -> Mended:
+    async def repair(self) -> SegmentReport:
         """What `look` has found missing."""
         for _ in range(ROUNDS_MAX):
             missing = self._missing()
@@ -201,12 +201,12 @@ class _SegmentMend:
             return [index for index in self._assigned.missing(self._holdings) if index not in self._made]
         return sorted(set(range(self._holdings.record.width)) - self._holdings.there)
 
-    def result(self) -> Mended:
+    def result(self) -> SegmentReport:
         record, missing = self._holdings.record, self._missing()
         problem = self._problem
         if self._found.urgency == Urgency.HOPELESS:
             problem = f"{self._found.k} fragments are needed and {self._found.there} answer"
-        return Mended(
+        return SegmentReport(
             segment_id=self.segment_id,
             urgency=self._found.urgency,
             k=max(shape.k for shape in record.stripes),
@@ -273,7 +273,7 @@ class _SegmentMend:
         return [share for share, takes in zip(shares, answers, strict=True) if takes]
 
     async def _open_drawn(self, missing: Sequence[int]) -> list[NewShare]:
-        """Where nobody pays: whoever has some of it from a mending that was cut off, then nodes of a new draw."""
+        """Where nobody pays: whoever has some of it from an interrupted repair, then nodes of a new draw."""
         begun = await self._begun(missing)
         left = [index for index in missing if index not in begun]
         drawn = draw_places(self.network, self._holdings, len(left), {*self._avoid, *begun.values()})

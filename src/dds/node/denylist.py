@@ -3,7 +3,7 @@
 Whoever reads is refused from the moment on in which something stands on the list (keep/service.py). Here it is found out in
 which segments a listed content lies, and those that this node holds go to others: to successors where a ledger pays, else to
 nodes of a new draw. Until somebody has a share the node keeps it and proves it to witnesses. Decides when that is tried.
-Source: docs/spec/healing.md, "Refusing".
+Source: docs/spec/repair.md, "Denylist".
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from collections.abc import Mapping, Sequence, Set
 from typing import Final
 
 from dds.client.find.segments import open_segment
-from dds.node.heal.assigned_here import own_entry
-from dds.node.heal.handing_over import HandingOver
-from dds.node.heal.leaving_free import copy_elsewhere
-from dds.node.heal.manifests import hand_on
-from dds.node.heal.own_client import HealParts, OwnClient
+from dds.node.exit.handover import HandingOver
+from dds.node.exit.unpaid import copy_elsewhere
 from dds.node.keep.service import named_segments, own_manifest
 from dds.node.part import Job, Part
+from dds.node.repair.inventory import own_entry
+from dds.node.repair.manifests import hand_on
+from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
@@ -37,10 +37,10 @@ AGAIN_S_MAX: Final = 3600.0  # so often all of it is looked at: more may have co
 _log: Final = logging.getLogger("dds.refuse")
 
 
-class Refusing(Part):
+class Denylist(Part):
     """One node's. `ledger`: None where nobody pays it."""
 
-    def __init__(self, refused: RefusedList, node: HealParts, client: OwnClient, ledger: LedgerClient | None) -> None:
+    def __init__(self, refused: RefusedList, node: RepairContext, client: OwnClient, ledger: LedgerClient | None) -> None:
         self._refused, self._node, self._client, self._ledger = refused, node, client, ledger
         self.left = 0  # shares that nobody has taken yet
 

@@ -23,7 +23,7 @@ from dds.client.find.segments import Segment, open_segment
 from dds.primitives.errors import DDSError, NotFoundError, PeerRefused
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID, id_text
-from dds.protocol.healing import Urgency, urgency
+from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.tasks import gather_all
 from dds.wire.api import ENCODINGS_PER_SEGMENT_MAX, SEGMENT_REPLY_BYTES_MAX, SegmentReply
 from dds.wire.segment import EncodingRecord

@@ -1,7 +1,7 @@
 """One index of a segment on its way to its new holder: shown the ticket, staged fragment by fragment, committed.
 
-What a mending that was cut off left there is found under the same upload and not sent again: the upload's id follows from who
-mends and what. A request that fails ends the share; whoever mends finds another holder.
+What an interrupted repair left there is found under the same upload and not sent again: the upload's id follows from who
+repairs and what. A request that fails ends the share; the repairer finds another holder.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import logging
 from dataclasses import dataclass, field
 
 from dds.client.find.network import Network
-from dds.client.mend.places import Place
+from dds.client.repair.places import Place
 from dds.client.transfer.share import ShareUpload
 from dds.primitives.errors import DDSError, LinkDown
 from dds.primitives.hashing import tagged_hash
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 def upload_of(network: Network, root: SegmentRoot) -> UploadID:
-    """Of this key's mending of one encoding."""
+    """Of this key's repair of one encoding."""
     return UploadID(tagged_hash(b"dds/mend-upload/v1", network.key.public, root)[:UPLOAD_ID_BYTES])
 
 

@@ -1,1 +1,0 @@
-"""Making segments whole again that lost fragments: who holds what, who takes what is missing, and moving just that."""

@@ -1,1 +1,0 @@
-"""Repairing the segments that a paid node holds, where other holders are gone."""

@@ -1,0 +1,38 @@
+"""Reads from the ledger what protocol/repair/absence.py needs to know who is gone. Decides nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+
+from dds.ledger.records import CHAIN, EPOCHS, PARAMS, number_key
+from dds.primitives.errors import UnavailableError
+from dds.protocol.repair.absence import Absences
+from dds.runtime.ledger_watch import LedgerPort
+from dds.runtime.node_entries import node_entries
+
+
+@dataclass(slots=True)
+class AbsenceWatcher:
+    """Call `hear` and `look` in turn, epoch by epoch. Both raise DDSError if the ledger cannot be asked."""
+
+    ledger: LedgerPort
+    absences: Absences
+    heard_epoch: int = -1  # the last one in which it asked for votes
+
+    async def hear(self, epoch: int) -> None:
+        """In `epoch`, once its witnesses have reported on the one before."""
+        if epoch < 1:
+            return
+        chain, params, record = await self.ledger.find_many([(CHAIN, b""), (PARAMS, b""), (EPOCHS, number_key(epoch - 1))])
+        if chain is None or params is None:
+            raise UnavailableError("the ledger has no genesis")
+        self.heard_epoch = epoch
+        self.absences.hear(None if chain.epoch > epoch else record, params)
+
+    async def look(self, holders: AbstractSet[int]) -> None:
+        """Learn which of these nodes are gone now."""
+        (params,) = await self.ledger.find_many([(PARAMS, b"")])
+        if params is None:
+            raise UnavailableError("the ledger has no genesis")
+        self.absences.learn(await node_entries(self.ledger, self.absences.wanted(holders)), params)

@@ -1,0 +1,49 @@
+"""Keeps a node's index of holders up to date, off the event loop, and notes who is new among the holders of a segment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from dds.ledger.records import Segment
+from dds.primitives.ids import SegmentID
+from dds.protocol.neighbours import Neighbours, Row, just_before, row_of
+from dds.runtime.tasks import finished
+from dds.storage.holder_files import HolderFiles
+
+NEWCOMERS_MAX: Final = 1 << 17  # segments; the repairer of a further one still gives its manifests to the new holders
+
+
+class HolderIndex:
+    """`heard` and `heard_of` return at once; `run` or `flush` writes what they were told."""
+
+    def __init__(self, directory: Path) -> None:
+        self.neighbours = Neighbours(HolderFiles(directory))
+        self.newcomers: dict[SegmentID, set[int]] = {}  # whoever has served them removes them
+        self._pending: list[tuple[bytes, bytes, dict[SegmentID, Row]]] = []
+        self._has_pending, self._writing = asyncio.Event(), asyncio.Lock()
+
+    def heard(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
+        """The ledger's entries of all segments held here with after < id <= last."""
+        rows = {each: row for each, entry in entries.items() if (row := row_of(each, entry)) is not None}
+        self._pending.append((after, last, rows))
+        self._has_pending.set()
+
+    def heard_of(self, segment_id: SegmentID, entry: Segment | None) -> None:
+        self.heard(just_before(segment_id), segment_id, {segment_id: entry})
+
+    async def run(self) -> None:
+        while True:
+            await self._has_pending.wait()
+            await self.flush()
+
+    async def flush(self) -> None:
+        async with self._writing:
+            self._has_pending.clear()
+            pending, self._pending = self._pending, []
+            changes = await finished(asyncio.to_thread(lambda: [self.neighbours.replace(*each) for each in pending]))
+        for segment_id, numbers in (item for came in changes for item in came.items()):
+            if len(self.newcomers) < NEWCOMERS_MAX:
+                self.newcomers.setdefault(segment_id, set()).update(numbers)

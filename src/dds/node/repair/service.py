@@ -1,0 +1,247 @@
+"""A paid node repairs the segments that it holds when other holders are gone and it is its turn.
+
+    the ledger's entries of its segments -> the index of holders, on disk (holders.py)
+    each epoch: who is gone (absence.py) -> the checker (protocol/repair/checker.py) -> the queue
+    the queue -> several workers (workers.py) -> each repairs one segment (client/repair)
+
+This is the host: it reads the ledger, keeps time and reports. After a restart the first check finds the same work again, and
+what was begun is found where it was staged. Two nodes that repair one segment use the same new holders.
+Source: docs/spec/repair.md, "Automatic repair".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from dds.client.find.network import Network
+from dds.client.repair.segment import SegmentReport, repair_segment
+from dds.ledger.records import SEGMENTS, Segment
+from dds.node.part import Job, Part
+from dds.node.repair.absence import AbsenceWatcher
+from dds.node.repair.holders import HolderIndex
+from dds.node.repair.manifests import hand_on
+from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.node.repair.workers import drain
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.money import MILLION
+from dds.protocol.neighbours import row_of
+from dds.protocol.repair.absence import Absences
+from dds.protocol.repair.checker import Checker
+from dds.protocol.repair.policy import Policy, Urgency
+from dds.protocol.repair.queue import Entry
+from dds.runtime.ledger_client import LedgerClient
+from dds.runtime.ledger_watch import EpochClock
+from dds.runtime.logs import event
+from dds.storage.clock import wall_clock_ms
+from dds.storage.holder_files import DIRECTORY
+from dds.storage.repair_notes import Outcome, RepairBook
+
+HEARD_PART: Final = 0.85  # of an epoch: the last witnesses have reported on the one before
+HOURS_BUCKETS: Final = tuple(float(seconds) for seconds in (10, 30, 60, 300, 900, 3600, 14_400, 43_200, 86_400, 259_200))
+
+_log: Final = logging.getLogger("dds.repair")
+
+
+class NodeRepair(Part):
+    """One node's. `heard` is to be told what the ledger says of the segments that it holds."""
+
+    def __init__(self, node: RepairContext, ledger: LedgerClient) -> None:
+        config = node.config
+        self.node, self.ledger, self._clock = node, ledger, EpochClock(ledger)
+        self.holders = HolderIndex(node.repairs_file.with_name(DIRECTORY))
+        self.absences = Absences(Policy(config.repair_after_losses, config.repair_brake_periods))
+        self.absence = AbsenceWatcher(ledger, self.absences)
+        self.checker = Checker(NodeID(node.key.public), self.absences)
+        self.neighbours, self.queue = self.holders.neighbours, self.checker.queue
+        self.client = OwnClient(node)
+        self.book = RepairBook(node.repairs_file)
+        self.health_now: dict[str, int] = {}  # segments by their health
+        self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders by this node's repairs, who lack the manifests
+        self._alarmed: set[SegmentID] = set()  # hopeless ones that were logged
+        self._more = asyncio.Event()  # something was put into the queue
+        self._looked = asyncio.Event()  # it is known who is gone in this epoch
+        self._add_metrics()
+
+    def _add_metrics(self) -> None:
+        metrics = self.node.metrics
+        metrics.gauges("dds_repair_segments", "Segments held here, by how whole they are.", "health", lambda: self.health_now)
+        metrics.gauge("dds_repair_queue", "Segments that this node is to repair now.", lambda: len(self.queue.entries))
+        brake = "Share of the live nodes that fell silent recently; from 0.1 on only urgent segments are repaired."
+        metrics.gauge("dds_repair_silent_ratio", brake, lambda: self.absences.silent_ppm / MILLION)
+        self._repairs = metrics.counter("dds_repairs_total", "Repairs of a segment by this node.", "outcome")
+        self._bytes = metrics.counter("dds_repair_bytes_total", "Read, written, and made anew, in repairs.", "what")
+        self._detect = metrics.histogram(
+            "dds_repair_detect_seconds", "From a holder's first missed epoch to the queue of this node.", HOURS_BUCKETS
+        )
+        self._took = metrics.histogram(
+            "dds_repair_seconds", "From this node's queue until the segment was whole.", HOURS_BUCKETS
+        )
+
+    def health(self) -> Mapping[str, object]:
+        """Nothing where there is nothing to do."""
+        queued, hopeless = len(self.queue.entries), self.health_now.get(Urgency.HOPELESS.text, 0)
+        return {"repairs": {"queued": queued, "hopeless": hopeless}} if queued or hopeless else {}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {
+            "repair-holders": self.holders.run,
+            "repair-check": self.watch,
+            "repair-work": self.work,
+            "repair-manifests": self.hand_on_each_epoch,
+        }
+
+    async def stop(self) -> None:
+        await self.client.stop()
+
+    def heard(self, after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
+        """What the ledger has of the segments held here, with after < id <= last."""
+        self.holders.heard(after, last, entries)
+
+    # -- what is to be done -----------------------------------------------------------------------------------------------
+
+    async def watch(self) -> None:
+        """
+        Raises:
+            DDSError: the ledger cannot be asked at the start; to be run again.
+        """
+        epoch = await self._clock.start()
+        while True:
+            try:
+                await self.look(epoch, wall_clock_ms())
+                self._looked.set()
+                await self._clock.until(epoch, HEARD_PART)
+                await self.absence.hear(epoch)
+            except DDSError as error:
+                event(_log, logging.WARNING, "who is gone could not be looked up", epoch=epoch, error=error)
+            epoch = await self._clock.after(epoch)
+
+    async def look(self, epoch: int, now_ms: int) -> None:
+        """Put into the queue what is this node's to repair in this epoch, and take out what is not.
+
+        Raises:
+            DDSError: the ledger cannot be asked.
+        """
+        await self.holders.flush()
+        await self.absence.look(await asyncio.to_thread(self.neighbours.nodes))
+        found = await asyncio.to_thread(self.checker.select, self.neighbours.rows(), epoch)
+        for task in self.checker.enqueue(found, now_ms):
+            self._detect.observe(task.missed_epochs * self.absences.params.epoch_ms / 1000)
+        self.health_now = {each.text: found.health[each] for each in Urgency}
+        self.book.count(self.health_now)
+        self._alarm()
+        self._more.set()
+        await self._save(now_ms)
+
+    async def _save(self, now_ms: int) -> None:
+        self.book.note(self.queue, now_ms)
+        await asyncio.to_thread(self.book.write)
+
+    def _alarm(self) -> None:
+        """Once for each segment that cannot be repaired until holders return."""
+        hopeless = {entry.segment_id for entry in self.queue.hopeless()}
+        if new := hopeless - self._alarmed:
+            event(_log, logging.ERROR, "segments cannot be repaired now", count=len(new), first=id_text(min(new)))
+        if back := self._alarmed - hopeless:
+            event(_log, logging.INFO, "segments can be repaired again, or are whole", count=len(back))
+        self._alarmed = hopeless
+
+    async def hand_on_manifests(self) -> None:
+        """The manifests, to new holders of what this node holds too. Who is away gets them when it is back, unless it was
+        replaced by then."""
+        newcomers, members, silent = self.holders.newcomers, self.absences.members, set[NodeID]()
+        known = {each: set(numbers) for each, numbers in newcomers.items()}
+        rows = await asyncio.to_thread(lambda: {each: self.neighbours.get(each) for each in known})
+        still = {each: set() if row is None else known[each].intersection(row.holders) for each, row in rows.items()}
+        live = members.keys() - self.absences.gone.keys()
+        due = {each: there for each, numbers in still.items() if (there := numbers & live)}
+        if due:
+            nodes = {each: [members[number].node_id for number in numbers] for each, numbers in due.items()}
+            await hand_on(await self.network(), self.node.store, nodes, silent)
+        for each, numbers in known.items():
+            served = {number for number in due.get(each, ()) if members[number].node_id not in silent}
+            newcomers[each] -= served | (numbers - still[each])
+            if not newcomers[each]:
+                del newcomers[each]
+
+    async def hand_on_each_epoch(self) -> None:
+        """Beside `watch`, which must not miss its time in an epoch for a new holder that hangs."""
+        while True:
+            await self._looked.wait()
+            self._looked.clear()
+            try:
+                await self.hand_on_manifests()
+            except DDSError as error:
+                event(_log, logging.WARNING, "manifests could not be handed on", error=error)
+
+    async def hand_on_supplied(self) -> None:
+        """At once after the repairs: until then a fragment's new holder does not help readers who come without the manifest."""
+        if not self._supplied:
+            return
+        supplied, self._supplied = self._supplied, {}
+        with suppress(DDSError):  # whoever holds the segment too does it in the next epoch
+            await hand_on(await self.network(), self.node.store, supplied)
+
+    # -- doing it ---------------------------------------------------------------------------------------------------------
+
+    async def work(self) -> None:
+        """Repair what is in the queue, for ever."""
+        while True:
+            await drain(self.queue, self.repair, self.node.config.repair_workers, wall_clock_ms, self._more)
+            await self.hand_on_supplied()
+            next_ms = self.queue.next_ms()
+            wait_s = None if next_ms is None else max(1.0, (next_ms - wall_clock_ms()) / 1000)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._more.wait(), wait_s)
+
+    async def repair(self, entry: Entry) -> SegmentReport | None:
+        """None: it is not due any more, or could not even be inspected."""
+        began_ms, found, problem = wall_clock_ms(), None, "broken off"
+        try:
+            found = await self._repair_if_due(entry.segment_id)
+            problem = "" if found is None else found.problem or ("" if found.is_whole else "some fragments are still missing")
+        except DDSError as error:
+            problem = error.message
+        finally:
+            now_ms = wall_clock_ms()
+            self.checker.finish(entry.segment_id, problem, now_ms)
+        moved = (0, 0, 0) if found is None else (len(found.made), found.read_bytes, found.written_bytes)
+        if found is not None and found.made:
+            self._supplied.setdefault(entry.segment_id, []).extend(found.made.values())
+        if problem or moved[0]:  # else somebody else was sooner
+            self.book.add(Outcome(entry.segment_id, now_ms, *moved, now_ms - began_ms, problem))
+        self._tell(entry, found, problem, now_ms)
+        await self._save(now_ms)
+        return found
+
+    async def _repair_if_due(self, segment_id: SegmentID) -> SegmentReport | None:
+        """The index may be hours old, and one entry of the ledger costs less than asking all holders."""
+        (entry,) = await self.ledger.find_many([(SEGMENTS, segment_id)])
+        self.holders.heard_of(segment_id, entry)
+        if not self.checker.is_due(row_of(segment_id, entry)):
+            return None
+        network = await self.network()
+        held = await asyncio.to_thread(self.node.store.segment, segment_id)
+        encoding, at_hand, stripes = held[0][0] if held else b"", self.client.at_hand, self.client.stripes
+        return await repair_segment(network, self.ledger, segment_id, encoding=encoding, at_hand=at_hand, stripes=stripes)
+
+    def _tell(self, entry: Entry, found: SegmentReport | None, problem: str, now_ms: int) -> None:
+        segment = id_text(entry.segment_id)
+        made = 0 if found is None else len(found.made)
+        self._repairs.add(1, "failed" if problem else "repaired" if made else "was-whole")
+        if found is not None:
+            self._bytes.add(found.read_bytes, "read")
+            self._bytes.add(found.written_bytes, "written")
+            self._bytes.add(made * found.share_bytes, "made")
+        if problem:
+            event(_log, logging.INFO, "not repaired", segment=segment, fragments=made, why=problem)
+        elif made:
+            self._took.observe(max(0, now_ms - entry.since_ms) / 1000)
+            event(_log, logging.INFO, "repaired", segment=segment, fragments=made)
+
+    async def network(self) -> Network:
+        return await self.client.network()

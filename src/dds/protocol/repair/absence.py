@@ -1,0 +1,94 @@
+"""Which nodes are gone according to the ledger, and how much of the network fell silent recently.
+
+    late in epoch e      `hear` the record of e - 1: who had something to prove, and how many witnesses saw it
+    once e + 1 began     read the entries of the nodes that are `wanted`, and `learn` from them
+
+Only nodes that did not pass are wanted, so the cost of an epoch does not grow with the number of segments. After a start, and
+after `down_epochs` whose votes were not heard, all holders are wanted once.
+
+Decides whom to ask about and who counts for the outage brake. The ledger's rules decide who is gone.
+Source: docs/spec/repair.md, "Automatic repair" and "The outage brake".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.ledger.facts import was_audited
+from dds.ledger.params import Params
+from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
+from dds.ledger.rules.witnesses import quorum
+from dds.protocol.repair.health import Member, member_of
+from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, Policy, ppm
+
+MEMBERS_MAX: Final = 1 << 17  # nodes remembered, some 300 bytes each; beyond them all are read again
+
+NodeEntries = Mapping[int, tuple[Node | None, Standing | None]]  # by node number
+
+
+@dataclass(slots=True)
+class Absences:
+    """One node's view, by the ledger's node numbers."""
+
+    policy: Policy = field(default_factory=Policy)
+    params: Params = field(default_factory=Params)
+    members: dict[int, Member] = field(default_factory=dict)
+    gone: dict[int, int] = field(default_factory=dict)  # others may take their places; epochs missed in a row
+    silent_ppm: int = 0  # what the brake goes by: recently silent nodes among the live ones; 0 if they are few
+    _wants_all: bool = True
+    _deaf_epochs: int = 0  # in a row, whose votes were not heard
+    _suspects: set[int] = field(default_factory=set)  # not known to have passed
+    _failed: set[int] = field(default_factory=set)  # had something to prove and did not, unless they are long gone
+    _long_gone: set[int] = field(default_factory=set)  # silent for longer than the brake counts
+    _passed: set[int] = field(default_factory=set)  # by the latest votes, which a standing shows only an epoch later
+    _live: int = 0  # how many passed when that was last known
+
+    def hear(self, record: EpochRecord | None, params: Params) -> None:
+        """The votes on one epoch. None: the epoch was closed already, and the ledger keeps no votes of a closed one."""
+        if len(self.members) > MEMBERS_MAX:
+            self.members = {}
+        if record is None or record.reported.bit_count() < (needed := quorum(params, len(record.committee))):
+            self._deaf_epochs, self._passed = self._deaf_epochs + 1, set()
+            self._wants_all |= self._deaf_epochs % max(1, params.down_epochs) == 0
+            return
+        audited = {number for number in range(record.node_count) if was_audited(record, number)}
+        passed = {number for number, votes in enumerate(record.passes) if votes >= needed} & audited
+        self._wants_all, self._deaf_epochs = False, 0
+        self._suspects = set(range(record.node_count)) - passed
+        self._long_gone &= audited - passed
+        self._failed, self._passed, self._live = audited - passed - self._long_gone, passed, len(passed)
+
+    def wanted(self, holders: AbstractSet[int]) -> list[int]:
+        """Whose entries `learn` needs now. `holders`: all nodes that the rows of this node's segments name."""
+        if self._wants_all:
+            return sorted(holders)
+        doubtful = {each for each in holders if each in self._suspects or each in self.gone or each not in self.members}
+        return sorted(doubtful | self._failed if self._silent_ppm(len(self._failed)) >= MASS_PPM else doubtful)
+
+    def learn(self, entries: NodeEntries, params: Params) -> None:
+        """The ledger's entries of all nodes that were `wanted`."""
+        nodes = {number: node for number, (node, _) in entries.items() if node is not None}
+        standings = {number: None if number in self._passed else standing for number, (_, standing) in entries.items()}
+        missed = {number: 0 if standing is None else standing.missed_in_row for number, standing in standings.items()}
+        self.params = params
+        self.members |= {number: self.members[number]._replace(is_gone=False) for number in self.gone if number in self.members}
+        self.members |= {number: member_of(node, standings[number], params) for number, node in nodes.items()}
+        self.gone = {number: missed[number] for number in nodes if self.members[number].is_gone}
+
+        silent = {number for number in nodes if missed[number]}
+        if self._wants_all:  # without votes, the holders are the sample of the network
+            self._wants_all, self._failed, self._live = False, set(silent), len(nodes) - len(silent)
+        if self._deaf_epochs:
+            self._suspects -= nodes.keys()
+        self._suspects |= silent
+
+        window = self.policy.brake_epochs(params)
+        self._long_gone |= {each for each, node in nodes.items() if missed[each] > window or node.status == NodeStatus.FAULTED}
+        self._failed -= self._long_gone
+        self.silent_ppm = self._silent_ppm(len(self._failed & silent))
+
+    def _silent_ppm(self, recent: int) -> int:
+        return ppm(recent, recent + self._live) if recent >= MASS_NODES_MIN else 0

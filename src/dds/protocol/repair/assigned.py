@@ -1,0 +1,94 @@
+"""What the ledger has of a segment, index by index: which indices need a new node, and who is to receive which.
+
+A node that is pending already is used and not replaced. A holder that answers and has lost its share gets it back. A silent
+holder is waited for until the ledger lets others take its place, and keeps the place if it returns with its share.
+Source: docs/spec/repair.md, "Repairing a segment".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final, Protocol
+
+from dds.ledger import rent
+from dds.ledger.awaited import awaited
+from dds.ledger.params import Params
+from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, receipt_contract
+from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.repair.absence import NodeEntries
+from dds.wire.ledger import stripes_hash
+
+AWAY_SINCE_RULES: Final = 2  # from these on the ledger lets others take the place of a node that has been offline for long
+
+
+class Claims(Protocol):
+    """What the holders answered."""
+
+    def has(self, index: int, node: NodeID, /) -> bool: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Assigned:
+    """One segment's."""
+
+    segment_id: SegmentID
+    entry: Segment
+    active: dict[int, NodeID]  # paid for holding it, and may not be replaced now
+    pending: dict[int, NodeID]  # the ledger awaits their receipts, whether or not another node has the index until then
+    free: frozenset[int]  # other nodes may be selected for them
+    away: dict[int, NodeID]  # of the free ones: who would lose its place
+    waits_ms: dict[int, int]  # by index, until another node may have it if this one stays offline; absent: not known
+
+    def missing(self, holdings: Claims) -> list[int]:
+        """Indices that no assigned node holds, or that are to be handed over."""
+        lost = (index for index, node in self.active.items() if not holdings.has(index, node))
+        return sorted({*self.to_draw(holdings), *self.pending, *lost})
+
+    def to_draw(self, holdings: Claims) -> set[int]:
+        """The indices to name in a `Redraw`: a holder that has returned with its share keeps it."""
+        return {index for index in self.free if index not in self.away or not holdings.has(index, self.away[index])}
+
+    def receiver(self, index: int) -> NodeID | None:
+        """Where a missing index goes; None until a node has been selected."""
+        return self.pending.get(index) or self.active.get(index)
+
+    def contract(self, index: int) -> bytes:
+        """What a receipt for the index names."""
+        draw = (awaited(self.entry).get(index) or self.entry.assignments[index]).draw
+        return receipt_contract(self.entry.reservation, draw) + stripes_hash(self.entry.stripes)
+
+
+def named_by(entry: Segment, epoch: int) -> list[int]:
+    """The nodes whose entries `assigned_of` needs."""
+    return sorted({each.node for each in (*_held(entry).values(), *_awaited(entry, epoch).values())})
+
+
+def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Params, rules: int, nodes: NodeEntries) -> Assigned:
+    """`rules`: the version that the ledger follows."""
+    held, waits = _held(entry), _awaited(entry, epoch)
+    missed = {number: 0 if standing is None else standing.missed_in_row for number, (_, standing) in nodes.items()}
+    left = {index: each.expires_epoch - epoch for index, each in waits.items()}
+    there, away = _live(held, nodes), dict[int, NodeID]()
+    if rules >= AWAY_SINCE_RULES:
+        away = {index: node for index, node in there.items() if missed[held[index].node] >= params.down_epochs}
+        left |= {index: params.down_epochs - missed[each.node] for index, each in held.items() if index not in waits}
+    active = {index: node for index, node in there.items() if index not in away}
+    waits_ms = {index: epochs * params.epoch_ms for index, epochs in left.items()}
+    known = Assigned(segment_id, entry, active, _live(waits, nodes), frozenset(), away, waits_ms)
+    needed = {index for index in range(len(entry.assignments)) if rent.stripes_bytes(entry.stripes, index, entry.released) > 0}
+    return replace(known, free=frozenset(needed - known.active.keys() - known.pending.keys()))
+
+
+def _held(entry: Segment) -> dict[int, Assignment]:
+    return {index: each for index, each in enumerate(entry.assignments) if each.state not in (Holding.FREED, Holding.PENDING)}
+
+
+def _awaited(entry: Segment, epoch: int) -> dict[int, Assignment]:
+    return {index: each for index, each in awaited(entry).items() if epoch < each.expires_epoch}
+
+
+def _live(assignments: Mapping[int, Assignment], nodes: NodeEntries) -> dict[int, NodeID]:
+    """Without faulted nodes: the next transaction on the segment frees their indices."""
+    found: dict[int, Node | None] = {index: nodes[each.node][0] for index, each in assignments.items()}
+    return {index: NodeID(node.node_id) for index, node in found.items() if node and node.status != NodeStatus.FAULTED}

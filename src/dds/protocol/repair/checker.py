@@ -1,0 +1,121 @@
+"""The checker: which of the segments that a node holds it is to repair in this epoch.
+
+    rows (who holds each segment) + absences (who is gone, the brake) -> health -> due? -> this node's turn? -> the queue
+
+A node and the simulator run this same code. One pass over the rows; memory grows only with what is queued. Does not read the
+ledger, and repairs nothing. Source: docs/spec/repair.md, "Automatic repair".
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Final, NamedTuple
+
+from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.neighbours import NOBODY, Row
+from dds.protocol.repair.absence import Absences
+from dds.protocol.repair.health import judge
+from dds.protocol.repair.policy import Urgency, urgency
+from dds.protocol.repair.queue import RepairQueue
+
+HOPELESS_LISTED_MAX: Final = 4096  # in the queue, for reports; all are counted
+
+
+class Task(NamedTuple):
+    """A segment for the queue."""
+
+    urgency: Urgency
+    risk: tuple[int, int]
+    missed_epochs: int = 0  # by the holder that has been gone longest
+    occasion: int = 0  # changes with the holders, with who of them is gone, and with the turn
+
+
+@dataclass(slots=True)
+class Findings:
+    """Of one pass."""
+
+    health: Counter[Urgency] = field(default_factory=Counter)
+    tasks: dict[SegmentID, Task] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Checker:
+    """`check` once an epoch. A worker takes an entry from `queue`, asks `is_due` with the ledger's present row, and calls
+    `finish`."""
+
+    node_id: NodeID
+    absences: Absences = field(default_factory=Absences)
+    queue: RepairQueue = field(default_factory=RepairQueue)
+    findings: Findings = field(default_factory=Findings)  # the last
+    _finished: dict[SegmentID, int] = field(default_factory=dict)  # on which occasion
+
+    def check(self, rows: Iterable[Row], epoch: int, now_ms: int) -> list[Task]:
+        """`select` and `enqueue` in one step."""
+        return self.enqueue(self.select(rows, epoch), now_ms)
+
+    def select(self, rows: Iterable[Row], epoch: int) -> Findings:
+        """Changes nothing, so it may run in a thread beside the workers."""
+        found, lost, verdict = Findings(), {*self.absences.gone, NOBODY}, cache(self._verdict)
+        for row in rows:
+            missing = 0 if lost.isdisjoint(row.holders) else sum(map(lost.__contains__, row.holders))
+            health, is_due = verdict(row.k, len(row.holders), missing)
+            found.health[health] += 1
+            if is_due and (task := self._own_task(row, epoch)) is not None:
+                found.tasks[row.segment_id] = task
+            elif health == Urgency.HOPELESS and found.health[health] <= HOPELESS_LISTED_MAX:
+                spare = len(row.holders) - missing - row.k
+                found.tasks[row.segment_id] = Task(health, (spare, spare))
+        return found
+
+    def enqueue(self, found: Findings, now_ms: int) -> list[Task]:
+        """Make the queue what was found; returns the repairs that are new in it.
+
+        A segment that was finished stays out until its occasion changes. Where holders miss audits only because the ledger is
+        overloaded, inspecting all their segments in every epoch would keep it overloaded.
+        """
+        self.findings, tasks = found, found.tasks
+        self._finished = {each: was for each, was in self._finished.items() if each in tasks and tasks[each].occasion == was}
+        for segment_id in [each for each in self.queue.entries if each not in tasks or each in self._finished]:
+            self.queue.see(segment_id, Urgency.WHOLE, (0, 0), now_ms)
+        new = []
+        for segment_id, task in tasks.items():
+            if segment_id not in self._finished:
+                if segment_id not in self.queue.entries and task.urgency != Urgency.HOPELESS:
+                    new.append(task)
+                self.queue.see(segment_id, task.urgency, task.risk, now_ms)
+        return new
+
+    def is_due(self, row: Row | None) -> bool:
+        """Whether a segment with these holders is worth a repair now. Rows age: another node may have repaired it since."""
+        if row is None:
+            return False
+        missing = sum(number == NOBODY or number in self.absences.gone for number in row.holders)
+        return self._verdict(row.k, len(row.holders), missing)[1]
+
+    def finish(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
+        """A worker has finished the entry that it took. `problem`: why the segment still needs repair, if it does."""
+        if problem:
+            self.queue.failed(segment_id, problem, now_ms)
+            return
+        self.queue.done(segment_id)
+        if (task := self.findings.tasks.get(segment_id)) is not None:
+            self._finished[segment_id] = task.occasion
+
+    def _verdict(self, k: int, width: int, missing: int) -> tuple[Urgency, bool]:
+        health = urgency(k, width - k, width - missing)
+        return health, self.absences.policy.is_due(health, missing, self.absences.silent_ppm)
+
+    def _own_task(self, row: Row, epoch: int) -> Task | None:
+        """None too for a row that names a node whose entry has not been read yet: the next check has it."""
+        members, gone = self.absences.members, self.absences.gone
+        if not members.keys() >= row.named:
+            return None
+        lack = judge(row, members, epoch, self.absences.params.repair_turn_epochs)
+        if lack.repairer != self.node_id:
+            return None
+        lost = tuple(number for number in row.holders if number in gone)
+        occasion = hash((row.holders, row.losers, lost, lack.until_epoch))
+        return Task(max(lack.urgency, Urgency.DUE), lack.risk, max((gone[each] for each in lost), default=0), occasion)
