@@ -68,6 +68,18 @@ def _announce() -> Iterable[Row]:
     return announce.run()
 
 
+def _findable() -> Iterable[Row]:
+    from benchmarks import findable
+
+    return findable.run()
+
+
+def _findable_simulated() -> Iterable[Row]:
+    from benchmarks import findable_simulated
+
+    return findable_simulated.run()
+
+
 def _posts() -> Iterable[Row]:
     from benchmarks import posts
 
@@ -121,6 +133,8 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "ledger": _ledger,
     "placement": _placement,
     "announce": _announce,
+    "findable": _findable,
+    "findable-simulated": _findable_simulated,
     "posts": _posts,
     "scale": _scale,
     "stored": _stored,

@@ -1,157 +1,166 @@
-"""What it costs a node to keep 10^6 things announced: the share of a core in steady state, and memory.
+"""What the provider index costs a 4 TB node among 1,000 such nodes: `python -m benchmarks.announce [SHARES]`.
 
-Steady state is measured, not waited for: a queue of 10^6 on disk of which all is due is worked off at full speed for a few
-hundred announcements against a DHT of 20 nodes in another process; the cost of one, times the rate that the schedule asks
-for, is the share of a core. Memory is what the process grew by, plus what OpenDHT keeps of each put for an hour.
-The budget: 2 % of a core, 256 MiB.
+The node holds 3.8 million shares and as many manifests; only its store's index is filled. Measured is the CPU time of one whole
+daily round: sending every list over TLS, with a handshake for each request and both ends counted, and storing as many lists
+of 1,000 other holders. The round runs unpaced, and the pauses that it would have made are added up. The budget: 2 % of a core.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
+import random
+import resource
 import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import msgspec
+import uvloop
 
-from benchmarks.rows import Row
-from dds.node.peers.announce import Announcer, AnnouncerConfig
+from benchmarks.rows import Row, print_head, print_rows
+from dds.node.peers.host import PeerHost
+from dds.node.peers.index_node import INDEX_BYTES_MAX, IndexNode
+from dds.node.peers.provider_lists import ENTRIES_PER_REQUEST, ListSender, SendingPace
+from dds.node.peers.questions import PeerQuestions
+from dds.primitives.cid import RAW, cid_from_digest
+from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
-from dds.protocol.announce import Announcement, Lane, Schedule, Turn
-from dds.storage.announce_queue import AnnounceQueue
-from dds.transport.dht import DHTNode
-from dds.wire.discovery import SEGMENT_PROVIDER
+from dds.primitives.units import GIB, MIB
+from dds.protocol.peers import FROM_DHT, PeerTable
+from dds.protocol.providers import REFRESH_EVERY_MS, REPLICAS
+from dds.storage.clock import wall_clock_ms
+from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.provider_index import ProviderIndex
+from dds.storage.sqlite_file import connect
+from dds.transport.client import PeerClient
+from dds.transport.routes import Request, Response, Route
+from dds.transport.server import PeerServer
+from dds.wire.codec import decode, encode
+from dds.wire.discovery import NODE, NODE_LIFETIME_MS, RECORD_VERSION, NodeRecord, open_record, sign_record
+from dds.wire.providers import (
+    BUCKETS,
+    ENTRY_BYTES,
+    INDEX_FEATURE,
+    LISTS_REQUEST_BYTES_MAX,
+    PROVIDERS_PATH,
+    ProviderKey,
+    ProviderList,
+    ProviderLists,
+)
 
 NETWORK: Final = "bench-announce"
-QUEUED: Final = 1_000_000
-WARM_UP: Final = 200
-MEASURED: Final = 600
-DHT_NODES: Final = 20
-SEARCH_KEPT_S: Final = 62 * 60  # how long OpenDHT keeps what it knows about a key after a put
+SHARES: Final = 3_800_000
+NODES: Final = 1000
+LOOKUPS: Final = 200
 CPU_PERCENT_MAX: Final = 2.0
-MEMORY_MIB_MAX: Final = 256.0
-SEED: Final = b"b" * 32
+DAY_S: Final = REFRESH_EVERY_MS / 1000
 
 
-class _Measured(msgspec.Struct):
-    cpu_ms_per_put: float
-    bytes_per_put: float
-    queue_bytes: float
-    restart_s: float
-    disk_bytes: int
-    fill_us: float
+@dataclass
+class _Round:
+    entries: int = 0
+    paced_s: float = 0.0
+    cpu_s: float = 0.0
 
 
-def run() -> Iterable[Row]:
-    dht = subprocess.Popen(
-        [sys.executable, "-m", "benchmarks.announce", "dht"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    )
-    assert dht.stdin is not None
-    assert dht.stdout is not None
-    try:
-        port = dht.stdout.readline().strip()
-        done = subprocess.run([sys.executable, "-m", "benchmarks.announce", port], check=True, stdout=subprocess.PIPE)
-    finally:
-        dht.stdin.close()
-        dht.wait()
-    yield from _rows(msgspec.json.decode(done.stdout, type=_Measured))
+def run(shares: int = SHARES) -> Iterator[Row]:
+    draw = random.Random(1)
+    with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder:
+        directory = Path(folder)
+        with FragmentStore(directory / "store", StoreConfig(GIB)) as store:
+            _fill(store.home.index, shares, draw)
+            sent = uvloop.run(_send_all(store, directory, draw))
+        index = ProviderIndex(directory / "received.sqlite", INDEX_BYTES_MAX)
+        stored_s, lookup_s = _receive_all(index, 2 * shares, draw), _look_up(index, draw)
+        index.close()
+        disk_bytes = (directory / "received.sqlite").stat().st_size
+    assert sent.entries >= 2 * shares * REPLICAS * 0.99, "entries were left out"  # the node's own arc needs no request
+    name, daily = f"{shares:,} shares", 100 * (sent.cpu_s + stored_s) / DAY_S
+    during = 100 * (sent.cpu_s / sent.paced_s + stored_s / DAY_S)
+    yield Row(f"{name}: a paced round takes (lists live 168 h)", sent.paced_s / 3600, "h")
+    yield Row(f"{name}: sent in a round", sent.entries * ENTRY_BYTES / MIB, "MiB")
+    yield Row(f"{name}: share of a core during a round", during, "%", CPU_PERCENT_MAX, during / CPU_PERCENT_MAX, 1.0)
+    yield Row(f"{name}: share of a core over a day", daily, "%", CPU_PERCENT_MAX, daily / CPU_PERCENT_MAX, 1.0)
+    yield Row(f"{name}: others' lists on disk", disk_bytes / MIB, "MiB")
+    yield Row(f"{name}: one lookup (CPU)", lookup_s * 1000, "ms")
+    yield Row(f"{name}: peak memory of this process", resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024, "MiB")
 
 
-def _rows(found: _Measured) -> Iterator[Row]:
-    config = AnnouncerConfig()
-    period_s = Schedule(SEED, config.puts_per_s).period_ms(Lane.REPEATED, QUEUED) / 1000
-    rate = QUEUED / period_s
-    cpu = rate * found.cpu_ms_per_put / 10
-    kept_mib = (rate * SEARCH_KEPT_S + config.burst) * found.bytes_per_put / 2**20
-    memory_mib = found.queue_bytes / 2**20 + kept_mib
-    yield Row("announcing 1e6: one take, seal, put, reschedule (CPU)", found.cpu_ms_per_put, "ms")
-    yield Row("announcing 1e6: repeated every", period_s / 3600, "h")
-    yield Row("announcing 1e6: share of a core (<= 2 %)", cpu, "%", CPU_PERCENT_MAX, cpu / CPU_PERCENT_MAX, 1.0)
-    yield Row("announcing 1e6: growth with the queue open", found.queue_bytes / 2**20, "MiB")
-    yield Row("announcing 1e6: OpenDHT keeps of an hour's puts", kept_mib, "MiB")
-    yield Row("announcing 1e6: memory (<= 256 MiB)", memory_mib, "MiB", MEMORY_MIB_MAX, memory_mib / MEMORY_MIB_MAX, 1.0)
-    yield Row("announcing 1e6: opening the queue after a restart", found.restart_s, "s")
-    yield Row("announcing 1e6: the queue on disk", found.disk_bytes / 2**20, "MiB")
-    yield Row("announcing 1e6: adding one in a batch", found.fill_us, "us")
+def _fill(index_file: Path, shares: int, draw: random.Random) -> None:
+    def spread() -> Iterator[bytes]:
+        step = (1 << 256) // shares
+        return ((number * step + draw.getrandbits(200)).to_bytes(32, "big") for number in range(shares))
+
+    db = connect(index_file)
+    db.execute("BEGIN")
+    db.executemany("INSERT INTO holds(segment, segment_root, idx) VALUES(?1, ?1, 3)", zip(spread()))
+    contents = (cid_from_digest(digest, RAW) for digest in spread())
+    db.executemany("INSERT INTO manifests VALUES(?1, zeroblob(32), 0, 0, 0, 0, 0)", zip(contents))
+    db.execute("COMMIT")
+    db.close()
 
 
-def _resident_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+def _record(key: SigningKey) -> NodeRecord:
+    now_ms, fields = wall_clock_ms(), (["127.0.0.1:1"], ["ssn"], "", "", "", 0, 0, 0, INDEX_FEATURE, "", [])
+    return NodeRecord(RECORD_VERSION, NETWORK, key.public, *fields, now_ms, now_ms + NODE_LIFETIME_MS)
 
 
-def _fill(path: Path) -> float:
-    """Queue QUEUED announcements, all due. CPU seconds."""
-    began, turn = time.process_time(), Turn(Lane.REPEATED, 0)
-    queue = AnnounceQueue(path)
-    source = iter(range(QUEUED))
-    while numbers := list(islice(source, 2000)):
-        queue.add([(Announcement(SEGMENT_PROVIDER.code, os.urandom(32), str(number % 16)), turn) for number in numbers])
-    queue.close()
-    return time.process_time() - began
+async def _send_all(store: FragmentStore, directory: Path, draw: random.Random) -> _Round:
+    """All index nodes are played by one server, which checks the lists and drops them."""
+    done, (own, other) = _Round(), (SigningKey(draw.randbytes(32)) for _ in range(2))
+
+    async def take(request: Request) -> Response:
+        message = decode(request.body, ProviderLists)
+        open_record(message.record, NODE, NETWORK)
+        done.entries += sum(len(each.entries) for each in message.lists) // ENTRY_BYTES
+        done.paced_s += SendingPace().pause_s(message.lists)
+        return Response()
+
+    async def send(_: NodeID, lists: ProviderLists) -> None:
+        await client.post(NodeID(other.public), PROVIDERS_PATH, encode(lists), max_bytes=0, timeout_s=60)
+        client._lines.close_idle()
+
+    server = PeerServer(other, network=NETWORK, routes=[Route("POST", PROVIDERS_PATH, take, LISTS_REQUEST_BYTES_MAX)])
+    table = PeerTable(NETWORK, NodeID(own.public), b"s" * 32)
+    for key in (SigningKey(draw.randbytes(32)) for _ in range(NODES - 1)):
+        table.offer(sign_record(key, NODE, _record(key)), FROM_DHT, wall_clock_ms())
+    async with PeerClient(own, network=NETWORK) as client:
+        client.learn(NodeID(other.public), [("127.0.0.1", await server.start())])
+        asking = PeerQuestions(client, table, lambda: peers)
+        peers = PeerHost(own, table, probe=asking.probe, fetch_peers=asking.fetch_peers, describe=lambda: _record(own))
+        index = IndexNode(directory, INDEX_BYTES_MAX, peers)
+        await index.start()
+        began_s = time.process_time()
+        await ListSender(store, index, peers, send, SendingPace(request_s=0, entries_per_s=1e12)).send_due()
+        done.cpu_s = time.process_time() - began_s
+        await asyncio.gather(index.stop(), server.stop(0))
+    return done
 
 
-def _all_held(announcements: Sequence[Announcement]) -> list[bool]:
-    return [True] * len(announcements)
+def _receive_all(index: ProviderIndex, entries: int, draw: random.Random) -> float:
+    """CPU seconds for storing one arc of every node's lists."""
+    arc, per_list, cpu_s = BUCKETS * REPLICAS // NODES, max(1, entries // BUCKETS), 0.0
+    per_request = ENTRIES_PER_REQUEST // per_list + 1
+    for _ in range(NODES):
+        holder, record = NodeID(draw.randbytes(32)), draw.randbytes(300)
+        lists = [ProviderList(bucket, draw.randbytes(per_list * ENTRY_BYTES)) for bucket in range(arc)]
+        began_s = time.process_time()
+        for at in range(0, arc, per_request):
+            index.put(holder, record, lists[at : at + per_request], wall_clock_ms(), is_proven=True)
+        cpu_s += time.process_time() - began_s
+    return cpu_s
 
 
-async def _measure(port: int, path: Path, fill_s: float) -> _Measured:
-    key, said = SigningKey(os.urandom(32)), 0
-    dht = DHTNode(NETWORK)
-    await dht.start("127.0.0.1", bootstrap=[("127.0.0.1", port)])
-    before, began = _resident_bytes(), time.monotonic()
-    queue = AnnounceQueue(path)
-    restart_s = time.monotonic() - began
-    rate = AnnouncerConfig(puts_per_s=100.0, burst=100, puts_per_s_max=100)
-
-    def held(announcements: Sequence[Announcement]) -> list[bool]:
-        nonlocal said
-        said += len(announcements)
-        return _all_held(announcements)
-
-    announcer = Announcer(key, NETWORK, dht, lambda: queue, lambda: ["203.0.113.7:4433"], SEED, held=held, config=rate)
-    await announcer.start()
-    while said < WARM_UP:
-        await asyncio.sleep(0.1)
-    warm, cpu, at = _resident_bytes(), time.process_time(), said
-    while said < WARM_UP + MEASURED:
-        await asyncio.sleep(0.1)
-    cpu_ms, per_put = (time.process_time() - cpu) * 1000 / (said - at), (_resident_bytes() - warm) / (said - at)
-    await announcer.stop()
-    await dht.stop()
-    grown = warm - before - at * per_put
-    return _Measured(cpu_ms, per_put, max(0.0, grown), restart_s, path.stat().st_size, fill_s / QUEUED * 1e6)
-
-
-async def _dht() -> None:
-    nodes = [DHTNode(NETWORK) for _ in range(DHT_NODES)]
-    for node in nodes:
-        await node.start("127.0.0.1", bootstrap=[("127.0.0.1", nodes[0].port)] if node is not nodes[0] else [])
-    print(nodes[0].port, flush=True)
-    await asyncio.to_thread(sys.stdin.read)
-    await asyncio.gather(*(node.stop() for node in nodes))
-
-
-def _main(what: str) -> None:
-    if what == "dht":
-        asyncio.run(_dht())
-        return
-    with tempfile.TemporaryDirectory(prefix="dds-bench-") as directory:
-        path = Path(directory) / "queue"
-        fill = [sys.executable, "-m", "benchmarks.announce", "fill", str(path)]
-        filled = subprocess.run(fill, check=True, stdout=subprocess.PIPE)  # in a process of its own: its memory is not ours
-        fill_s = float(filled.stdout)
-        sys.stdout.buffer.write(msgspec.json.encode(asyncio.run(_measure(int(what), path, fill_s))))
+def _look_up(index: ProviderIndex, draw: random.Random) -> float:
+    began_s = time.process_time()
+    for bucket in range(LOOKUPS):
+        index.find(ProviderKey(bucket.to_bytes(2, "big") + draw.randbytes(6)), wall_clock_ms())
+    return (time.process_time() - began_s) / LOOKUPS
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "fill":
-        print(_fill(Path(sys.argv[2])))
-    else:
-        _main(sys.argv[1])
+    print_head()
+    print_rows(run(*map(int, sys.argv[1:])))

@@ -56,6 +56,8 @@ class Site:
         self.node_id = NodeID(self.key.public)
         self.number, self.address = number, ""
         self.roles = ["ssn"]
+        self.software = "0.1.0"
+        self.more_routes: Sequence[Route] = ()  # to be set before it starts
         self.admission: Admission | None = None  # of a paid node; to be set before it starts
         self.meter: PaidMeter | None = None  # of one that is paid for reads; likewise
         self.store = FragmentStore(directory, StoreConfig(GIB))
@@ -71,6 +73,7 @@ class Site:
             made,
             addresses=[self.address],
             roles=self.roles,
+            software=self.software,
             region=f"region-{self.number % 5}",
             operator=f"operator-{self.number}",
             subnet=f"net-{self.number}",
@@ -93,7 +96,7 @@ class Site:
             meter=self.meter,
         )
         quota = StagingQuota(total_bytes_max=self.staging_bytes_max, ttl_s=3600)
-        routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes()]
+        routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes(), *self.more_routes]
         routes += [] if self.meter is None else self.meter.routes()
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
         self.address = format_address("127.0.0.1", await self._server.start())

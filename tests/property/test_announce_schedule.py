@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from dds.protocol.announce import (
     ANNOUNCEMENTS_MAX,
     JITTER_FRACTION,
+    PUTS_PER_S,
     REPEAT_MS,
     REPEAT_MS_MAX,
     RETRY_MS_MAX,
@@ -24,7 +25,7 @@ from tests.discovery_samples import NOW_MS
 RATE = 4.0
 SCHEDULE = Schedule(b"s" * 32, RATE)
 ONE = Announcement(4, b"s" * 32, "3")
-COUNTS = st.integers(0, ANNOUNCEMENTS_MAX)
+COUNTS = st.integers(0, 4_000_000)
 
 
 @given(st.sampled_from(Lane), COUNTS)
@@ -40,6 +41,10 @@ def test_repetitions_of_all_stay_within_the_rate_as_far_as_lifetimes_allow(lane:
     assert REPEAT_MS <= period_ms <= REPEAT_MS_MAX
     assert count / earliest_s <= RATE or period_ms == REPEAT_MS_MAX
     assert count > 10**5 or period_ms == REPEAT_MS
+
+
+def test_a_full_queue_is_repeated_in_time_at_the_rate_of_a_node() -> None:
+    assert ANNOUNCEMENTS_MAX / PUTS_PER_S * 1000 <= REPEAT_MS_MAX * (1 - 1 / JITTER_FRACTION)
 
 
 @given(st.lists(st.booleans(), min_size=1, max_size=30), COUNTS, st.sampled_from(Lane))

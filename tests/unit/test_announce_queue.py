@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dds.node.peers.announcements import open_announce_queue
-from dds.primitives.errors import ConfigError, FormatError, LimitError
+from dds.primitives.errors import ConfigError, FormatError
 from dds.protocol.announce import REPEAT_MS, Announcement, Lane, Turn
 from dds.storage import announce_queue
 from dds.storage.announce_queue import AnnounceQueue
@@ -113,14 +113,13 @@ def test_clock_that_was_far_ahead_silences_nobody_for_longer_than_a_period(tmp_p
     queue.close()
 
 
-def test_full_queue_keeps_what_it_has_and_says_that_it_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(announce_queue, "ANNOUNCEMENTS_MAX", 3)
-    queue = filled(tmp_path, 2)
-    with pytest.raises(LimitError):
-        queue.add([(announcement(number), Turn(Lane.NEW, NOW_MS)) for number in range(2, 6)])
-    assert len(queue) == 3
-    queue.remove([announcement(0)])
-    assert queue.add([(announcement(7), Turn(Lane.NEW, NOW_MS))]) == 1
+def test_full_queue_drops_earlier_announcements_for_new_ones(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    queue = filled(tmp_path, 40)  # as an older release may have left it
+    monkeypatch.setattr(announce_queue, "ANNOUNCEMENTS_MAX", 10)
+    new = [announcement(number) for number in range(40, 43)]
+    assert queue.add([(each, Turn(Lane.NEW, NOW_MS)) for each in new]) == 3
+    kept = [each.announcement for each in queue.due(2 * NOW_MS, 100)]
+    assert len(queue) == len(kept) == 9 and set(new) <= set(kept)
     queue.close()
 
 

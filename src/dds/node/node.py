@@ -55,6 +55,7 @@ from dds.node.roles import (
     make_own_losses,
     make_paying,
     make_peer_cache,
+    make_provider_index,
     make_purse,
     make_rendezvous,
     make_repair,
@@ -91,6 +92,7 @@ from dds.transport.limits import ServerLimits
 from dds.transport.server import PeerServer
 from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
 from dds.wire.manifest import Manifest
+from dds.wire.providers import INDEX_FEATURE
 
 if TYPE_CHECKING:
     from dds.client.pay.purse import Purse
@@ -102,7 +104,7 @@ STOP_GRACE_S: Final = 8.0  # for requests under way; a devnet waits 10 s before 
 STORE_THREADS: Final = 4
 MEMORY_BYTES_MIN: Final = 16 * MIB  # room for two of the largest requests
 FREE_STEP_BYTES: Final = 64 * MIB  # the published free space is rounded down to this, so that records change seldom
-ANNOUNCING: Final = AnnouncerConfig(puts_per_s=4.0, puts_per_s_max=10, first_after_s=5.0)
+ANNOUNCING: Final = AnnouncerConfig(puts_per_s_max=10, first_after_s=5.0)
 
 _log: Final = logging.getLogger("dds.node")
 
@@ -268,6 +270,7 @@ class Node:
             make_peer_cache(context),
             self.peers,
             make_rendezvous(context, audits),
+            *make_provider_index(context, audits),
             NodeOnLan(self.node_id, self.config, self._client, self.peers, context.port) if self.config.lan else None,
             *home,
             edge,
@@ -447,7 +450,7 @@ class Node:
             free_bytes=self._free_bytes(),
             capacity_bytes=config.capacity_bytes,
             price=0,
-            software=f"dds/{__version__}",
+            software=f"dds/{__version__}{INDEX_FEATURE if self._stores else ''}",
             dht=self._reach.dht_address(),
             iroh=self._reach.iroh,
             seq=0,  # seq and expires_ms are filled in when it is signed

@@ -167,6 +167,25 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
     return NodeAudits(parts, store=store, witness_dir=witness_dir, settle_epochs=config.settle_epochs)
 
 
+def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Part]:
+    """A node that stores keeps a part of the provider index, and lists there what it holds."""
+    if not node.stores:
+        return []
+    from dds.node.peers.index_node import IndexNode, index_bytes_max
+    from dds.node.peers.provider_lists import ListSender
+
+    co_holders = None
+    if audits is not None:
+        from dds.node.peers.co_holders import LedgerCoHolders
+
+        co_holders = LedgerCoHolders(node.store, audits.ledger)
+    index = IndexNode(node.files.root, index_bytes_max(node.config.capacity_bytes), node.peers, co_holders)
+    sender = ListSender(node.store, index, node.peers, node.questions.send_lists)
+    node.announcer.on_stored = sender.changed
+    node.metrics.gauge("dds_provider_index_bytes", "Provider lists that are kept for other nodes.", lambda: index.size_bytes)
+    return [index, sender]
+
+
 def make_letting_go(node: NodeContext, audits: NodeAudits | None) -> LetGo | None:
     """Of a node that is paid for what it keeps."""
     return None if audits is None else audits.letting_go(node.store, node.files.root, node.announcer)

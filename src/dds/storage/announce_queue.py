@@ -18,7 +18,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from dds.primitives.errors import FormatError, LimitError
+from dds.primitives.errors import FormatError
 from dds.protocol.announce import ANNOUNCEMENTS_MAX, REPEAT_MS, Announcement, Lane, Turn
 from dds.storage.fileops import disk_errors
 from dds.storage.sqlite_file import Durability, open_file
@@ -31,6 +31,7 @@ RENEW_ROWS: Final = 5000  # of one transaction of `renew_step`
 OLD_STATE_VERSION: Final = 1
 OLD_STATE_BYTES_MAX: Final = 256 << 20
 TAKE_OVER_ROWS: Final = 2000
+KEPT_PERCENT: Final = 90  # of ANNOUNCEMENTS_MAX, when the queue has overflowed
 
 _SCHEMA = """
 CREATE TABLE queue(
@@ -101,18 +102,19 @@ class AnnounceQueue:
     def add(self, wanted: Sequence[tuple[Announcement, Turn]]) -> int:
         """Announce from now on. How many are new; what is kept already keeps its turn, unless its record changed.
 
-        Raises:
-            LimitError: ANNOUNCEMENTS_MAX are kept already; those that fitted are in.
+        Beyond ANNOUNCEMENTS_MAX a random part of the earlier ones is dropped, so holders of the same content keep different
+        ones.
         """
-        fitting = wanted[: max(0, ANNOUNCEMENTS_MAX - self._count)]
         with self._writing("adding announcements"):
             before, known = self._db.total_changes, self._last_id()
-            self._db.executemany(_ADD, [_row(announcement, turn) for announcement, turn in fitting])
+            self._db.executemany(_ADD, [_row(announcement, turn) for announcement, turn in wanted])
             changed = self._db.total_changes - before
             query = "SELECT count(*) FROM queue WHERE id > ?"
-            self._count += int(self._db.execute(query, (known,)).fetchone()[0])
-        if len(fitting) < len(wanted):
-            raise LimitError(f"more than {ANNOUNCEMENTS_MAX} announcements", hint="the node goes on with those it has")
+            count = self._count + int(self._db.execute(query, (known,)).fetchone()[0])
+            if count > ANNOUNCEMENTS_MAX:
+                drop = "DELETE FROM queue WHERE id NOT IN (SELECT id FROM queue ORDER BY id <= ?, random() LIMIT ?)"
+                count -= self._db.execute(drop, (known, ANNOUNCEMENTS_MAX * KEPT_PERCENT // 100)).rowcount
+            self._count = count
         return changed
 
     def _last_id(self) -> int:

@@ -221,6 +221,19 @@ class FragmentReader:
         with disk_errors("listing manifests"), self._read_lock:
             return [CID(row[0]) for row in self._reader.db.execute(query, (cid, limit)).fetchall()]
 
+    def shares_between(self, low: bytes, high: bytes, limit: int) -> list[tuple[SegmentID, int]]:
+        """Up to `limit` (segment, index) with low <= segment <= high, in order. Those in the trash too: the query then reads
+        nothing but one range of an index."""
+        query = "SELECT segment, idx FROM holds WHERE segment BETWEEN ? AND ? ORDER BY segment LIMIT ?"
+        with disk_errors("listing shares"), self._read_lock:
+            return self._reader.db.execute(query, (low, high, limit)).fetchall()
+
+    def contents_between(self, low: bytes, high: bytes, limit: int) -> list[CID]:
+        """Up to `limit` contents with low <= ContentID <= high of which a manifest is held, in order."""
+        query = "SELECT DISTINCT cid FROM manifests WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT ?"
+        with disk_errors("listing manifests"), self._read_lock:
+            return [cid for (cid,) in self._reader.db.execute(query, (low, high, limit))]
+
     def manifest_rank(self, cid: CID, publisher: PublisherID) -> Rank:
         """How the publisher's manifest of a content came."""
         with disk_errors("looking up a manifest"), self._read_lock:

@@ -1,4 +1,5 @@
-"""Who holds which fragments of a segment, beyond what a manifest says: asked of the nodes themselves and of the DHT.
+"""Who holds which fragments of a segment, beyond what a manifest says: asked of the nodes, of their announcements and, as a
+last resort, of the ledger.
 
 A manifest names the nodes that its segments were meant for when it was signed; some were replaced while they were sent, others
 left since. What is found here are hints like any other: a wrong one costs a request.
@@ -9,19 +10,29 @@ Decides whom to ask and how many. Does not decide when that is worth it (fetcher
 from __future__ import annotations
 
 import asyncio
+import logging
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from dds.client.find.network import Network
+from dds.client.find.newcomers import find_newcomers
 from dds.client.find.questions import held_by
 from dds.client.find.segments import Segment
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import N_MAX
 from dds.runtime.tasks import gather_all
+from dds.wire.codec import decode
+from dds.wire.providers import HOLDERS_PATH, KEY_BYTES, REPLY_BYTES_MAX, HoldersReply, ProviderKey
+
+log = logging.getLogger(__name__)
 
 NODES_ASKED_MAX: Final = 128
 ASKED_AT_ONCE: Final = 32
-SEGMENTS_SOUGHT_MAX: Final = 256  # in the DHT, in one go; known nodes are asked for all of them
+SEGMENTS_SOUGHT_MAX: Final = 256  # looked up in one go; known nodes are asked for all of them
+REFERRAL_TIMEOUT_S: Final = 3.0
+LEDGER_TIMEOUT_S: Final = 5.0
 
 
 async def indices_held(network: Network, node: NodeID, segment_id: SegmentID) -> list[int]:
@@ -31,18 +42,21 @@ async def indices_held(network: Network, node: NodeID, segment_id: SegmentID) ->
 
 async def holders_among_known(network: Network, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
     """Ask every node we know, up to NODES_ASKED_MAX, what it holds of a segment: (fragment index, node)."""
+    return await _holders_among(network, segment_id, network.known_nodes())
+
+
+async def _holders_among(network: Network, segment_id: SegmentID, nodes: Sequence[NodeID]) -> list[tuple[int, NodeID]]:
     room = asyncio.Semaphore(ASKED_AT_ONCE)
 
     async def ask(node: NodeID) -> list[tuple[int, NodeID]]:
         async with room:
             return [(index, node) for index in await indices_held(network, node, segment_id)]
 
-    nodes = network.known_nodes()[:NODES_ASKED_MAX]
-    return [found for answer in await gather_all([ask(node) for node in nodes]) for found in answer]
+    return [found for answer in await gather_all([ask(node) for node in nodes[:NODES_ASKED_MAX]]) for found in answer]
 
 
 async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[int, list[NodeID]]]:
-    """Which fragments of these segments known nodes have, up to NODES_ASKED_MAX, and those that the DHT names; a segment
+    """Which fragments of these segments known nodes have, up to NODES_ASKED_MAX, and those that announce them; a segment
     of which nothing is found is left out. Every answer is the holder's own, now."""
     room = asyncio.Semaphore(ASKED_AT_ONCE)
 
@@ -75,8 +89,65 @@ def holders_by_index(
     return found
 
 
+async def referred_holders(network: Network, segment_id: SegmentID, nodes: Sequence[NodeID]) -> list[tuple[int, NodeID]]:
+    """Whom these nodes name as the present holders of a segment. Only those that still hold some of it know."""
+
+    async def ask(node: NodeID) -> list[tuple[int, NodeID]]:
+        path, timeout_s = f"{HOLDERS_PATH}/{id_text(segment_id)}", network.connections.wait_s(REFERRAL_TIMEOUT_S)
+        try:
+            raw = await network.client.get(node, path, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s)
+            holders = decode(raw, HoldersReply, max_bytes=REPLY_BYTES_MAX).holders
+        except DDSError:
+            return []
+        network.learn([each.record for each in holders])
+        return [(index, NodeID(each.node_id)) for each in holders for index in each.indices]
+
+    answers = await gather_all([ask(node) for node in nodes[:ASKED_AT_ONCE]])
+    return [found for found, _ in Counter(found for answer in answers for found in set(answer)).most_common()]
+
+
+async def registered_holders(network: Network, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
+    """Whom the ledger pays for a segment; nobody if no ledger is configured or it does not answer."""
+    if (ledger := network.configured_ledger()) is None:
+        return []
+    from dds.runtime.registered_nodes import assigned_holders  # most reads never need the ledger's modules
+
+    try:
+        async with asyncio.timeout(network.connections.wait_s(LEDGER_TIMEOUT_S)):
+            holders = await assigned_holders(ledger, segment_id)
+    except (DDSError, TimeoutError) as error:
+        log.debug("the ledger names no holders of %s: %s", id_text(segment_id), error)
+        return []
+    nodes = [node for _, node in holders]
+    await find_newcomers(network, nodes)
+    unknown = [node for node in nodes if not network.client.known(node)]  # referrals for a node's own bucket name that node
+    await gather_all([network.search_providers(ProviderKey(node[:KEY_BYTES])).finish() for node in unknown])
+    return holders
+
+
 async def search_holders(network: Network, segment: Segment) -> bool:
-    """Ask the DHT and every node we know, up to NODES_ASKED_MAX, who holds the segment. Whether anybody new was found."""
-    answers = await gather_all([network.segment_holders(segment.segment_id), holders_among_known(network, segment.segment_id)])
-    new = [(index, node) for answer in answers for index, node in answer if segment.learn_holder(index, node)]
+    """Look for more holders of the segment. Whether anybody new was found.
+
+    Announcements, the holders known so far and up to NODES_ASKED_MAX known nodes are asked together. The ledger is asked only
+    if fewer fragments are confirmed than a read needs.
+    """
+    segment_id, known = segment.segment_id, network.known_nodes()[:NODES_ASKED_MAX]
+    needed = max(stripe.k for stripe in segment.record.stripes)
+    confirmed, referred, announced = await gather_all(
+        [
+            _holders_among(network, segment_id, known),
+            referred_holders(network, segment_id, segment.nodes()),
+            network.segment_holders(segment_id),
+        ]
+    )
+
+    def is_enough() -> bool:
+        return len({index for index, node in confirmed if node not in segment.shunned}) >= needed
+
+    if not is_enough():
+        others = dict.fromkeys([*segment.nodes(), *(node for _, node in announced + referred)])
+        confirmed += await _holders_among(network, segment_id, [node for node in others if node not in known])
+    if not is_enough():
+        confirmed += await registered_holders(network, segment_id)
+    new = [found for found in confirmed + referred + announced if segment.learn_holder(*found)]  # an index has few places
     return bool(new)

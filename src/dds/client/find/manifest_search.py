@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from itertools import islice
+from itertools import chain, islice, zip_longest
 from typing import Final
 
 from dds.client.find.connections import SMALL_NETWORK_NODES_MAX
@@ -19,17 +19,19 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, PeerProtocolError, PeerRefused
 from dds.primitives.ids import NodeID
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, PROBE, PROBE_REPLY_BYTES_MAX, PROBED_HOLDERS, ContentReply
+from dds.wire.providers import content_key
 
 ASK_TIMEOUT_S: Final = 5.0
 ASK_PATIENCE_S: Final = 0.4  # without a byte, before one more node is asked
-HEAD_START_S: Final = 0.05  # of remembered holders, and of all nodes of a small network, before the DHT is asked
-DIRECT_PATIENCE_S: Final = 0.3  # how long the DHT is given before known nodes are asked directly as well
+HEAD_START_S: Final = 0.05  # of remembered holders, and of all nodes of a small network, before announcements are looked up
+DIRECT_PATIENCE_S: Final = 0.3  # how long the lookups are given before known nodes are asked directly as well
 ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; anybody may announce many that are none
 PROBES_AT_ONCE: Final = 9  # two waves cannot miss the 7 copies of a post among 24 nodes
 
 
 class ManifestSearch:
-    """One search. `hints`: holders that this home remembers. `look_up` starts the DHT lookup."""
+    """One search. `hints`: holders that this home remembers. `look_up` starts the DHT lookup; the provider
+    index is searched beside it."""
 
     def __init__(
         self, network: Network, content: CID, hints: Sequence[NodeID], look_up: Callable[[], asyncio.Task[ContentProviders]]
@@ -40,6 +42,8 @@ class ManifestSearch:
         self._path, self._order = f"/v1/content/{cid_text(content)}", os.urandom(16)
         self._now, self._wait_s = asyncio.get_running_loop().time, network.connections.wait_s
         self._lookup: asyncio.Task[ContentProviders] | None = None
+        self._index = network.search_providers(content_key(content))
+        self._advancing: asyncio.Task[None] | None = None  # the search of the index, up to its next answer
         self._look_up_at = self._now() + self._wait_s(HEAD_START_S)
         self._is_direct = network.is_small  # whether nodes that nobody names are asked yet
         self._requests: dict[asyncio.Task[ContentReply], NodeID] = {}
@@ -56,7 +60,7 @@ class ManifestSearch:
                 if self._lookup is None and (not running or self._now() >= self._look_up_at):
                     self._lookup, self._look_up_at = self._look_up(), self._now()
                     continue
-                if not running and self._announced() is not None:
+                if not running and self._is_looked_up():
                     return
                 await self._wait()
                 for task in running:
@@ -65,25 +69,31 @@ class ManifestSearch:
         finally:
             for task in self._requests:
                 task.cancel()
+            if self._advancing is not None:
+                self._advancing.cancel()
             for task in self._probes:
                 self._network.connections.detach(task)
 
-    def _announced(self) -> list[NodeID] | None:
-        """None: the DHT has not answered yet."""
-        if self._lookup is None or not self._lookup.done():
-            return None
-        return [] if self._lookup.cancelled() else self._lookup.result().holders
+    def _is_looked_up(self) -> bool:
+        return self._lookup is not None and self._lookup.done() and self._index.is_over
+
+    def _announced(self) -> list[NodeID]:
+        """As far as the provider index and the DHT have answered, by turns."""
+        lookup = self._lookup
+        in_dht = lookup.result().holders if lookup is not None and lookup.done() and not lookup.cancelled() else []
+        by_turns = chain.from_iterable(zip_longest(self._index.manifest_holders(), in_dht))
+        return list(dict.fromkeys(node for node in by_turns if node is not None))
 
     def _ask_more(self) -> None:
         announced = self._announced()
-        self._is_direct |= announced is not None or self._now() >= self._look_up_at + self._wait_s(DIRECT_PATIENCE_S)
+        self._is_direct |= self._is_looked_up() or self._now() >= self._look_up_at + self._wait_s(DIRECT_PATIENCE_S)
         while self._confirmed and self._has_room():
             self._request(self._confirmed.pop(0))
         self._request_some(self._nearest(self._hints))
         if not self._has_room():
             return
         known = self._nearest(self._network.storing_nodes())[:SMALL_NETWORK_NODES_MAX] if self._is_direct else []
-        others = [*(announced or [])[:ANNOUNCED_FIRST], *known, *(announced or [])]
+        others = [*announced[:ANNOUNCED_FIRST], *known, *announced]
         if self._network.connections.is_distant:
             self._probe_some(others, min(PROBES_AT_ONCE, PROBED_HOLDERS + len(self.answered)) if announced else PROBES_AT_ONCE)
         else:
@@ -123,7 +133,12 @@ class ManifestSearch:
             wait_s = self._wait_s(ASK_PATIENCE_S)
         else:
             wait_s = self._look_up_at + self._wait_s(DIRECT_PATIENCE_S) - self._now()
-        lookups = [] if self._lookup is None or self._lookup.done() else [self._lookup]
+        if self._advancing is not None and self._advancing.done():
+            self._advancing.result()
+            self._advancing = None
+        if self._advancing is None and self._lookup is not None and not self._index.is_over:
+            self._advancing = asyncio.create_task(self._index.advance())
+        lookups = [task for task in (self._lookup, self._advancing) if task is not None and not task.done()]
         running = {**self._requests, **self._probes}
         progress = self._network.connections.progress(running.values())
         done, _ = await asyncio.wait({*running, *lookups}, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)

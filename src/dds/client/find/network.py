@@ -1,4 +1,4 @@
-"""A client's view of the network: connections, known nodes, what the DHT says, and how each node has behaved.
+"""A client's view of the network: connections, known nodes, who holds what, and how each node has behaved.
 
 Nodes are learned by peer exchange (directory.py); the DHT is joined only when something must be looked up or announced. Nothing
 learned here is trusted: records are signed by the node they describe, and bytes are checked by their hashes elsewhere.
@@ -24,6 +24,7 @@ from dds.client.find.directory import Directory
 from dds.client.find.lan import LanPeers
 from dds.client.find.locate import Locator
 from dds.client.find.patience import may_pass
+from dds.client.find.providers import ProviderSearch
 from dds.placement.draw import WEIGHT_MAX, Candidate
 from dds.placement.roles import STORAGE_ROLES, storage_role
 from dds.primitives.cid import CID
@@ -34,6 +35,7 @@ from dds.primitives.units import MIB
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.ranking import NodeRanking
+from dds.runtime.tasks import gather_all
 from dds.storage.addresses import LedgerAccess
 from dds.storage.clock import wall_clock_ms
 from dds.storage.home import ClientConfig
@@ -48,6 +50,7 @@ from dds.wire.discovery import (
     is_current,
     parse_address,
 )
+from dds.wire.providers import ProviderKey, content_key, segment_key
 
 if TYPE_CHECKING:
     from dds.runtime.ledger_client import LedgerClient
@@ -66,7 +69,7 @@ EDGE_ROLE: Final = "ecn"
 
 @dataclass(frozen=True, slots=True)
 class ContentProviders:
-    """Whom the DHT names for a content; nothing of it is proven."""
+    """Whom announcements name for a content; nothing of it is proven."""
 
     holders: list[NodeID]  # of its manifest
     origins: list[NodeID]  # serve its blocks themselves; the latest word first
@@ -146,6 +149,9 @@ class Network:
         if address not in self._ledgers:
             self._ledgers[address] = ledger_at(address, self.client, self.name)
         return self._ledgers[address]
+
+    def configured_ledger(self) -> LedgerClient | None:
+        return self.ledger(self._config.ledger) if self._config.ledger else None
 
     # -- starting and stopping --------------------------------------------------------------------------------------------
 
@@ -342,6 +348,27 @@ class Network:
     def now_ms(self) -> int:
         return self._clock_ms()
 
+    # -- who holds what ---------------------------------------------------------------------------------------------------
+
+    def search_providers(self, key: ProviderKey) -> ProviderSearch:
+        """A lookup in the provider index that has not begun yet."""
+        return ProviderSearch(key, self.client, self._directory, self.connections)
+
+    async def content_providers(self, content: CID) -> ContentProviders:
+        """Holders of the content's manifest according to the provider index and the DHT, and its origins."""
+        search = self.search_providers(content_key(content))
+        _, found = await gather_all([search.finish(), self.providers_in_dht(content)])
+        assert found is not None
+        return ContentProviders(list(dict.fromkeys([*search.manifest_holders(), *found.holders])), found.origins)
+
+    async def segment_holders(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
+        """(fragment index, node) as the nodes themselves announce, in the provider index or the DHT."""
+        search = self.search_providers(segment_key(segment_id))
+        lookup = self._ask_dht(lambda locator: locator.find_segment(segment_id, fresh=True))
+        _, records = await gather_all([search.finish(), lookup])
+        in_dht = [(record.index, self._provider(record)) for record in records or ()]
+        return list(dict.fromkeys([*search.fragment_holders(), *in_dht]))
+
     # -- the DHT ----------------------------------------------------------------------------------------------------------
 
     async def dht(self) -> DHTNode | None:
@@ -362,8 +389,8 @@ class Network:
         except UnavailableError:
             return None
 
-    async def content_providers(self, content: CID) -> ContentProviders:
-        """Whom announcements name as holders of the content's manifest, by turns of each record, and as its origins.
+    async def providers_in_dht(self, content: CID) -> ContentProviders:
+        """Whom the DHT names as holders of the content's manifest, by turns of each record, and as its origins.
         Without the DHT, any known node may be a holder."""
         found = await self._ask_dht(lambda locator: locator.find_content(content, fresh=True))
         if found is None:
@@ -376,11 +403,6 @@ class Network:
             self._directory.dial_at(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
         holders = list(dict.fromkeys(node for node in by_turns if node is not None))
         return ContentProviders(holders, [NodeID(record.node_id) for record in origins])
-
-    async def segment_holders(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
-        """(fragment index, node) as the nodes themselves announce."""
-        records = await self._ask_dht(lambda locator: locator.find_segment(segment_id, fresh=True))
-        return [(record.index, self._provider(record)) for record in records or ()]
 
     def _provider(self, record: ContentProvider | SegmentProvider) -> NodeID:
         """The node that says so. It is dialled where its latest word says that it is."""

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dds.client.find.holders import holders_among_known
+from dds.client.find.holders import holders_among_known, registered_holders
 from dds.client.find.manifest_search import ASK_PATIENCE_S, ASK_TIMEOUT_S, ManifestSearch
 from dds.client.find.network import ContentProviders, Network
 from dds.client.find.segments import Segment, read_segment
@@ -61,7 +61,7 @@ class Resolver:
     def providers(self, content: CID) -> asyncio.Task[ContentProviders]:
         """What the DHT says of a content: asked once, however many wait for it. `close` ends it."""
         if content not in self._lookups:
-            self._lookups[content] = asyncio.create_task(self._network.content_providers(content))
+            self._lookups[content] = asyncio.create_task(self._network.providers_in_dht(content))
         return self._lookups[content]
 
     def ask_anew(self, content: CID) -> None:
@@ -146,7 +146,7 @@ class Resolver:
             if ready is not None:
                 return ready
         tried: set[NodeID] = set()
-        for whom in (self._named, self._announced, self._known):
+        for whom in (self._named, self._announced, self._known, self._registered):
             wave = await whom(row)
             nodes = [node for node in wave if node not in tried and (row.segment_id, node) not in self._refused_sources]
             tried.update(nodes)
@@ -203,6 +203,9 @@ class Resolver:
     async def _known(self, row: SegmentRow) -> list[NodeID]:
         """Known nodes that say they hold some of it: those that it has just moved to are not announced everywhere yet."""
         return [node for _, node in await holders_among_known(self._network, row.segment_id)]
+
+    async def _registered(self, row: SegmentRow) -> list[NodeID]:
+        return [node for _, node in await registered_holders(self._network, row.segment_id)]
 
     async def _first_record(self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID]) -> Segment | None:
         """The first valid record. The next holder is asked after a failure, or a short wait without progress."""

@@ -4,6 +4,9 @@ Decides batching and how fast puts may follow each other. Does not decide when s
 queue is kept (storage/announce_queue.py) or what a record looks like (wire/discovery.py).
 Source: docs/spec/discovery.md, "Announcing"; the rates: docs/why/discovery.md.
 
+The DHT has room for a sample only. It serves older releases and readers that know no index node; everything that a node holds
+is listed in the provider index (provider_lists.py), which hears of news through `on_stored`.
+
 DHT nodes keep values in memory. When many restart, what was said is gone long before its turn comes again: so now and then a
 few of our own announcements are looked up, and when most are missing, all are said again.
 
@@ -24,10 +27,10 @@ from typing import Final
 
 from dds.node.part import Part
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, LimitError, StorageError
+from dds.primitives.errors import DDSError, StorageError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.announce import REPEAT_MS_MAX, Announcement, Lane, Pacer, Schedule, Turn
+from dds.protocol.announce import PUTS_PER_S, REPEAT_MS_MAX, Announcement, Lane, Pacer, Schedule, Turn
 from dds.runtime.tasks import cancel_all
 from dds.storage.announce_queue import AnnounceQueue, Queued
 from dds.storage.clock import wall_clock_ms
@@ -49,6 +52,7 @@ from dds.wire.discovery import (
     sign_record,
     unseal,
 )
+from dds.wire.providers import ProviderKey, content_key, segment_key
 
 log = logging.getLogger("dds.announce")
 
@@ -62,8 +66,8 @@ LOOKED_UP: Final = 8  # announcements each time it is looked whether the DHT sti
 
 @dataclass(frozen=True)
 class AnnouncerConfig:
-    puts_per_s: float = 4.0  # in the long run: at most 10 KB stay in OpenDHT for an hour after each
-    burst: int = 600  # puts beyond it that an idle node has in reserve
+    puts_per_s: float = PUTS_PER_S  # in the long run: at most 10 KB stay in OpenDHT for an hour after each
+    burst: int = 200  # puts beyond it that an idle node has in reserve
     puts_per_s_max: int = 20  # at any time
     first_after_s: float = 0.0  # about so long after something is new it is first said
     look_up_first_s: float = 120.0  # after the start: others that restart with us are back by then
@@ -95,6 +99,7 @@ class Announcer(Part):
         config: AnnouncerConfig = AnnouncerConfig(),
         clock_ms: Callable[[], int] = wall_clock_ms,
     ) -> None:
+        self.on_stored: Callable[[ProviderKey], None] = lambda _: None  # hears of each new manifest and share
         self._schedule = Schedule(seed, config.puts_per_s)
         self._key = key
         self._network = network
@@ -138,10 +143,13 @@ class Announcer(Part):
     def announce_content(self, content: CID, kind: str) -> None:
         """We serve this content: `kind` is manifest, origin or edge."""
         self._add(Announcement(CONTENT_PROVIDER.code, content, kind))
+        if kind == "manifest":
+            self.on_stored(content_key(content))
 
     def announce_segment(self, segment_id: SegmentID, index: int, *, hinted: bool = False) -> None:
         """We hold this fragment index of the segment; `hinted`: whoever has its content's manifest knows that from there."""
         self._add(Announcement(SEGMENT_PROVIDER.code, segment_id, str(index)), hinted=hinted)
+        self.on_stored(segment_key(segment_id))
 
     def repeat(self, signed: bytes) -> None:
         """Keep a publisher's ContentAnnounce in the DHT until it expires.
@@ -157,7 +165,6 @@ class Announcer(Part):
         """Keep all these announced; how many were not yet. For many at once: they go straight to the disk.
 
         Raises:
-            LimitError: the queue is full.
             StorageError
         """
         if self._queue is None:
@@ -289,8 +296,6 @@ class Announcer(Part):
         self._written_s = asyncio.get_running_loop().time()
         try:
             await asyncio.to_thread(_write, queue, list(news.values()))
-        except LimitError as error:
-            log.warning("not announced: %s", error)
         except StorageError:
             self._unwritten = news | self._unwritten
             raise

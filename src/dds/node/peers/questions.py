@@ -1,4 +1,4 @@
-"""The questions that a node asks other nodes: are you there, and whom do you know.
+"""The questions that a node asks other nodes: are you there, whom do you know, and keep these provider lists.
 
 Decides how they are asked. Does not decide whom to ask, when, or what to make of the answer (peers.py, protocol/peers.py).
 """
@@ -15,9 +15,12 @@ from dds.primitives.errors import PeerRefused, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.peers import PeerTable
 from dds.transport.client import PeerClient
+from dds.wire.codec import encode
 from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX, parse_address
+from dds.wire.providers import PROVIDERS_PATH, ProviderLists
 
 TIMEOUT_S: Final = 5.0
+LISTS_TIMEOUT_S: Final = 20.0
 
 
 class PeerQuestions:
@@ -52,6 +55,14 @@ class PeerQuestions:
         """
         await self.probe(node)
         return await peers_of(self._client, node, timeout_s=TIMEOUT_S)
+
+    async def send_lists(self, node: NodeID, lists: ProviderLists) -> None:
+        """
+        Raises:
+            RemoteError
+        """
+        self.learn(node)
+        await self._client.post(node, PROVIDERS_PATH, encode(lists), max_bytes=0, timeout_s=LISTS_TIMEOUT_S)
 
     def learn(self, node: NodeID) -> None:
         """Let the client dial the node where the table knows it to be.

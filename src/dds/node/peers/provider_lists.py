@@ -1,0 +1,172 @@
+"""A storing node as a provider: it sends lists of what it holds to the index nodes.
+
+There is no queue. The store's own index is ordered by key, so each list is read from it when it is sent, and after a start all
+lists are owed. Decides the size and pace of requests; who is owed what: protocol/providers.py.
+Source: docs/spec/discovery.md, "The provider index".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from math import inf
+from typing import Final
+
+from dds.node.part import Job, Part
+from dds.node.peers.host import PeerHost, wait_for_event
+from dds.node.peers.index_node import IndexNode
+from dds.primitives.cid import CODEC_NAMES, cid_from_digest, digest_of
+from dds.primitives.errors import DDSError, PeerTimeout, PeerUnreachable
+from dds.primitives.ids import ID_BYTES, NodeID, id_text
+from dds.protocol.providers import Delivery, Outbox
+from dds.runtime.tasks import gather_all
+from dds.storage.clock import wall_clock_ms
+from dds.storage.reader import FragmentReader
+from dds.wire.providers import (
+    BUCKET_BYTES,
+    ENTRY_BYTES,
+    LIST_ENTRIES_MAX,
+    LISTS_PER_REQUEST_MAX,
+    MANIFEST,
+    ProviderKey,
+    ProviderList,
+    ProviderLists,
+    bucket_of,
+    entry,
+)
+
+log = logging.getLogger("dds.announce")
+
+ENTRIES_PER_REQUEST: Final = 8192  # a request ends with the list that reaches this
+RUNS_PER_REQUEST_MAX: Final = 1024  # ranges of buckets that are read for one request
+SENT_AT_ONCE: Final = 4
+
+SendLists = Callable[[NodeID, ProviderLists], Awaitable[None]]  # raises RemoteError
+
+
+@dataclass(frozen=True)
+class SendingPace:
+    """Each request is charged a pause, so that announcing takes a bounded share of the CPU and the link."""
+
+    request_s: float = 0.5  # most requests need a handshake
+    entries_per_s: float = 5000.0
+    credit_s: float = 60.0  # of such pauses that an idle node may skip
+    gather_s: float = 5.0  # after a start or a change, for more changes; the upload that caused them comes first
+    poll_s: float = 60.0  # for changes of the ring and for retries
+
+    def pause_s(self, lists: Iterable[ProviderList]) -> float:
+        return self.request_s + sum(len(each.entries) for each in lists) / ENTRY_BYTES / self.entries_per_s
+
+
+class ListSender(Part):
+    def __init__(
+        self,
+        store: FragmentReader,
+        index: IndexNode,
+        peers: PeerHost,
+        send: SendLists,
+        pace: SendingPace = SendingPace(),
+        clock_ms: Callable[[], int] = wall_clock_ms,
+    ) -> None:
+        self._store, self._index, self._peers, self._send = store, index, peers, send
+        self._pace, self._clock_ms = pace, clock_ms
+        self._outbox = Outbox()
+        self._news = asyncio.Event()
+        self._paused_until_s = -inf
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"provider-lists": self._run}
+
+    def changed(self, key: ProviderKey) -> None:
+        """The store has gained something under this key."""
+        self._outbox.changed(bucket_of(key))
+        self._news.set()
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(self._pace.gather_s)
+            self._news.clear()
+            await self.send_due()
+            await wait_for_event(self._news, self._pace.poll_s)
+
+    async def send_due(self) -> None:
+        """Send everything that is owed, except to nodes that have just failed."""
+        await gather_all([self._work() for _ in range(SENT_AT_ONCE)])
+
+    async def _work(self) -> None:
+        now_s = asyncio.get_running_loop().time
+        while True:
+            await asyncio.sleep(max(0.0, self._paused_until_s - now_s()))
+            self._outbox.follow(self._index.ring(), self._clock_ms())
+            if (delivery := self._outbox.take(self._clock_ms())) is None:
+                return
+            last_bucket = None
+            try:
+                last_bucket = await self._deliver(delivery)
+            except DDSError as error:
+                log.info("provider lists for %s are postponed: %s", id_text(delivery.node), error.message)
+                if isinstance(error, PeerUnreachable | PeerTimeout):
+                    self._peers.report(delivery.node, False)
+            finally:
+                if last_bucket is None:
+                    self._outbox.failed(delivery, self._clock_ms())
+                else:
+                    self._outbox.sent(delivery, last_bucket)
+
+    async def _deliver(self, delivery: Delivery) -> int:
+        """Send one request's worth; the last bucket that it covers."""
+        lists, last_bucket = await asyncio.to_thread(read_lists, self._store, delivery.runs())
+        if lists:
+            earliest_s = asyncio.get_running_loop().time() - self._pace.credit_s
+            self._paused_until_s = max(self._paused_until_s, earliest_s) + self._pace.pause_s(lists)
+            message = ProviderLists(self._peers.own_record(), lists)
+            if delivery.node == self._peers.table.own_id:
+                await self._index.keep(delivery.node, message)
+            else:
+                await self._send(delivery.node, message)
+                self._peers.report(delivery.node, True)
+        return last_bucket
+
+
+def read_lists(store: FragmentReader, runs: Iterable[range]) -> tuple[list[ProviderList], int]:
+    """The lists of the first of these buckets, as many as fit a request, and the last bucket that they cover. May block.
+
+    Raises:
+        StorageError
+    """
+    lists: list[ProviderList] = []
+    size, last_bucket = 0, 0
+    for run in islice(runs, RUNS_PER_REQUEST_MAX):
+        entries, last_bucket = _read_run(store, run)
+        for bucket in sorted(each for each in entries if each <= last_bucket):
+            lists.append(ProviderList(bucket, b"".join(islice(entries[bucket], LIST_ENTRIES_MAX))))
+            size += len(lists[-1].entries)
+            if size >= ENTRIES_PER_REQUEST * ENTRY_BYTES or len(lists) == LISTS_PER_REQUEST_MAX:
+                return lists, bucket
+        if last_bucket < run[-1]:
+            break
+    return lists, last_bucket
+
+
+def _read_run(store: FragmentReader, run: range) -> tuple[dict[int, dict[bytes, None]], int]:
+    """Distinct entries by bucket, and the last bucket up to which they are complete."""
+    entries = defaultdict[bytes, dict[bytes, None]](dict)
+    first, last = run[0], run[-1]
+    rows: Sequence[tuple[bytes, int]]
+    for codec in (None, *CODEC_NAMES):
+        low = first.to_bytes(BUCKET_BYTES, "big").ljust(ID_BYTES, b"\x00")
+        high = last.to_bytes(BUCKET_BYTES, "big").ljust(ID_BYTES, b"\xff")
+        if codec is None:
+            rows = store.shares_between(low, high, LIST_ENTRIES_MAX)
+        else:
+            contents = store.contents_between(cid_from_digest(low, codec), cid_from_digest(high, codec), LIST_ENTRIES_MAX)
+            rows = [(digest_of(content), MANIFEST) for content in contents]
+        if len(rows) == LIST_ENTRIES_MAX:  # the last bucket is cut off; if it is the first too, its list is full
+            last = max(first, bucket_of(rows[-1][0]) - 1)
+        for identifier, index in rows:
+            entries[identifier[:BUCKET_BYTES]][entry(identifier, index)] = None
+    return {bucket_of(prefix): found for prefix, found in entries.items()}, last

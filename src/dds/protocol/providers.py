@@ -1,0 +1,203 @@
+"""Which index nodes keep a bucket of the provider index, which lists a holder owes them, and whom a reader asks. No I/O.
+
+NodeIDs and buckets lie on one ring. A bucket belongs to the REPLICAS index nodes at or before it, so each node keeps one arc
+that begins at its own bucket (consistent hashing, as in Stoica et al., Chord, SIGCOMM 2001). Nodes know nearly all peers and
+send their lists directly. A reader knows a sample and follows referrals. Source: docs/spec/discovery.md, "The provider index".
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from heapq import nsmallest
+from typing import Final
+
+from dds.primitives.ids import ID_BYTES, NodeID
+from dds.protocol.peers import Peer
+from dds.wire.providers import BUCKET_BYTES, BUCKETS, NEAREST_PER_REPLY_MAX, bucket_of, is_index_node
+
+REPLICAS: Final = 5
+ABSENT_AFTER_MS: Final = 10 * 60_000  # a restart moves no lists; a longer outage hands the node's arc to its neighbours
+REFRESH_EVERY_MS: Final = 24 * 3_600_000  # a seventh of a list's life
+RETRY_MS_MIN: Final = 10_000
+RETRY_MS_MAX: Final = 30 * 60_000
+ASKED_AT_ONCE: Final = 3
+ASKED_MAX: Final = 32  # in one lookup, beside the REPLICAS nearest nodes that the reader knew itself
+
+
+def is_member(peer: Peer, now_ms: int) -> bool:
+    """Whether the peer has a place on this node's ring."""
+    if peer.record is None or not is_index_node(peer.record):
+        return False
+    if not peer.proven:
+        return not peer.failures and peer.record.expires_ms > now_ms
+    return not peer.failures or now_ms - (peer.failing_since_ms or 0) < ABSENT_AFTER_MS
+
+
+def _end_of(bucket: int) -> bytes:
+    """The greatest NodeID in the bucket."""
+    return bucket.to_bytes(BUCKET_BYTES, "big").ljust(ID_BYTES, b"\xff")
+
+
+class Ring:
+    """The index nodes that one node knows."""
+
+    def __init__(self, members: Iterable[NodeID] = ()) -> None:
+        self.members = sorted(members)
+
+    def nearest(self, bucket: int, count: int = REPLICAS) -> list[NodeID]:
+        """The first REPLICAS keep the bucket; the next ones take over from them."""
+        after = bisect_right(self.members, _end_of(bucket))
+        return [self.members[after - 1 - step] for step in range(min(count, len(self.members)))]
+
+    def arcs(self) -> dict[NodeID, int]:
+        """How many buckets each member keeps, counted from its own."""
+        if len(self.members) <= REPLICAS:
+            return dict.fromkeys(self.members, BUCKETS)
+        starts = [bucket_of(node) for node in self.members]
+        ends = starts[REPLICAS:] + [start + BUCKETS for start in starts[:REPLICAS]]
+        return {node: end - start for node, start, end in zip(self.members, starts, ends, strict=True)}
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """Buckets whose lists one index node is owed. Bit i of `owed` stands for the i-th bucket of its arc."""
+
+    node: NodeID
+    owed: int
+    is_news: bool
+
+    def runs(self) -> Iterator[range]:
+        """The buckets, as ranges of consecutive ones, in the order of the arc."""
+        left, start = self.owed, bucket_of(self.node)
+        while left:
+            skipped = (left & -left).bit_length() - 1
+            left, start = left >> skipped, (start + skipped) % BUCKETS
+            count = min((~left & (left + 1)).bit_length() - 1, BUCKETS - start)
+            yield range(start, start + count)
+            left, start = left >> count, start + count
+
+
+class Outbox:
+    """What one holder owes to which index node. Its size does not depend on how much the holder stores.
+
+    Changed buckets (news) and everything else take turns, so neither starves the other. A node has one delivery in flight at
+    most, so an older list never overtakes a newer one.
+    """
+
+    def __init__(self) -> None:
+        self._ring = Ring()
+        self._arcs: dict[NodeID, int] = {}
+        self._owed: dict[bool, dict[NodeID, int]] = {True: {}, False: {}}  # by `is_news`; the longest waiting node first
+        self._in_flight: set[NodeID] = set()
+        self._retries: dict[NodeID, tuple[int, int]] = {}  # the pause and its end, in ms
+        self._news_first = True
+        self._refreshed_ms: int | None = None
+
+    def __bool__(self) -> bool:
+        return any(self._owed.values()) or bool(self._in_flight)
+
+    def follow(self, ring: Ring, now_ms: int) -> None:
+        """Owe each node the buckets that it has gained, and once in REFRESH_EVERY_MS all of its buckets."""
+        is_due = self._refreshed_ms is None or not 0 <= now_ms - self._refreshed_ms < REFRESH_EVERY_MS
+        if is_due:
+            self._refreshed_ms = now_ms
+        elif ring is self._ring:
+            return
+        before, self._ring, self._arcs = self._arcs, ring, ring.arcs()
+        for node in before.keys() - self._arcs.keys():
+            self._retries.pop(node, None)
+        for node in before | self._arcs:
+            was, now = 0 if is_due else before.get(node, 0), self._arcs.get(node, 0)
+            if is_due or was != now:
+                self._owe(node, 0, True)
+                self._owe(node, -1 << was, False)
+
+    def changed(self, bucket: int) -> None:
+        for node in self._ring.nearest(bucket):
+            self._owe(node, 1 << (bucket - bucket_of(node)) % BUCKETS, True)
+
+    def _owe(self, node: NodeID, more: int, is_news: bool) -> None:
+        """Add to what is owed, and drop what lies outside the node's arc."""
+        lane = self._owed[is_news]
+        if owed := (lane.get(node, 0) | more) & ((1 << self._arcs.get(node, 0)) - 1):
+            lane[node] = owed
+        else:
+            lane.pop(node, None)
+
+    def take(self, now_ms: int) -> Delivery | None:
+        """The next delivery; the caller reads the lists afterwards, and reports `sent` or `failed`. None: nothing is due."""
+        for is_news in (self._news_first, not self._news_first):
+            for node in self._owed[is_news]:
+                pause_ms, until_ms = self._retries.get(node, (0, 0))
+                if node not in self._in_flight and not 0 < until_ms - now_ms <= pause_ms:
+                    self._in_flight.add(node)
+                    self._news_first = not is_news
+                    return Delivery(node, self._owed[is_news].pop(node), is_news)
+        return None
+
+    def sent(self, delivery: Delivery, last_bucket: int) -> None:
+        """The node has the lists up to this bucket; the rest stays owed."""
+        done = (last_bucket - bucket_of(delivery.node)) % BUCKETS + 1
+        self._in_flight.discard(delivery.node)
+        self._retries.pop(delivery.node, None)
+        self._owe(delivery.node, delivery.owed >> done << done, delivery.is_news)
+
+    def failed(self, delivery: Delivery, now_ms: int) -> None:
+        self._in_flight.discard(delivery.node)
+        if delivery.node in self._arcs:
+            pause_ms = min(max(2 * self._retries.get(delivery.node, (0, 0))[0], RETRY_MS_MIN), RETRY_MS_MAX)
+            self._retries[delivery.node] = pause_ms, now_ms + pause_ms
+            self._owe(delivery.node, delivery.owed, delivery.is_news)
+
+
+class Lookup:
+    """One reader's walk to the index nodes of a bucket.
+
+    It asks the REPLICAS nearest nodes that answer, and twice as many while none of them names a provider: the nearest may have
+    joined a moment ago. The nearest nodes that the reader knew itself are asked whatever the referrals say.
+    """
+
+    def __init__(self, bucket: int, known: Iterable[NodeID]) -> None:
+        self.asked: set[NodeID] = set()
+        self._end = int.from_bytes(_end_of(bucket), "big")
+        self._candidates = nsmallest(ASKED_MAX, known, key=self._distance)
+        self._own = self._candidates[:REPLICAS]
+        self._waiting: set[NodeID] = set()
+        self._passed_over: set[NodeID] = set()  # failed or slow
+        self._has_found = False
+
+    def _distance(self, node: NodeID) -> int:
+        return (self._end - int.from_bytes(node, "big")) % (1 << 8 * ID_BYTES)
+
+    def _wanted(self) -> list[NodeID]:
+        usable = [node for node in self._candidates if node not in self._passed_over]
+        width = REPLICAS if self._has_found else NEAREST_PER_REPLY_MAX
+        nearest = usable[:width] if len(self.asked) < ASKED_MAX else []
+        return [node for node in dict.fromkeys(nearest + self._own) if node not in self.asked]
+
+    def next_requests(self) -> list[NodeID]:
+        """The nodes to ask now."""
+        nodes = self._wanted()[: ASKED_AT_ONCE - len(self._waiting - self._passed_over)]
+        self.asked.update(nodes)
+        self._waiting.update(nodes)
+        return nodes
+
+    def answered(self, node: NodeID, nearest: Iterable[NodeID], *, has_providers: bool) -> None:
+        self._waiting.discard(node)
+        self._has_found |= has_providers
+        self._candidates = sorted({*self._candidates, *nearest}, key=self._distance)
+
+    def failed(self, node: NodeID) -> None:
+        self._waiting.discard(node)
+        self._passed_over.add(node)
+
+    def stalled(self) -> None:
+        """No reply has come for a while: other nodes are asked instead, but a late reply still counts."""
+        self._passed_over |= self._waiting
+
+    @property
+    def is_over(self) -> bool:
+        """Slow nodes are waited for only while nothing has been found."""
+        return not self._wanted() and not (self._waiting - self._passed_over if self._has_found else self._waiting)
