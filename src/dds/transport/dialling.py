@@ -29,6 +29,7 @@ NEXT_ADDRESS_S: Final = 0.25  # without an answer: the next is tried as well (RF
 TUNNEL_S: Final = 1.0  # the same before a tunnel: it costs more than an address that is only slow
 OVERDUE_S: Final = 2.0  # without a connection: the node may have moved, and callers often give up before the timeout
 CONNECTING_ROUND_TRIPS: Final = 2  # TCP's and TLS 1.3's handshakes
+BACKOFF_FACTOR_MAX: Final = 4  # of the connect timeout, for a host that accepts connections and is slow to complete TLS
 _HOST_CHARS_MAX: Final = 253
 
 
@@ -59,9 +60,12 @@ class AddressBook:
 
 
 class Dialler:
+    """A handshake that times out on an accepted connection doubles the node's next timeout: one end is overloaded or the link
+    is congested, and starting again with the same limit would add load and never succeed."""
+
     def __init__(self, context: ssl.SSLContext, book: AddressBook, limits: ClientLimits, distance: Distance | None) -> None:
-        self._context, self._book, self._distance = context, book, distance
-        self._patience_s = limits.connect_timeout_s
+        self._context, self._book, self._limits, self._distance = context, book, limits, distance
+        self._backoff: dict[NodeID, int] = {}
 
     async def dial(self, node: NodeID) -> Line:
         """
@@ -72,34 +76,51 @@ class Dialler:
         if self._distance is not None:
             await asyncio.sleep(CONNECTING_ROUND_TRIPS * self._distance(node))
         tunnel = await self._book.way_to(node) if self._book.way_to is not None else None
-        attempts = [partial(self._reach, name, address) for address in self._book.known(node)]
+        accepted = asyncio.Event()
+        attempts = [partial(self._reach, name, address, accepted) for address in self._book.known(node)]
         pauses_s = [NEXT_ADDRESS_S] * len(attempts)
         if tunnel is not None:
-            attempts.append(partial(self._reach, name, tunnel))
+            attempts.append(partial(self._reach, name, tunnel, asyncio.Event()))  # its local end always accepts
             pauses_s.append(TUNNEL_S)
-        patience_s = self._patience_s + (TUNNEL_S if tunnel is not None else 0)  # a tunnel has as much time as an address
+        factor = self._backoff.get(node, 1)
+        timeout_s = factor * self._limits.connect_timeout_s + (TUNNEL_S if tunnel is not None else 0)
         overdue = asyncio.get_running_loop().call_later(OVERDUE_S, self._book.on_unreachable, node)
         try:
             if not attempts:
                 raise OSError("no address of this node is known")
-            async with asyncio.timeout(patience_s):
-                return await first_of(attempts, pauses_s, Line.close)
-        except OSError:
+            async with asyncio.timeout(timeout_s):
+                line = await first_of(attempts, pauses_s, Line.close)
+        except OSError as error:
+            self._backoff.pop(node, None)
+            if isinstance(error, TimeoutError) and accepted.is_set():
+                self._backoff[node] = min(2 * factor, BACKOFF_FACTOR_MAX)
+                if len(self._backoff) > self._limits.peers_max:
+                    del self._backoff[next(iter(self._backoff))]
             self._book.on_unreachable(node)
             raise
         finally:
             overdue.cancel()
+        self._backoff.pop(node, None)
+        return line
 
-    async def _reach(self, name: str, address: Address) -> Line:
+    async def _reach(self, name: str, address: Address, accepted: asyncio.Event) -> Line:
         """The node itself at an address: an IP address, or a host name that may stand for several."""
         host, port = address
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
-        attempts = [partial(self._shake_hands, name, each, port) for each in hosts]
+        attempts = [partial(self._shake_hands, name, each, port, accepted) for each in hosts]
         return await first_of(attempts, [NEXT_ADDRESS_S] * len(hosts), Line.close)
 
-    async def _shake_hands(self, name: str, host: str, port: int) -> Line:
-        _, line = await asyncio.get_running_loop().create_connection(
-            Line, host, port, ssl=self._context, server_hostname=name, ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S
-        )
-        return line
+    async def _shake_hands(self, name: str, host: str, port: int, accepted: asyncio.Event) -> Line:
+        loop, line = asyncio.get_running_loop(), Line()
+        plain, _ = await loop.create_connection(asyncio.Protocol, host, port)
+        accepted.set()
+        if not plain.is_closing():
+            secure = await loop.start_tls(
+                plain, line, self._context, server_hostname=name, ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S
+            )
+            if secure is not None and not line.has_ended:
+                line.connection_made(secure)
+                return line
+        plain.abort()
+        raise ConnectionResetError("closed during the handshake")

@@ -25,7 +25,7 @@ JOIN_BYTES_MAX: Final = 128 * KIB  # up to here, copying a body behind its head 
 class ServerLimits:
     connections_max: int = 512
     connections_per_address_max: int = 256  # all nodes of a network on one machine share an address
-    handshake_timeout_s: float = 5.0
+    handshake_timeout_s: float = 20.0  # the longest that a client waits; at the connection limit, newcomers displace it
     headers_timeout_s: float = 10.0  # from the end of the handshake to the end of the first request's headers
     idle_timeout_s: float = 75.0  # between requests; longer than any client of ours keeps a connection
     newcomer_patience_s: float = 2.0  # at the connection limit, a connection quiet for this long makes room for a new one
@@ -45,7 +45,7 @@ class ServerLimits:
 class ClientLimits:
     connections_max: int = 256
     connections_per_peer_max: int = 8
-    connect_timeout_s: float = 5.0  # TCP and TLS together, over all addresses of the peer
+    connect_timeout_s: float = 5.0  # TCP and TLS together, over all addresses of the peer; see Dialler for slow ones
     idle_timeout_s: float = 30.0
     peers_max: int = 16_384  # address book and counters; the peer learned first is forgotten first
     addresses_per_peer_max: int = 8

@@ -20,7 +20,7 @@ class Line(asyncio.Protocol):
     """One connection. It is closed unless an exchange ends so that another can follow."""
 
     def __init__(self) -> None:
-        self.is_open = False
+        self.is_open = self.has_ended = False  # neither, during the handshake
         self.idle_since_s = 0.0
         self.paced_bytes: int | None = None  # of the reply, that have passed our own rate limit; None without a limit
         self._answer: Answer | None = None
@@ -85,6 +85,7 @@ class Line(asyncio.Protocol):
 
     def close(self, *, at_once: bool = False) -> None:
         """`at_once`: without TLS's farewell, for which the loop would have to go on."""
+        self.has_ended = True
         if self.is_open:
             self.is_open = False
             (self._transport.abort if at_once or self._is_full else self._transport.close)()

@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import time
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -151,6 +152,30 @@ async def test_a_peer_that_accepts_but_never_shakes_hands_costs_the_connect_time
             await client.get(SERVER, "/who", max_bytes=32, timeout_s=HANG_S)
         assert time.monotonic() - began < 3 * limit_s
     silent.close()
+
+
+async def test_a_peer_that_is_always_slower_than_the_connect_timeout_is_reached_at_a_later_attempt() -> None:
+    limit_s = 0.3
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError), closing(writer):
+            while data := await reader.read(4096):
+                writer.write(data)
+
+    async def overloaded(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await asyncio.sleep(1.5 * limit_s)
+        with suppress(OSError):
+            back, forth = await asyncio.open_connection("127.0.0.1", served.port)
+            await asyncio.gather(copy(reader, forth), copy(back, writer))
+
+    async with serving() as served:
+        with closing(await asyncio.start_server(overloaded, "127.0.0.1", 0)) as relay:
+            async with client_of(relay.sockets[0].getsockname()[1], limits=ClientLimits(connect_timeout_s=limit_s)) as client:
+                for _ in range(100):
+                    with suppress(PeerUnreachable):
+                        assert len(await client.get(SERVER, "/who", max_bytes=32, timeout_s=HANG_S)) == 32
+                        break
+                assert 0 < client.total().failures < client.total().requests
 
 
 @pytest.mark.parametrize("addresses", [[("", 1)], [("x", 0)], [("x", 65536)], [("h" * 254, 1)]])
