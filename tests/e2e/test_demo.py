@@ -73,13 +73,16 @@ def test_every_claim_of_the_demonstration_holds(tree: Path, tmp_path: Path) -> N
     assert left_behind(tmp_path / "t") == []
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_demonstration_leaves_nothing(tree: Path, tmp_path: Path, number: signal.Signals) -> None:
+def wait_for_a_node(temporary: Path) -> None:
+    wait_until(lambda: any("node-0" in " ".join(each) for each in left_behind(temporary) if isinstance(each, list)))
+
+
+@pytest.mark.parametrize(("number", "step"), [(signal.SIGINT, "Store"), (signal.SIGTERM, "A network")])
+def test_an_interrupted_demonstration_leaves_nothing(tree: Path, tmp_path: Path, number: signal.Signals, step: str) -> None:
     with demo(tree, tmp_path / "t") as process:
         assert process.stdout is not None
-        for line in process.stdout:
-            if "Store" in line:
-                break
+        next(line for line in process.stdout if step in line)
+        wait_for_a_node(tmp_path / "t")
         process.send_signal(number)
         out = process.stdout.read()
         assert process.wait(HANG_S) == 130, out
@@ -88,10 +91,7 @@ def test_an_interrupted_demonstration_leaves_nothing(tree: Path, tmp_path: Path,
 
 def test_even_a_killed_demonstration_leaves_nothing(tree: Path, tmp_path: Path) -> None:
     with demo(tree, tmp_path / "t") as process:
-        assert process.stdout is not None
-        for line in process.stdout:
-            if "Store" in line:
-                break
+        wait_until(lambda: any((tmp_path / "t").glob("*/creator/devnet/nodes/*/state.json")))
         process.kill()
     wait_until(lambda: left_behind(tmp_path / "t") == [])
 

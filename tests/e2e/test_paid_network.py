@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ pytestmark = pytest.mark.e2e
 
 PAGE = Path(__file__).parents[2] / "docs" / "manual" / "node.md"
 PORT = "4001"  # on the page; others may have it here
+OWN_SESSIONS = 'dds() { setsid dds "$@"; }\n'  # Linux shares the cores by session, and other tests' nodes have one each
 
 
 @contextmanager
@@ -29,7 +30,7 @@ def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
     """The page's script, as it stands there; all that it started is gone afterwards."""
     (script,) = re.findall(r"^```bash\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
     assert script.count(PORT) == 2
-    script = script.replace(PORT, str(free_ports(1)[0]))
+    script = OWN_SESSIONS + script.replace(PORT, str(free_ports(1)[0]))
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     output = directory / "output"
     with output.open("wb") as file:
@@ -46,17 +47,11 @@ def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
         assert shell.wait(HANG_S) == 0, output.read_text()
         yield [Program(directory / f"node-{number}") for number in range(1, 5)]
     finally:
-        left = [each for each in psutil.process_iter() if _group_of(each.pid) == shell.pid]
+        left = [each for each in psutil.process_iter(["cwd"]) if each.info["cwd"] == str(directory.resolve())]
         for process in left:
-            process.kill()  # a clean stop waits for requests that wait for the ledger
+            with suppress(psutil.NoSuchProcess):
+                process.kill()  # a clean stop waits for requests that wait for the ledger
         psutil.wait_procs(left, HANG_S)
-
-
-def _group_of(pid: int) -> int:
-    try:
-        return os.getpgid(pid)
-    except ProcessLookupError:
-        return -1
 
 
 def paid(node: Program) -> dict[str, Any]:

@@ -7,12 +7,17 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final
 
 from dds.wire.discovery import NodeRecord, parse_address
 
 Address = tuple[str, int]
 
+PARSED_HOSTS_MAX: Final = 4096  # a node goes through the hosts of its peers whenever one of them calls
 
+
+@lru_cache(maxsize=PARSED_HOSTS_MAX)
 def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """None for a DNS name. An IPv4-mapped IPv6 address is returned as IPv4."""
     try:
