@@ -30,6 +30,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.ledger_watch import EpochClock
+from dds.storage.store_identity import accept_next_store
 from dds.wire.ledger_api import BlockReply
 from dds.wire.origin import Payment
 
@@ -102,6 +103,7 @@ def come_back_empty(scene: Scene, name: str) -> Emptied:
     store = scene.devnet.node_home(name).store_dir
     held_bytes = _size_of(store)
     shutil.rmtree(store)
+    accept_next_store(scene.devnet.node_home(name))
     scene.devnet.start([name])
     scene.stage.fact("back", f"{name}, without the {human_bytes(held_bytes)} that it stored")
     return Emptied(name, held_bytes, asyncio.run(_epoch(scene)) + 1)

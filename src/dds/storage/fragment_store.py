@@ -26,6 +26,7 @@ from dds.storage.clock import wall_clock_ms
 from dds.storage.commit import CommitPlan, Committed, ManifestNote, Wanted, check_inline, draft_manifest
 from dds.storage.fileops import FileOps, disk_errors
 from dds.storage.fragment_files import FragmentFiles
+from dds.storage.guarded_ops import GuardedOps
 from dds.storage.image import Image, build_image, build_sealed, layout_of
 from dds.storage.index import FragmentPlace, Index
 from dds.storage.journal import Close, DropManifest, Hold, Op, Put, PutFile, Release, Stage, Unstage
@@ -113,6 +114,7 @@ class FragmentStore(FragmentReader):
         self._reserved = 0
         with disk_errors(f"opening the store {path}"):
             self.home = StoreHome(path, self.ops)
+            self.ops = GuardedOps(self.ops, self.home.is_in_place)
             try:
                 self._open(clock)
             except BaseException:

@@ -47,6 +47,7 @@ class StoreHome:
         _check_owner(path)
         self._lock = _lock(path)
         try:
+            self._lock_path, self._locked = str(path / "LOCK"), os.fstat(self._lock)
             self.version, self.salt = self._read_format(create)
         except BaseException:
             self.close()
@@ -82,6 +83,13 @@ class StoreHome:
             write_file_durably(self._ops, self.path / "FORMAT", text.encode())
             self.version = SEALED_FORMAT_VERSION
 
+    def is_in_place(self) -> bool:
+        """Whether the path still leads to the directory that was locked; not once its disk is unmounted or swapped."""
+        try:
+            return os.path.samestat(os.stat(self._lock_path), self._locked)
+        except OSError:
+            return False
+
     def remove_index(self) -> None:
         for name in INDEX_FILES:
             (self.path / name).unlink(missing_ok=True)
@@ -97,6 +105,18 @@ class StoreHome:
             salt = secrets.token_bytes(SALT_BYTES)
             write_file_durably(self._ops, file, f"{_FORMAT_LINE}{FORMAT_VERSION}\n{salt.hex()}\n".encode())
         return _parse_format(file)
+
+
+def read_salt(path: Path) -> bytes | None:
+    """Of the store in a directory, without opening it; None if there is none.
+
+    Raises:
+        ConfigError, UnsupportedVersion, OSError: as `StoreHome`.
+    """
+    try:
+        return _parse_format(path / "FORMAT")[1]
+    except (FileNotFoundError, NotADirectoryError):
+        return None
 
 
 def _parse_format(file: Path) -> tuple[int, bytes]:

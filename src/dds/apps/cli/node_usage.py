@@ -24,15 +24,13 @@ def usage(
     ] = None,
 ) -> None:
     """Show who uses how much of this home's stopped node for uploads in progress and for manifests without a segment."""
+    from dds.node.keep.own_store import open_own_store
     from dds.primitives.ids import id_text, parse_id
     from dds.storage import strangers
-    from dds.storage.fragment_store import FragmentStore, StoreConfig
 
     keys = [parse_id(text, "key") for text in release or []]
     node, config = load(session)
-    with FragmentStore(
-        node.store_dir, StoreConfig(config.capacity_bytes, trash_window_ms=config.trash_window_s * 1000)
-    ) as store:
+    with open_own_store(config, node) as store:
         released = sum(strangers.release(store, key) for key in keys)
         found = strangers.usage(store)
     rows = [

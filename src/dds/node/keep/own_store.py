@@ -1,0 +1,60 @@
+"""Opens the store of a node, and notices when it goes away.
+
+A storing node runs only on its own store (storage/store_identity.py). When the disk vanishes the node stops: its open files
+are stale by then, and a service manager starts it again until the disk is back. Source: docs/manual/node.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.errors import ConfigError, StorageError
+from dds.runtime.supervisor import next_beat
+from dds.runtime.tasks import cancel_all
+from dds.storage.fileops import FileOps
+from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.home import NodeConfig, NodeHome
+from dds.storage.store_identity import HINT, check_store, note_store
+
+CHECK_EVERY_S: Final = 5.0
+
+
+def open_own_store(config: NodeConfig, files: NodeHome, ops: FileOps | None = None) -> FragmentStore:
+    """Blocks on the disk.
+
+    Raises:
+        ConfigError: the store is missing or another one. Else as `FragmentStore`.
+    """
+    shape = StoreConfig(config.capacity_bytes, trash_window_ms=config.trash_window_s * 1000)
+    if STORAGE_ROLES.isdisjoint(config.roles):
+        return FragmentStore(files.store_dir, shape, ops=ops)
+    check_store(files)
+    store = FragmentStore(files.store_dir, shape, ops=ops)
+    try:
+        note_store(files, store.home.salt)
+    except (ConfigError, StorageError):
+        store.close()
+        raise
+    return store
+
+
+async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
+    """Returns when `asked` is set.
+
+    Raises:
+        StorageError: the store's disk went away first.
+    """
+
+    async def gone() -> None:
+        while await asyncio.to_thread(store.home.is_in_place):
+            await next_beat(CHECK_EVERY_S)
+
+    waits = [asyncio.create_task(asked.wait()), asyncio.create_task(gone())]
+    try:
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await cancel_all(waits)
+    if not asked.is_set():
+        raise StorageError(f"the store {store.home.path} is gone or was replaced while the node ran", hint=HINT)
