@@ -23,6 +23,7 @@ from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Put, Source
 from dds.node.keep.admission import Admission
 from dds.node.keep.folds import Folds
+from dds.node.keep.manifest_exchange import ManifestExchange
 from dds.node.keep.routes import NodeFaces, NodeRoutes
 from dds.node.keep.service import NodeService
 from dds.node.keep.staging import StagingQuota
@@ -65,6 +66,7 @@ class Site:
         self.popularity = PopularityCounter(self.store, directory)
         self.lies: dict[tuple[str, str], Handler] = {}  # (method, path) -> what answers instead
         self._pool = ThreadPoolExecutor(1)
+        self.exchange = ManifestExchange(self.store, self.service, self._pool, is_paid=False)
         self._server: PeerServer | None = None
 
     def record(self) -> bytes:
@@ -97,6 +99,7 @@ class Site:
         )
         quota = StagingQuota(total_bytes_max=self.staging_bytes_max, ttl_s=3600)
         routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes(), *self.more_routes]
+        routes += self.exchange.routes()
         routes += [] if self.meter is None else self.meter.routes()
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
         self.address = format_address("127.0.0.1", await self._server.start())

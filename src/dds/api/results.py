@@ -83,7 +83,7 @@ class HomeContent:
     kind: str
     size: int
     class_name: str
-    health: str  # "healthy", "at-risk", "lost", "partial", "unknown"
+    health: str  # "healthy", "at-risk", "lost", "no-manifest", "partial", "unknown"
     paid_until: datetime | None
     private: bool = False
 

@@ -7,6 +7,7 @@
     privates  one row a private content: what is inside, and its salt, from which the home's identity gives its key
     guarded   one row a name that was put privately, or begun to be: it is not published unless its owner says so
     partials  one row a content of which only a part is stored; void once it is put again
+    unfindable one row a content whose manifest no node had at the last look; void once it is put again
     lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
 
 Part of the catalog (storage/catalog.py), whose file it is in; releases before these tables leave them alone. Decides nothing of
@@ -34,6 +35,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS guarded(name BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS hooked(segment BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS partials(cid BLOB PRIMARY KEY, put_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS unfindable(cid BLOB PRIMARY KEY, put_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS lacks(segment BLOB PRIMARY KEY, since_ms INT) WITHOUT ROWID",
 )
 
@@ -147,6 +149,20 @@ class CareNotes:
         query = "SELECT cid FROM partials JOIN contents USING(cid, put_ms)"
         return {CID(cid) for (cid,) in self._run("looking up partial contents", lambda: self._db.execute(query).fetchall())}
 
+    def note_unfindable(self, cids: Iterable[CID]) -> None:
+        """No node has the manifests of these, and of no others."""
+        rows = [(cid,) for cid in cids]
+
+        def note() -> None:
+            self._db.execute("DELETE FROM unfindable")
+            self._db.executemany("REPLACE INTO unfindable SELECT cid, put_ms FROM contents WHERE cid = ?", rows)
+
+        self._run("noting missing manifests", note)
+
+    def unfindable(self) -> set[CID]:
+        query = "SELECT cid FROM unfindable JOIN contents USING(cid, put_ms)"
+        return {CID(cid) for (cid,) in self._run("looking up missing manifests", lambda: self._db.execute(query).fetchall())}
+
     # Private contents
 
     def note_private(self, cid: CID, note: Private) -> None:
@@ -195,5 +211,5 @@ class CareNotes:
 
     def forget(self, cid: CID) -> None:
         """Inside a transaction of the catalog's."""
-        for table in ("looks", "keeps", "manifests", "privates", "partials"):
+        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

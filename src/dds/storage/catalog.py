@@ -390,7 +390,12 @@ class Catalog:
     def note_keepers(self, cid: CID, holders: Sequence[NodeID]) -> None:
         """The content's manifest lies with these nodes now."""
         update = "UPDATE contents SET holders = ? WHERE cid = ?"
-        self._do("noting who keeps a manifest", lambda: self._db.execute(update, (b"".join(holders), cid)))
+
+        def note() -> None:
+            self._db.execute(update, (b"".join(holders), cid))
+            self._db.execute("DELETE FROM unfindable WHERE cid = ?", (cid,))
+
+        self._do("noting who keeps a manifest", note)
 
     def last_move(self, cid: CID) -> MoveNote | None:
         def look() -> MoveNote | None:

@@ -327,7 +327,7 @@ class FragmentStore(FragmentReader):
         with disk_errors("committing a segment"), self._reserving(carried, extra):
             while True:
                 plan = CommitPlan(
-                    upload_id, owner, *key, records, self._compare(carried), encoding_raw, manifest, self._read_back
+                    upload_id, owner, *key, records, self._compare(carried), encoding_raw, manifest, self.read_back
                 )
                 if (done := self.writer.submit(plan.prepare)) is not None:
                     break
@@ -403,7 +403,7 @@ class FragmentStore(FragmentReader):
         """
         capacity_bytes = self.config.capacity_bytes
         with disk_errors("keeping a manifest"), self._reserving([], len(manifest.raw)):
-            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self._read_back))
+            return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self.read_back))
 
     def drop_manifests(self, cid: CID, publisher: PublisherID | None = None) -> int:
         """Forget a content's manifests, of one publisher or all; returns how many."""

@@ -44,11 +44,25 @@ INSERT INTO manifest_room SELECT publisher, sum(length), count(*) FROM manifests
 INSERT INTO manifest_room SELECT x'', total(size), total(count) FROM manifest_room;
 COMMIT;
 """
+_ANCHOR_TABLES = """
+BEGIN;
+CREATE TABLE manifest_anchors(segment BLOB, cid BLOB, publisher BLOB, PRIMARY KEY(segment, cid, publisher)) WITHOUT ROWID;
+CREATE INDEX manifest_anchors_content ON manifest_anchors(cid, publisher);
+CREATE TABLE manifests_unfiled(cid BLOB, publisher BLOB, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
+CREATE TRIGGER manifest_came AFTER INSERT ON manifests
+  BEGIN INSERT OR IGNORE INTO manifests_unfiled VALUES (new.cid, new.publisher); END;
+CREATE TRIGGER manifest_went AFTER DELETE ON manifests
+  BEGIN INSERT OR IGNORE INTO manifests_unfiled VALUES (old.cid, old.publisher); END;
+INSERT INTO manifests_unfiled SELECT cid, publisher FROM manifests;
+COMMIT;
+"""  # see manifest_anchors.py
 
 
 def prepare(db: sqlite3.Connection) -> None:
     """Make the tables where they are missing, and count anew: an older release may have written meanwhile."""
     db.executescript(_TABLES)
+    if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'manifest_anchors'").fetchone() is None:
+        db.executescript(_ANCHOR_TABLES)
 
 
 def put(db: sqlite3.Connection, op: Manifest, pack: int, at: int) -> int:

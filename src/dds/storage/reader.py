@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple, TypeVar
 
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, InputError, NotFoundError
@@ -215,6 +215,13 @@ class FragmentReader:
             segments = [SegmentID(row[0]) for row in self._reader.db.execute(query, (segment_id, limit)).fetchall()]
         return list(zip(segments, self.holding(segments), strict=True))
 
+    def segments_within(self, after: bytes, last: bytes, limit: int) -> list[SegmentID]:
+        """Up to `limit` segments held with after < id <= last, in order."""
+        query = (
+            "SELECT DISTINCT segment FROM holds WHERE segment > ? AND segment <= ? AND released_ms IS NULL ORDER BY 1 LIMIT ?"
+        )
+        return [SegmentID(segment) for (segment,) in self.query(query, (after, last, limit))]
+
     def contents_after(self, cid: bytes, limit: int) -> list[CID]:
         """Up to `limit` contents of which a manifest is held, in order, behind `cid`; b"" to begin."""
         query = "SELECT DISTINCT cid FROM manifests WHERE cid > ? ORDER BY cid LIMIT ?"
@@ -233,6 +240,22 @@ class FragmentReader:
         query = "SELECT DISTINCT cid FROM manifests WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT ?"
         with disk_errors("listing manifests"), self._read_lock:
             return [cid for (cid,) in self._reader.db.execute(query, (low, high, limit))]
+
+    def query(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
+        """Rows of the index, for the modules of this package that keep tables in it."""
+        with disk_errors("reading the index"), self._read_lock:
+            return self._reader.db.execute(statement, values).fetchall()
+
+    def manifest_of(self, cid: CID, publisher: bytes) -> bytes | None:
+        """The publisher's signed manifest of a content; None if it is not held, or damaged."""
+
+        def look() -> list[Blob]:
+            held = self._reader.manifest_of(cid, publisher)
+            return [] if held is None else [held[1]]
+
+        with disk_errors("reading a manifest"), suppress(CorruptError):
+            return next(iter(self._read_blobs(look, f"a manifest of {cid.hex()}")), None)
+        return None
 
     def manifest_rank(self, cid: CID, publisher: PublisherID) -> Rank:
         """How the publisher's manifest of a content came."""
@@ -301,7 +324,8 @@ class FragmentReader:
 
         return _again_when_moved(take)
 
-    def _read_back(self, blob: Blob) -> bytes | None:
+    def read_back(self, blob: Blob) -> bytes | None:
+        """A record that the index knows; None if it is damaged, or has just been moved."""
         try:
             return self._blob(blob, "a record")
         except (CorruptError, OSError):
@@ -341,7 +365,7 @@ class FragmentReader:
             if len(rows) > limit:
                 rows.sort(key=lambda row: (-row[1], sha256(seed + row[0])))
             elif len(rows) > 1:
-                rows.sort(key=lambda row: (-row[1], -covered_bytes(self._read_back(row[2]) or b"")))
+                rows.sort(key=lambda row: (-row[1], -covered_bytes(self.read_back(row[2]) or b"")))
             return [row[2] for row in rows[:limit]]
 
         with disk_errors("reading manifests"):

@@ -19,7 +19,14 @@ if TYPE_CHECKING:
     from dds.client.client import Client
     from dds.client.pay.home_list import ContentRow, HomeList
 
-HEALTH: Final = {"healthy": "healthy", "at-risk": "at risk", "lost": "LOST", "partial": "partial", "unknown": "?"}
+HEALTH: Final = {
+    "healthy": "healthy",
+    "at-risk": "at risk",
+    "lost": "LOST",
+    "no-manifest": "NO MANIFEST",
+    "partial": "partial",
+    "unknown": "?",
+}
 
 
 def register(app: typer.Typer) -> None:
@@ -42,7 +49,7 @@ def list_contents(
     held = held_rows(session)
     lines = [describe(found)] if found.contents else [] if held else ["this home has put nothing"]
     session.result({**fields(found), "on_this_machine_only": held}, "\n".join([*lines, *held_lines(held, session)]))
-    if any(row.health == "at-risk" for row in found.contents):
+    if any(row.health in ("at-risk", "no-manifest") for row in found.contents):
         session.say(f"{command_hint('repair --all', session)} rebuilds what is missing")
     for note in found.notes:
         session.say(f"note: {note}")

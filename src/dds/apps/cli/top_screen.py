@@ -86,7 +86,7 @@ def _summary(picture: Picture) -> list[str]:
 
 
 def _health(health: str) -> str:
-    return "LOST" if health == "lost" else "at risk"
+    return {"lost": "LOST", "no-manifest": "NO MANIFEST"}.get(health, "at risk")
 
 
 def _told(counts: Mapping[str, int] | None) -> str:

@@ -34,7 +34,7 @@ from dds.storage.term_notes import Need
 NODES_ASKED_AT_ONCE: Final = 64
 RISK_PART: Final = 3  # at risk: no more than m // 3 further nodes may be lost
 
-Health = Literal["healthy", "at-risk", "lost", "partial", "unknown"]
+Health = Literal["healthy", "at-risk", "lost", "no-manifest", "partial", "unknown"]
 TermState = Literal["paid", "ended", "unknown", "none"]  # none: nobody pays on this network
 
 
@@ -154,6 +154,8 @@ def _row(
 def _health(content: CID, look: Look | None, found: HomeTerms) -> Health:
     """Enough fragments make a content healthy only if all of it can be read."""
     health = "unknown" if look is None else health_of(Need(0, look.k, look.n), look.live)
+    if content in found.unfindable and health != "lost":
+        return "no-manifest"
     return "partial" if content in found.partials and health in ("healthy", "unknown") else health
 
 
@@ -220,7 +222,10 @@ async def live_fragments(
     held = holders_by_index(asked, said)
     unknown = list(set(segments).difference(*(named for named in asked.values())))
     if unknown:  # forgotten, or ended on the ledger: nodes may have all of it
-        held |= await held_anywhere(network, unknown)
+        others = await held_anywhere(network, unknown)
+        held |= others
+        if answers is not None:
+            answers.update((node, True) for by_index in others.values() for nodes in by_index.values() for node in nodes)
     missing = {segment_id for segment_id in unknown if segment_id not in held}
     return {
         segment_id: live_count(held.get(segment_id, {}), k[segment_id]) for segment_id in segments if segment_id not in missing

@@ -253,6 +253,7 @@ class HomeTerms:
     keeps: Mapping[CID, Keep] = field(default_factory=dict)  # what the home's daemon renews
     privates: Mapping[CID, Private] = field(default_factory=dict)
     partials: Collection[CID] = ()  # only a part of these is stored
+    unfindable: Collection[CID] = ()  # no node had their manifest at the last look
 
 
 async def look_at_terms(
@@ -283,7 +284,7 @@ def noted_terms(catalog: Catalog) -> HomeTerms:
 
 def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
     found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
-    found.partials = catalog.care.partials()
+    found.partials, found.unfindable = catalog.care.partials(), catalog.care.unfindable()
     noted, kept = catalog.terms.ends(), catalog.terms.kept()
     ahead = None if found.books is None else looking_ahead(found.books)
     fresh: dict[CID, int] = {}

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dds.ledger.records import CONTRACTS, SEGMENTS, Contract, Segment
+from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.service import has_encoded, named_segments, own_manifest
 from dds.node.part import Job, Part
 from dds.primitives.cid import CID
@@ -29,11 +30,12 @@ from dds.runtime.logs import event
 from dds.runtime.supervisor import every
 from dds.storage import strangers
 from dds.storage.fragment_store import FragmentStore
+from dds.storage.manifest_anchors import unsettled_after
 from dds.storage.manifest_index import Rank
 
 ROUND_S: Final = 6 * 3600.0
 FIRST_S: Final = 600.0
-CONTENTS_PER_STEP: Final = 32
+MANIFESTS_PER_STEP: Final = 256  # rows of the index; only those in doubt are read
 MANIFESTS_PER_CONTENT: Final = 32  # looked at in one round: 8 MiB in memory
 STEP_PAUSE_S: Final = 0.1
 SUSPECTS_MAX: Final = 1 << 16  # remembered from one round to the next; the rest waits for a later one
@@ -61,12 +63,14 @@ class ManifestKeeper(Part):
         """
         before, self._suspects = self._suspects, set()
         self._seed = sha256(self._seed)
-        gone, after = 0, CID(b"")
-        while contents := await asyncio.to_thread(self._store.contents_after, after, CONTENTS_PER_STEP):
-            after = contents[-1]
+        gone = 0
+        after: CID | None = CID(b"")
+        await file_all(self._store)
+        while after is not None:
+            contents, after = await asyncio.to_thread(unsettled_after, self._store, after, MANIFESTS_PER_STEP)
             for content in contents:
                 gone += await self._look_at(content, before)
-            await asyncio.sleep(STEP_PAUSE_S)
+            await asyncio.sleep(STEP_PAUSE_S if after is not None else 0)
         if gone:
             event(_log, logging.INFO, "manifests went", count=gone)
         return gone

@@ -4,7 +4,7 @@ const NETWORK_MS = 5000;
 const CONTENTS_MS = 30_000;
 const ROWS_MAX = 200;
 const HEALTH = { healthy: ["good", "healthy"], "at-risk": ["warn", "at risk"], lost: ["bad", "lost"],
-  partial: ["warn", "partial"], unknown: ["q", "not known"] };
+  "no-manifest": ["bad", "no manifest"], partial: ["warn", "partial"], unknown: ["q", "not known"] };
 
 const ask = async (path) => (await request(`/page/${path}`)).json();
 const dateText = (ms) => new Date(ms).toLocaleDateString(undefined, { dateStyle: "medium" });

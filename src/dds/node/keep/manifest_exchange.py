@@ -1,0 +1,109 @@
+"""Answers other holders that compare manifests with this node, and publishers that ask whether it has theirs.
+
+Does not decide when this node asks (manifest_sync.py). Source: docs/spec/manifest.md, "Reconciling".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Executor
+
+from dds.node.keep.service import NodeService
+from dds.primitives.cid import CID
+from dds.primitives.errors import ContentRefused
+from dds.primitives.ids import SegmentID
+from dds.storage.fragment_store import FragmentStore
+from dds.storage.manifest_anchors import Anchored, anchored, catch_up, digest_of
+from dds.storage.manifest_index import Rank
+from dds.transport.routes import Request, Route, rpc_route
+from dds.wire.manifest_sync import (
+    COMPARE_PATH,
+    COMPARE_REPLY_BYTES_MAX,
+    HELD_PATH,
+    ITEMS_MAX,
+    PAGE_BYTES,
+    REQUEST_BYTES_MAX,
+    CompareReply,
+    CompareRequest,
+    HeldReply,
+    HeldRequest,
+)
+
+
+async def file_all(store: FragmentStore) -> None:
+    """Until every manifest can be found by segment.
+
+    Raises:
+        StorageError
+    """
+    while await asyncio.to_thread(catch_up, store):
+        pass
+
+
+class ManifestExchange:
+    """A paid node passes on no manifests of strangers: each holder deletes those in its own time, and would get them back."""
+
+    def __init__(self, store: FragmentStore, service: NodeService, pool: Executor, *, is_paid: bool) -> None:
+        self._store, self._service, self._pool = store, service, pool
+        self._rank_min = Rank.OWNED if is_paid else Rank.ALONE
+
+    def routes(self) -> list[Route]:
+        async def compare(_request: Request, asked: CompareRequest) -> CompareReply:
+            return await asyncio.get_running_loop().run_in_executor(self._pool, self._compare, asked)
+
+        async def held(request: Request, asked: HeldRequest) -> HeldReply:
+            assert request.peer is not None  # the route requires it
+            return await asyncio.get_running_loop().run_in_executor(self._pool, self._held, request.peer, asked.contents)
+
+        most = REQUEST_BYTES_MAX
+        return [
+            rpc_route(
+                COMPARE_PATH,
+                CompareRequest,
+                compare,
+                max_body_bytes=most,
+                max_reply_bytes=COMPARE_REPLY_BYTES_MAX,
+                peer_required=True,
+            ),
+            rpc_route(HELD_PATH, HeldRequest, held, max_body_bytes=most, peer_required=True),
+        ]
+
+    def sound_digest(self, segment: SegmentID) -> bytes:
+        """Of the manifests that read back from the disk: a damaged one counts as missing. Blocks on the disk."""
+        found = anchored(self._store, segment, self._rank_min)
+        return digest_of(each for each in found if self._store.read_back(each.blob) is not None)
+
+    def _compare(self, asked: CompareRequest) -> CompareReply:
+        catch_up(self._store)
+        held = [bool(indices) for indices in self._store.holding([SegmentID(segment) for segment, _ in asked.segments])]
+        digests = {segment: digest for (segment, digest), is_held in zip(asked.segments, held, strict=True) if is_held}
+        manifests: list[bytes] = []
+        size = 0
+        for cursor, each in self._differing(digests, asked.after):
+            raw = self._store.read_back(each.blob) if self._is_served(each.cid) else None
+            if raw is not None:
+                manifests.append(raw)
+                size += len(raw)
+            if size >= PAGE_BYTES or len(manifests) == ITEMS_MAX:
+                return CompareReply(held, manifests, cursor)
+        return CompareReply(held, manifests, b"")
+
+    def _differing(self, digests: dict[bytes, bytes], after: bytes) -> Iterator[tuple[bytes, Anchored]]:
+        for segment in sorted(each for each in digests if each >= after[: len(each)]):
+            found = anchored(self._store, SegmentID(segment), self._rank_min)
+            if digest_of(found) != digests[segment]:
+                yield from ((cursor, each) for each in found if (cursor := segment + each.cid + each.publisher) > after)
+
+    def _held(self, publisher: bytes, contents: Sequence[bytes]) -> HeldReply:
+        def has(content: CID) -> bool:
+            return self._is_served(content) and self._store.manifest_of(content, publisher) is not None
+
+        return HeldReply([has(CID(content)) for content in contents])
+
+    def _is_served(self, content: CID) -> bool:
+        try:
+            self._service.check_refused(content=content)
+        except ContentRefused:
+            return False
+        return True

@@ -1,0 +1,223 @@
+"""A node gets the manifests that it lacks, or has damaged, from the other holders of its segments.
+
+    a share arrives without a manifest (repair, handover, rebuilt disk)  -> its segment is compared within seconds
+    every STEP_S                                                         -> the next of SLICES ranges of segment ids is
+
+The range follows from the clock, so a restart loses nothing and nothing is stored. A node only pulls, and takes what it gets as
+it takes any manifest: by its signature, within the same limits. Source: docs/spec/manifest.md, "Reconciling".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
+from dds.node.keep.manifest_exchange import ManifestExchange, file_all
+from dds.node.keep.service import NodeService
+from dds.node.part import Job, Part
+from dds.primitives.errors import (
+    ContentRefused,
+    DDSError,
+    FormatError,
+    InputError,
+    LimitError,
+    RemoteError,
+    UnavailableError,
+    UnsupportedVersion,
+)
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import NodeID, SegmentID
+from dds.runtime.ledger_watch import LedgerPort
+from dds.runtime.logs import event
+from dds.runtime.supervisor import every
+from dds.runtime.tasks import gather_all
+from dds.storage.clock import wall_clock_ms
+from dds.storage.fragment_store import FragmentStore
+from dds.transport.client import PeerClient
+from dds.transport.routes import Route
+from dds.wire.manifest import Manifest
+from dds.wire.manifest_sync import COMPARE_PATH, COMPARE_REPLY_BYTES_MAX, ITEMS_MAX, CompareReply, CompareRequest
+
+STEP_S: Final = 420.0
+SLICES: Final = 1024  # a round takes five days
+SLICE_IDS: Final = (1 << 16) // SLICES  # of the first two bytes of a segment id
+SEGMENTS_AT_ONCE: Final = 1024
+FRESH_AFTER_S: Final = 10.0  # arrivals are gathered for so long
+FRESH_MAX: Final = 1 << 16  # segments; the others wait for the round
+FRESH_ANSWERS: Final = 3  # holders that are compared with after an arrival; in a round one, each time another
+PEERS_ASKED_MAX: Final = 32  # for one segment
+PEERS_AT_ONCE: Final = 4
+PAGES_MAX: Final = 256  # of one request
+TIMEOUT_S: Final = 30.0
+
+Holders = Callable[[Sequence[SegmentID]], Awaitable[Sequence[Sequence[NodeID]]]]  # who may hold each; raises DDSError
+
+_log: Final = logging.getLogger("dds.manifests")
+
+
+async def ledger_holders(ledger: LedgerPort, segments: Sequence[SegmentID]) -> list[list[NodeID]]:
+    """Whom the ledger pays for each segment."""
+    entries = await ledger.find_many([(SEGMENTS, segment) for segment in segments])
+    rows = [
+        [] if entry is None else [each.node for each in entry.assignments if each.state == Holding.ACTIVE] for entry in entries
+    ]
+    numbers = list({number for row in rows for number in row})
+    nodes = await ledger.find_many([(NODES, number_key(number)) for number in numbers]) if numbers else []
+    keys = {node.number: NodeID(node.node_id) for node in nodes if node is not None}
+    return [[keys[number] for number in row if number in keys] for row in rows]
+
+
+async def any_of(known: Callable[[], list[NodeID]], segments: Sequence[SegmentID]) -> list[list[NodeID]]:
+    """Where no ledger says who holds a segment: some of the known nodes, others each time."""
+    nodes = known()
+    return [secrets.SystemRandom().sample(nodes, min(len(nodes), PEERS_ASKED_MAX))] * len(segments)
+
+
+@dataclass(frozen=True, slots=True)
+class SyncParts:
+    """What a node lends to it."""
+
+    store: FragmentStore
+    service: NodeService
+    exchange: ManifestExchange
+    client: PeerClient
+    learn: Callable[[NodeID], None]  # lets the client dial a node; raises PeerUnreachable
+    holders: Holders
+    published: Callable[[Manifest], None]
+
+
+class ManifestSync(Part):
+    """One storing node's."""
+
+    def __init__(self, parts: SyncParts, now_ms: Callable[[], int] = wall_clock_ms) -> None:
+        self._parts, self._now_ms = parts, now_ms
+        self._fresh: set[SegmentID] = set()
+        self._arrived = asyncio.Event()
+        self._step = self._step_now() - 1  # the last that was done
+
+    def routes(self) -> Sequence[Route]:
+        return self._parts.exchange.routes()
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"manifests-fresh": self._follow_arrivals, "manifests-round": partial(every, STEP_S, self.step)}
+
+    def arrived(self, segment: SegmentID) -> None:
+        """A share was committed without a manifest."""
+        if len(self._fresh) < FRESH_MAX:
+            self._fresh.add(segment)
+            self._arrived.set()
+
+    async def _follow_arrivals(self) -> None:
+        while await self._arrived.wait():
+            await asyncio.sleep(FRESH_AFTER_S)
+            self._arrived.clear()
+            await self.reconcile_fresh()
+
+    async def reconcile_fresh(self) -> None:
+        """What fails here is left to the round."""
+        fresh, self._fresh = sorted(self._fresh), set()
+        for at in range(0, len(fresh), SEGMENTS_AT_ONCE):
+            await self._try(fresh[at : at + SEGMENTS_AT_ONCE], FRESH_ANSWERS)
+
+    def _step_now(self) -> int:
+        return int(self._now_ms() / 1000 // STEP_S)
+
+    async def step(self) -> None:
+        """The ranges that have become due; after a jump of the clock each at most once.
+
+        Raises:
+            StorageError
+        """
+        await file_all(self._parts.store)
+        last, self._step = self._step, self._step_now()
+        offset = int.from_bytes(self._parts.service.node_id[:2], "big")  # holders take their turns at different times
+        for step in range(max(last, self._step - SLICES) + 1, self._step + 1):
+            first = (step + offset) % SLICES * SLICE_IDS
+            after, last_id = first.to_bytes(2, "big"), (first + SLICE_IDS - 1).to_bytes(2, "big") + b"\xff" * 30
+            while segments := await asyncio.to_thread(self._parts.store.segments_within, after, last_id, SEGMENTS_AT_ONCE):
+                after = segments[-1]
+                await self._try(segments, 1)
+
+    async def _try(self, segments: Sequence[SegmentID], answers: int) -> None:
+        try:
+            await self.reconcile(segments, answers)
+        except DDSError as error:
+            event(_log, logging.WARNING, "manifests could not be compared", segments=len(segments), error=error)
+
+    async def reconcile(self, segments: Sequence[SegmentID], answers: int = 1) -> None:
+        """Compare each segment with so many other holders, as far as they answer.
+
+        Raises:
+            DDSError: the ledger cannot be asked, or the disk failed.
+        """
+        # One order for all segments, so that few requests carry many of them.
+        seed, failed = secrets.token_bytes(16), {self._parts.service.node_id}
+        holders = await self._parts.holders(segments)
+        order = {node: sha256(seed + node) for node in set().union(*holders)}
+        untried = {
+            each: sorted(nodes, key=order.__getitem__)[:PEERS_ASKED_MAX] for each, nodes in zip(segments, holders, strict=True)
+        }
+        wanted, room = dict.fromkeys(segments, answers), asyncio.Semaphore(PEERS_AT_ONCE)
+
+        async def ask(node: NodeID, asked: list[SegmentID]) -> None:
+            async with room:
+                for at in range(0, len(asked), ITEMS_MAX):
+                    held = await self._compare(node, asked[at : at + ITEMS_MAX])
+                    if held is None:
+                        failed.add(node)
+                        return
+                    for segment in held:
+                        wanted[segment] -= 1
+
+        while True:
+            wave: dict[NodeID, list[SegmentID]] = {}
+            for segment in sorted(each for each in segments if wanted[each] > 0):
+                nodes = untried[segment] = [node for node in untried[segment] if node not in failed]
+                if nodes:
+                    wave.setdefault(nodes.pop(0), []).append(segment)
+            if not wave:
+                return
+            await gather_all([ask(*each) for each in wave.items()])
+
+    async def _compare(self, node: NodeID, segments: list[SegmentID]) -> list[SegmentID] | None:
+        """Which of the segments the node holds; None: it does not answer, is of an older release, or sent a forgery."""
+        parts, after = self._parts, b""
+        await file_all(parts.store)
+        digests: list[tuple[bytes, bytes]] = await asyncio.to_thread(
+            lambda: [(segment, parts.exchange.sound_digest(segment)) for segment in segments]
+        )
+        try:
+            for _ in range(PAGES_MAX):
+                parts.learn(node)
+                asked = CompareRequest(digests, after)
+                reply = await parts.client.call(
+                    node, COMPARE_PATH, asked, CompareReply, max_bytes=COMPARE_REPLY_BYTES_MAX, timeout_s=TIMEOUT_S
+                )
+                for manifest in await asyncio.to_thread(self._keep, reply.manifests):
+                    parts.published(manifest)
+                if reply.after <= after:
+                    break
+                after = reply.after
+        except (RemoteError, FormatError, UnavailableError):
+            return None
+        return [segment for segment, is_held in zip(segments, reply.held, strict=False) if is_held]
+
+    def _keep(self, raws: Sequence[bytes]) -> list[Manifest]:
+        """Those that are held now.
+
+        Raises:
+            IntegrityError, FormatError: one is not signed by its publisher.
+        """
+        kept = []
+        for raw in raws:
+            with suppress(InputError, LimitError, ContentRefused, UnsupportedVersion):  # of no use here, or not wanted
+                manifest, is_kept = self._parts.service.keep_manifest(raw)
+                kept += [manifest] * is_kept
+        return kept

@@ -1,0 +1,159 @@
+"""Holders of a segment give one another the manifests that they lack, and an owner learns when none has one."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from dds.client.find.network import Network
+from dds.client.pay.care import troubles
+from dds.node.keep import manifest_exchange
+from dds.node.keep.manifest_exchange import ManifestExchange, file_all
+from dds.node.keep.manifest_sync import SLICES, STEP_S, ManifestSync, SyncParts, ledger_holders
+from dds.node.keep.service import own_manifest
+from dds.primitives.cid import cid_of
+from dds.primitives.ids import NodeID, SegmentID
+from dds.storage.catalog import Catalog
+from dds.storage.home import Home
+from dds.storage.manifest_anchors import anchored, anchors_of, unsettled_after
+from dds.transport.routes import Request, Response, message_response
+from dds.wire.manifest import Body, Run, SegmentRow
+from dds.wire.manifest_sync import COMPARE_PATH, HELD_PATH, CompareReply, CompareRequest
+from tests.discovery_samples import NETWORK
+from tests.e2e.sample_share import CREATOR
+from tests.node_sites import Site, reader, sites
+from tests.paid_network import paid_network
+from tests.store_kit import open_store
+from tests.unit.test_manifest_keeper import OTHER, OURS, commit, from_stranger
+from tests.unit.test_mend import holders
+from tests.unit.test_mend_paid import stored
+from tests.unit.test_partial_manifests import OPTIONS, World, health, world
+from tests.unit.test_possession import gone
+
+__all__ = ["world"]
+SEGMENT = OURS.record.segment_id
+
+
+def sync_of(site: Site, nodes: Sequence[Site], network: Network, now_ms: Callable[[], int] = int) -> ManifestSync:
+    async def everyone(segments: Sequence[SegmentID]) -> list[list[NodeID]]:
+        return [[node.node_id for node in nodes]] * len(segments)
+
+    parts = SyncParts(site.store, site.service, site.exchange, network.client, lambda node: None, everyone, lambda found: None)
+    return ManifestSync(parts, now_ms)
+
+
+def post(number: int) -> bytes:
+    """Another content in the same segment."""
+    return replace(own_manifest(OURS.manifest), content=cid_of(b"%d" % number)).sign(CREATOR, NETWORK)
+
+
+async def test_a_rebuilt_share_gets_its_manifests_back_from_the_holders_that_the_ledger_names(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 5) as paid:
+        content, segment = await stored(paid)
+        site, *_ = (found[0] for found in holders(paid.nodes, segment).values())
+        manifests, announced = site.store.manifests(content), []
+        site.store.drop_manifests(content)
+        async with reader(paid.nodes, site.key) as network:
+            named = partial(ledger_holders, paid.ledger)
+            parts = SyncParts(
+                site.store, site.service, site.exchange, network.client, lambda node: None, named, announced.append
+            )
+            sync = ManifestSync(parts)
+            sync.arrived(segment)
+            await sync.reconcile_fresh()
+        assert site.store.manifests(content) == manifests != [] and [each.content for each in announced] == [content]
+
+
+async def test_a_round_repairs_what_is_missing_or_damaged_and_then_moves_no_manifest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(manifest_exchange, "PAGE_BYTES", 3 * len(OURS.manifest))
+    async with sites(tmp_path, 2) as (site, full), reader([site, full]) as network:
+        for node in (site, full):
+            commit(node.store, OURS)
+        for number in range(10):
+            full.service.keep_manifest(post(number))
+        await file_all(site.store)
+        (pack,) = site.store.home.packs.iterdir()
+        raw = bytearray(pack.read_bytes())
+        raw[raw.index(OURS.manifest) + 50] ^= 1
+        pack.write_bytes(raw)
+        clock_ms = 0
+        sync = sync_of(site, [site, full], network, lambda: clock_ms)
+        clock_ms += round((SLICES - 1) * STEP_S * 1000)
+        await sync.step()
+        assert site.store.manifests(OURS.content) == [OURS.manifest]
+        assert [site.store.manifests(cid_of(b"%d" % number)) for number in range(10)] == [[post(n)] for n in range(10)]
+        await file_all(site.store)
+        asked = CompareRequest([(SEGMENT, site.exchange.sound_digest(SEGMENT))], b"")
+        assert full.exchange._compare(asked) == CompareReply([True], [], b"")
+
+
+async def test_holders_that_are_old_down_or_lying_are_passed_over(tmp_path: Path) -> None:
+    async def forged(_request: Request) -> Response:
+        return message_response(CompareReply([True], [post(2)[:-1] + bytes([post(2)[-1] ^ 1])], b""))
+
+    async with sites(tmp_path, 6) as nodes, reader(nodes) as network:
+        site, old, down, liar, _stranger, full = nodes
+        for node in (site, full):
+            commit(node.store, OURS)
+        full.service.keep_manifest(post(1))
+        old.lies["POST", COMPARE_PATH], liar.lies["POST", COMPARE_PATH] = gone, forged
+        await down.stop()
+        await sync_of(site, nodes, network).reconcile([SEGMENT])
+        assert [site.store.has_manifest(cid_of(name)) for name in (b"1", b"2")] == [True, False]
+
+
+async def test_a_paid_node_passes_on_no_strangers_manifest_and_settled_ones_are_not_read_again(tmp_path: Path) -> None:
+    async with sites(tmp_path, 1) as (site,):
+        commit(site.store, OURS).keep_manifest(from_stranger(OURS, OTHER))
+        asked = CompareRequest([(SEGMENT, bytes(16))], b"")
+        assert len(site.exchange._compare(asked).manifests) == 2
+        assert ManifestExchange(site.store, site.service, site._pool, is_paid=True)._compare(asked).manifests == [OURS.manifest]
+        assert unsettled_after(site.store, b"", 10) == ([OTHER.content], max(OURS.content, OTHER.content))
+
+
+async def test_the_manifests_of_an_older_store_are_filed_when_it_is_opened(tmp_path: Path) -> None:
+    with open_store(tmp_path / "store") as store:
+        commit(store, OURS)
+    with closing(sqlite3.connect(tmp_path / "store" / "index.db")) as index:
+        index.executescript(
+            "DROP TRIGGER manifest_came; DROP TRIGGER manifest_went; DROP TABLE manifest_anchors; DROP TABLE manifests_unfiled;"
+        )
+    with open_store(tmp_path / "store") as store:
+        await file_all(store)
+        assert [each.cid for each in anchored(store, SEGMENT)] == [OURS.content]
+        store.drop_manifests(OURS.content)
+        await file_all(store)
+        assert store.query("SELECT * FROM manifest_anchors") == []
+
+
+def test_a_large_content_has_few_anchors() -> None:
+    ids = [SegmentID(bytes([number]) * 32) for number in range(100)]
+    body = Body(tuple(SegmentRow(each, ()) for each in ids), (Run(3, 0, 1, 0), Run(40, 0, 1, 9)))
+    manifest = replace(own_manifest(OURS.manifest), body=body)
+    assert anchors_of(manifest, ids[40:].__contains__) == {ids[0], ids[40], ids[99]}
+    assert anchors_of(manifest, ids[50:60].__contains__) == {ids[0], ids[40], ids[50], ids[99]}
+
+
+async def test_a_content_without_a_manifest_is_not_healthy_until_it_is_repaired(world: World) -> None:
+    async with world.home("home") as client:
+        content = (await client.put(world.source, OPTIONS)).content
+        for node in world.nodes:
+            assert await health(client) == ["healthy"]
+            node.store.drop_manifests(content)
+        world.nodes[0].lies["POST", HELD_PATH] = gone  # an older release, which may have it
+        assert await health(client) == ["healthy"]
+        world.nodes[0].lies.clear()
+        assert await health(client) == ["no-manifest"]
+        with Catalog(Home(world.directory / "home").catalog_file) as catalog:
+            assert [each.todo for each in troubles(catalog, 0, is_paid=False)] == ["dds repair m"]
+            await client.repair([content])
+            assert not troubles(catalog, 0, is_paid=False)
+        assert await health(client) == ["healthy"]
