@@ -196,6 +196,19 @@ def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most:
     assert len(challenge_of(ledger.state, NODE, ledger.epoch).scan) == shares
 
 
+@pytest.mark.parametrize(("rules", "scan_epochs", "shares"), [(6, 1, 2), (7, 1, 32), (7, 40, 5)])
+def test_from_rules_7_small_shares_fill_a_scan_up_to_its_bytes(rules: int, scan_epochs: int, shares: int) -> None:
+    """Two full shares are 128 MiB, or 32 of these; one that is drawn twice counts once."""
+    ledger = ledger_under(rules, scan_epochs=scan_epochs, scan_shares_max=2)
+    for name in range(200):
+        segment_id = assign(ledger, bytes([name]), 0)
+        ledger.state.put(SEGMENTS, segment_id, changed(ledger.state.find(SEGMENTS, segment_id), role="asn"))
+    ledger.state.keep()
+    ledger.to_epoch(ledger.epoch + 2)
+    asked = challenge_of(ledger.state, NODE, ledger.epoch)
+    assert shares * 3 // 4 <= len(asked.scan) <= shares and sum(each.size for each in fragments_of(asked)) <= 128 << 20
+
+
 @pytest.mark.parametrize(
     ("rules", "role", "seals", "left"),
     [(4, "asn", (), 3), (5, "ssn", (), 3), (5, "asn", (), 1), (6, "ssn", (Seal(0b100, 1), Seal(0b11, 0, 1)), 2)],

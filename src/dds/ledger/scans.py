@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from dds.ledger import rent
@@ -16,11 +17,17 @@ from dds.ledger.facts import Reader, asked_of, each
 from dds.ledger.inventory import find_held, inventory_root, locate, total_assignments, total_leaves
 from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE
 from dds.ledger.seals import due_stripes
+from dds.primitives.hashing import xof_integers
+from dds.primitives.units import MIB, STRIPES_PER_SEGMENT_MAX
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves
+from dds.wire.scan import SCAN_SHARES_MAX
 
 SEALED: Final = 5  # the first rules under which the archive lane's shares are sealed and scanned
+BY_BYTES: Final = 7  # the first rules under which small shares fill a scan up
 TARGETS_MAX: Final = 127  # beside a scan: a witness notes 128 bits of a node
+SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * MIB  # a full one. From rules 7 on, `scan_shares_max` of them are a scan's bytes
+DRAWS_PER_SHARE_MAX: Final = 16  # small shares that are drawn in the place of a full one: witnesses look each of them up
 
 
 def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
@@ -35,18 +42,32 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     )
     if asked is None or upgrade is None or upgrade.version < SEALED or epoch < upgrade.since_epoch + params.seal_epochs:
         return asked
-    draws = min(params.scan_shares_max, -(-total_assignments(reader, number) // params.scan_epochs))
+    wanted = -(-total_assignments(reader, number) // params.scan_epochs)
+    draws = min(params.scan_shares_max, wanted)
     seed = audit_seed(asked.beacon, asked.node_id, inventory_root(reader, number))  # the audit's own: its entries are at hand
     leaves = drawn_leaves(seed, total_leaves(reader, number), draws)
     due = dict(filter(None, each(*(partial(_sealed, reader, number, epoch, params.seal_epochs, leaf) for leaf in leaves))))
     if not due:
         return asked
+    room_bytes = params.scan_shares_max * SHARE_BYTES - sum(map(_scanned_bytes, due.items()))
+    if upgrade.version >= BY_BYTES and room_bytes > 0:
+        filling = draws * params.scan_shares_max * SHARE_BYTES // sum(map(_scanned_bytes, due.items()))
+        most = min(wanted, filling, DRAWS_PER_SHARE_MAX * params.scan_shares_max, SCAN_SHARES_MAX)
+        further = islice(xof_integers(seed, total_leaves(reader, number)), draws, max(draws, most))
+        for share in each(*(partial(_sealed, reader, number, epoch, params.seal_epochs, leaf) for leaf in further)):
+            if share is not None and share[0] not in due and (size := _scanned_bytes(share)) <= room_bytes:
+                due[share[0]], room_bytes = share[1], room_bytes - size
     return replace(
         asked,
         targets=asked.targets[:TARGETS_MAX],
         segments={**asked.segments, **{segment_id: facts for (segment_id, _, _), facts in due.items()}},
         scan=tuple(sorted(due)),
     )
+
+
+def _scanned_bytes(share: tuple[tuple[bytes, int, int], SegmentFacts]) -> int:
+    (_, index, left_out), facts = share
+    return rent.stripes_bytes(facts.stripes, index, left_out)
 
 
 def _sealed(

@@ -91,11 +91,18 @@ class FoundLost:
 
 
 @dataclass(frozen=True, slots=True)
+class Unproven:
+    """The node has twice shown neither a fold that agrees nor the share's leaves. It loses this vote, and nothing else."""
+
+    node_id: bytes
+
+
+@dataclass(frozen=True, slots=True)
 class Close:
     """No word counts any more."""
 
 
-Event = MessageCame | Derived | LookAgain | LookedAgain | FoundLost | Close
+Event = MessageCame | Derived | LookAgain | LookedAgain | FoundLost | Unproven | Close
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------------
@@ -169,6 +176,7 @@ class _Node:
     scan_root: bytes = b""
     looked: dict[Target, Held] = field(default_factory=dict)
     found_lost: tuple[Target, ...] = ()
+    is_unproven: bool = False  # in a fold round
 
     @property
     def has_passed(self) -> bool:
@@ -227,6 +235,10 @@ class AuditRound:
                 return tuple(self._looked_again(event))
             case FoundLost():
                 return tuple(self._found_lost(event))
+            case Unproven():
+                if not self._closed and event.node_id in self._nodes:
+                    self._nodes[event.node_id].is_unproven = True
+                return ()
             case Close():
                 return tuple(self._close())
             case _:
@@ -235,7 +247,7 @@ class AuditRound:
     def outcome(self, node_id: bytes) -> Outcome:
         """As far as is known now."""
         node = self._nodes[node_id]
-        if node.has_passed:
+        if node.has_passed and not node.is_unproven:
             return Outcome.FAIL if node.found_lost else Outcome.PASS
         if node.wrong or node.found_lost or Held.LOST in node.looked.values():
             return Outcome.FAIL
@@ -385,7 +397,7 @@ class AuditRound:
         if self._closed:
             return
         self._closed = True
-        passed = sum(1 << node.number for node in self._nodes.values() if node.has_passed)
+        passed = sum(1 << node.number for node in self._nodes.values() if node.has_passed and not node.is_unproven)
         losses = sorted({loss for node in self._nodes.values() for loss in _losses(node)})
         if self._heard_all or all(node.has_passed for node in self._nodes.values()):
             bitmap = passed.to_bytes((passed.bit_length() + 7) // 8, "little")

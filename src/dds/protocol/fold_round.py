@@ -80,5 +80,13 @@ def doubted(beacon: bytes, folding: Folding, folds: Mapping[int, bytes | None]) 
     return sorted(folds.keys() - agreed, key=turn)[:DOUBTED_SHARES_MAX]
 
 
+def owes_leaves(folding: Folding, folds: Mapping[int, bytes | None], index: int) -> bool:
+    """Whether a holder has to show its share: it gave no fold, or one that is off the others' codeword. Where the folds give no
+    codeword, a fold is all that can be asked."""
+    given = {at: fold for at, fold in folds.items() if fold is not None}
+    agreed = agreeing(folding.k, folding.m, given)
+    return index not in given or (bool(agreed) and index not in agreed)
+
+
 def _rank(beacon: bytes, what: bytes) -> bytes:
     return tagged_hash(b"dds/fold-order/v1", beacon, what)

@@ -23,6 +23,7 @@ from typing import Final
 from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, number_key
 from dds.ledger.scans import challenge_of
+from dds.node.audit.committee import Committee
 from dds.node.audit.scanning import Scan
 from dds.primitives.errors import CorruptError, DDSError, NotFoundError
 from dds.primitives.hashing import tagged_hash
@@ -74,6 +75,7 @@ class Auditor:
         self._key, self._store, self._pool = key, store, pool
         self._ledger, self._send, self._clock = ledger, send, EpochClock(ledger)
         self._send_scan = send_scan
+        self.committee = Committee()
         self._scans = metrics.counter("dds_scans_total", "Scans that were to be opened to a witness.", "outcome")
         self._leaves = metrics.counter("dds_audit_leaves_total", "Challenged leaves, proven or left out.", "what")
         self._pushed = metrics.counter("dds_audit_answers_total", "Answers to witnesses.", "outcome")
@@ -106,6 +108,7 @@ class Auditor:
         if found is None:
             return
         asked, witnesses = found
+        self.committee.seat(witnesses)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._answer(asked, witnesses))
             if asked.scan:

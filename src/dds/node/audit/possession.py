@@ -1,7 +1,8 @@
 """A witness has the holders of a few sealed segments fold them, and seeks the leaf that a doubted one lacks.
 
 Decides when that happens. No fold counts against anybody: a loss is one leaf that its holder could not give under the ledger's
-root, and cannot when it has had time to rebuild it (recheck.py). What is drawn and who is doubted: protocol/fold_round.py.
+root, and cannot when it has had time to rebuild it (recheck.py). From rules 7 on a holder that twice shows neither fold nor
+leaves loses this witness' vote for the epoch, and is not slashed. What is drawn and who is doubted: protocol/fold_round.py.
 Source: docs/spec/proofs.md, "Folds for witnesses".
 """
 
@@ -11,15 +12,19 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, UPGRADE, number_key
+from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.seals import ON_REQUEST
 from dds.node.audit.recheck import Rechecker
 from dds.primitives.errors import DDSError, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
-from dds.protocol.audit_round import FoundLost, Held
-from dds.protocol.fold_round import Folding, doubted, drawn_segments, folding_of, has_folds
+from dds.proofs.challenge import Target
+from dds.protocol.audit_round import FoundLost, Held, Unproven
+from dds.protocol.fold_round import Folding, doubted, drawn_segments, folding_of, has_folds, owes_leaves
 from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
@@ -33,9 +38,21 @@ REBUILD_PART: Final = 0.3  # between the first look at a leaf and the one that c
 FOLD_PART: Final = 0.1  # the longest that a fold is waited for
 FOLD_TIMEOUT_S_MAX: Final = 60.0
 
-Tell = Callable[[FoundLost], Awaitable[None]]
+Tell = Callable[[FoundLost | Unproven], Awaitable[None]]
 
 _log: Final = logging.getLogger("dds.witness")
+
+
+@dataclass(slots=True)
+class _Asking:
+    """One segment under one nonce. `folds`: of the holders that were reached; None: it gave none."""
+
+    folding: Folding
+    holders: dict[int, NodeID]
+    timeout_s: float
+    nonce: bytes
+    is_strict: bool  # rules 7: whoever shows nothing loses its pass
+    folds: dict[int, bytes | None] = field(default_factory=dict)
 
 
 class Possession:
@@ -45,7 +62,7 @@ class Possession:
         self._client, self._learn, self._ledger = client, learn, ledger
         self._rechecker = Rechecker(client, learn)
         self._shares = metrics.counter(
-            "dds_folded_shares_total", "Shares that this witness had folded, doubted, found lost.", "what"
+            "dds_folded_shares_total", "Shares that this witness had folded, doubted, lost, unproven.", "what"
         )
 
     async def watch(self, clock: EpochClock, epoch: int, turn: float, scanned: Collection[bytes], tell: Tell) -> None:
@@ -76,44 +93,58 @@ class Possession:
 
         async def check_one(folding: Folding) -> None:
             nodes = await self._ledger.find_many([(NODES, number_key(number)) for number in folding.holders.values()])
-            holders = {index: NodeID(node.node_id) for index, node in zip(folding.holders, nodes, strict=True)}
-            doubts = doubted(record.beacon, folding, await self._folds(folding, holders, timeout_s))
+            known = {index: NodeID(node.node_id) for index, node in zip(folding.holders, nodes, strict=True)}
+            holders = {index: node for index, node in known.items() if self._can_dial(node)}
+            asking = _Asking(folding, holders, timeout_s, secrets.token_bytes(ID_BYTES), upgrade.version >= UNATTENDED)
+            await gather_all([self._fold(asking, index) for index in holders])
+            doubts = doubted(record.beacon, folding, asking.folds)
             self._shares.add(len(doubts), "doubted")
-            await gather_all([self._settle(folding, index, holders[index], tell, wait) for index in doubts])
+            unreached = holders.keys() - asking.folds.keys() if asking.is_strict else ()
+            await gather_all([self._settle(asking, index, tell, wait) for index in (*doubts, *unreached)])
 
         await gather_all([check_one(each) for each in foldings if each is not None and each.holders])
 
-    async def _folds(self, folding: Folding, holders: dict[int, NodeID], timeout_s: float) -> dict[int, bytes | None]:
-        nonce = secrets.token_bytes(ID_BYTES)
-        folds: dict[int, bytes | None] = {}
+    def _can_dial(self, node: NodeID) -> bool:
+        """That this witness knows no address is not the holder's fault."""
+        try:
+            self._learn(node)
+        except PeerUnreachable:
+            return False
+        return True
 
-        async def ask(index: int, node: NodeID) -> None:
-            asked = FoldRequest(folding.segment_id, folding.facts.segment_root, index, folding.stripes, nonce)
-            try:
-                self._learn(node)
-                reply = await self._client.call(
-                    node, "/v1/folds", asked, FoldReply, max_bytes=FOLD_MESSAGE_BYTES_MAX, timeout_s=timeout_s
-                )
-            except PeerUnreachable:
-                pass  # being away is the audits' matter
-            except DDSError:
-                folds[index] = None
-            else:
-                folds[index] = reply.fold
-                self._shares.add(1, "folded")
+    async def _fold(self, asking: _Asking, index: int) -> None:
+        folding, node = asking.folding, asking.holders[index]
+        asked = FoldRequest(folding.segment_id, folding.facts.segment_root, index, folding.stripes, asking.nonce)
+        try:
+            reply = await self._client.call(
+                node, "/v1/folds", asked, FoldReply, max_bytes=FOLD_MESSAGE_BYTES_MAX, timeout_s=asking.timeout_s
+            )
+        except PeerUnreachable:
+            pass
+        except DDSError:
+            asking.folds.setdefault(index, None)
+        else:
+            asking.folds[index] = reply.fold
+            self._shares.add(1, "folded")
 
-        await gather_all([ask(index, node) for index, node in holders.items()])
-        return folds
-
-    async def _settle(
-        self, folding: Folding, index: int, node: NodeID, tell: Tell, wait: Callable[[], Awaitable[None]]
-    ) -> None:
-        target = await self._rechecker.seek(node, folding.segment_id, index, folding.stripes, folding.facts)
-        if target is None:
+    async def _settle(self, asking: _Asking, index: int, tell: Tell, wait: Callable[[], Awaitable[None]]) -> None:
+        folding, node = asking.folding, asking.holders[index]
+        seek = partial(self._rechecker.seek, node, folding.segment_id, index, folding.stripes, folding.facts)
+        found = await seek() if index in asking.folds else Held.OFFLINE
+        if found is Held.HELD or not (asking.is_strict or isinstance(found, Target)):
             return
         await wait()
-        if await self._rechecker.look(node, target, folding.facts) is Held.LOST:
-            self._shares.add(1, "lost")
-            leaf = f"{id_text(target.segment_id)} #{index}, stripe {target.stripe}, leaf {target.leaf}"
-            event(_log, logging.WARNING, "a fold has led to a lost leaf", node=id_text(node), leaf=leaf)
-            await tell(FoundLost(node, target))
+        if isinstance(found, Target):
+            held = await self._rechecker.look(node, found, folding.facts)
+            if held is Held.LOST:
+                self._shares.add(1, "lost")
+                leaf = f"{id_text(found.segment_id)} #{index}, stripe {found.stripe}, leaf {found.leaf}"
+                event(_log, logging.WARNING, "a fold has led to a lost leaf", node=id_text(node), leaf=leaf)
+                await tell(FoundLost(node, found))
+            if held is Held.LOST or not asking.is_strict:
+                return
+        await self._fold(asking, index)
+        if owes_leaves(folding, asking.folds, index) and await seek() is not Held.HELD:
+            self._shares.add(1, "unproven")
+            event(_log, logging.WARNING, "a holder showed no share", node=id_text(node), segment=id_text(folding.segment_id))
+            await tell(Unproven(node))

@@ -46,19 +46,24 @@ class Rechecker:
 
     async def seek(
         self, node: NodeID, segment_id: bytes, index: int, stripes: Sequence[int], facts: SegmentFacts
-    ) -> Target | None:
-        """Read these stripes of a share: the first leaf that the node does not give. That is no loss yet: `look` says."""
+    ) -> Target | Held:
+        """Read these stripes of a share: the first leaf that the node does not give. That is no loss yet: `look` says.
+
+        HELD: it gave all that can be asked of it. UNKNOWN: it did not answer, or not with the share's encoding record.
+        """
         first = Target(segment_id, index, stripes[0], 0)
         try:
             encoding = await self._encoding(node, first, facts)
+            if encoding is None:
+                return Held.UNKNOWN
             for stripe in stripes:
-                if encoding is not None and _agree(encoding, Target(segment_id, index, stripe, 0), facts):
+                if _agree(encoding, Target(segment_id, index, stripe, 0), facts):
                     leaf = await self._first_lacking(node, encoding.records[stripe][index])
                     if leaf is not None:
                         return Target(segment_id, index, stripe, leaf)
         except DDSError as error:
-            return first if _says_lost(error) else None
-        return None
+            return first if _says_lost(error) else Held.UNKNOWN
+        return Held.HELD
 
     async def _first_lacking(self, node: NodeID, record: FragmentRecord) -> int | None:
         """By halving: a node refuses a whole range for one damaged leaf."""

@@ -1,21 +1,23 @@
 """A node proves to whoever asks that it has every byte of a share: it reads all of it from the disk, and sends the fold.
 
-Decides how much of the node that may take: the question is small and free, and the answer is work. One fold is made at a time,
-in a thread of its own, so reads and audits never wait for one. Source: docs/spec/proofs.md, "Possession".
+Decides how much of the node that may take: the question is small and free, and the answer is work. Folds are made one by one,
+in threads of their own, so reads and audits never wait for one. Source: docs/spec/proofs.md, "Possession".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
+from weakref import WeakValueDictionary
 
 from dds.node.keep.service import own_encoding
 from dds.node.keep.upkeep import Damaged
 from dds.node.part import Part
 from dds.primitives.errors import CorruptError, InputError, LimitError, NotFoundError
-from dds.primitives.ids import SegmentID, id_text
+from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.fold_round import SEGMENTS_MAX
 from dds.runtime.tasks import cancel_all
 from dds.storage.fragment_store import FragmentStore
 from dds.transport.routes import Request, Route, rpc_route
@@ -27,46 +29,66 @@ SAVED_S_MAX: Final = 60.0  # of a quiet time, whose part may be used at once
 
 
 class Folds(Part):
-    """`damaged` is told of a share that the disk does not give back."""
+    """`damaged` is told of a share that the disk does not give back. Witnesses have a queue of their own, so that
+    nobody can make the node look busy to them."""
 
     serves_requests = True
 
-    def __init__(self, store: FragmentStore, damaged: Damaged | None = None) -> None:
-        self._store, self._damaged = store, damaged
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="fold")
-        self._turn = asyncio.Lock()
-        self._waiting: set[asyncio.Task[bytes]] = set()
-        self._free_at_s = float("-inf")
+    def __init__(
+        self, store: FragmentStore, damaged: Damaged | None = None, is_witness: Callable[[NodeID], bool] = lambda node: False
+    ) -> None:
+        self._store, self._damaged, self._is_witness = store, damaged, is_witness
+        self._anyone, self._witnesses = _Queue(), _Queue()
 
     def routes(self) -> Sequence[Route]:
         return [rpc_route("/v1/folds", FoldRequest, self._answer, max_body_bytes=FOLD_MESSAGE_BYTES_MAX, peer_required=True)]
 
     async def stop(self) -> None:
-        await cancel_all(list(self._waiting))
-        await asyncio.to_thread(self._thread.shutdown)
+        for queue in (self._anyone, self._witnesses):
+            await cancel_all(list(queue.waiting))
+            await asyncio.to_thread(queue.thread.shutdown)
 
     async def _answer(self, request: Request, asked: FoldRequest) -> FoldReply:
-        assert request.peer is not None  # the route requires it
-        if len(self._waiting) >= WAITING_FOLDS_MAX:
-            raise LimitError(f"{WAITING_FOLDS_MAX} folds are waiting here", hint="try again in a moment")
-        task = asyncio.create_task(self._fold(asked, fold_seed(request.peer, asked.nonce)))
-        self._waiting.add(task)
-        task.add_done_callback(self._waiting.discard)
+        peer = request.peer
+        assert peer is not None  # the route requires it
+        if self._is_witness(peer):
+            queue, count, most = self._witnesses, list(self._witnesses.waiting.values()).count(peer), SEGMENTS_MAX
+        else:
+            queue, count, most = self._anyone, len(self._anyone.waiting), WAITING_FOLDS_MAX
+        if count >= most:
+            raise LimitError(f"{most} folds are waiting here", hint="try again in a moment")
+        task = asyncio.create_task(self._fold(queue, peer, asked))
+        queue.waiting[task] = peer
+        task.add_done_callback(queue.waiting.pop)
         return FoldReply(await asyncio.shield(task))  # who hangs up has used its time all the same
 
-    async def _fold(self, asked: FoldRequest, seed: bytes) -> bytes:
+    async def _fold(self, queue: _Queue, peer: NodeID, asked: FoldRequest) -> bytes:
         loop = asyncio.get_running_loop()
-        async with self._turn:
-            await asyncio.sleep(max(0.0, self._free_at_s - loop.time()))
+        async with queue.place_of(peer), queue.turn:
+            await asyncio.sleep(max(0.0, queue.free_at_s - loop.time()))
             began_s = loop.time()
             try:
-                return await loop.run_in_executor(self._thread, fold_share, self._store, asked, seed)
+                return await loop.run_in_executor(queue.thread, fold_share, self._store, asked, fold_seed(peer, asked.nonce))
             except CorruptError:
                 if self._damaged is not None:
                     self._damaged([(SegmentID(asked.segment_id), asked.index)])
                 raise
             finally:
-                self._free_at_s = max(self._free_at_s, began_s - SAVED_S_MAX) + TIME_PART * (loop.time() - began_s)
+                queue.free_at_s = max(queue.free_at_s, began_s - SAVED_S_MAX) + TIME_PART * (loop.time() - began_s)
+
+
+class _Queue:
+    """Folds that share one thread and one budget of time. Askers take turns."""
+
+    def __init__(self) -> None:
+        self.thread = ThreadPoolExecutor(1, thread_name_prefix="fold")
+        self.turn = asyncio.Lock()
+        self.waiting: dict[asyncio.Task[bytes], NodeID] = {}
+        self.free_at_s = float("-inf")
+        self._places: WeakValueDictionary[NodeID, asyncio.Lock] = WeakValueDictionary()
+
+    def place_of(self, asker: NodeID) -> asyncio.Lock:
+        return self._places.setdefault(asker, asyncio.Lock())
 
 
 def fold_share(store: FragmentStore, asked: FoldRequest, seed: bytes) -> bytes:
