@@ -5,17 +5,22 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 
+from dds.ledger.records import NODES, SEGMENTS, Assignment, Holding, Segment, Standing, Table, number_key
 from dds.node.node import open_node
 from dds.node.reads.popularity import PopularityCounter
-from dds.node.reads.repairs import BUSY_BYTES_PER_S, SHARES_PER_DAY, Owed, Repairs
+from dds.node.reads.repairs import BUSY_BYTES_PER_S, SHARES_PER_DAY, LedgerHolders, Owed, Repairs
 from dds.node.repair.service import NodeRepair
-from dds.primitives.errors import PeerRefused
+from dds.primitives.errors import PeerRefused, PeerUnreachable
+from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
+from dds.protocol.neighbours import Neighbours, row_of
 from dds.protocol.reading_account import DAY_MS
 from dds.storage.home import NodeConfig, NodeHome
 from dds.storage.keyfile import create_key
@@ -25,6 +30,7 @@ from dds.transport.routes import Request, Response, Route
 from dds.transport.server import PeerServer
 from dds.wire.api import FOR_REPAIR
 from dds.wire.discovery import parse_address
+from dds.wire.ledger import StripeRun
 from tests.ledger_desk import NETWORK
 from tests.paid_network import paid_network
 from tests.patience import HANG_S
@@ -42,6 +48,37 @@ def test_a_holder_is_owed_a_segment_a_few_times_a_day_and_no_more() -> None:
     assert not owed.take(A, ONE, 1, 100, DAY_MS - 1)
     assert owed.take(B, ONE, 100, 100, 0) and owed.take(A, TWO, 100, 100, 0)
     assert owed.take(A, ONE, 100, 100, DAY_MS)
+
+
+@pytest.mark.parametrize(
+    ("loss", "common", "free"), [("", 40, 16), ("", 400, 25), ("freed", 40, 40), ("missed", 40, 40), ("no ledger", 40, 40)]
+)
+async def test_without_a_loss_a_holder_reads_only_a_few_segments_for_nothing(loss: str, common: int, free: int) -> None:
+    segments = [SegmentID(sha256(b"%d" % number)) for number in range(common)]
+    assignments = [Assignment(number, int(Holding.ACTIVE)) for number in range(3)]
+    entry = Segment(b"", b"", b"", 1, 2, (StripeRun(1, 2, 1, 100),), 0, tuple(assignments), (object(),), 0)
+    neighbours = Neighbours()
+    neighbours.replace(b"", b"\xff" * 32, {each: row_of(each, entry) for each in segments})
+    if loss == "freed":  # since the node looked
+        entry = structs.replace(entry, assignments=(*assignments[:2], Assignment()))
+
+    def find(table: Table, key: bytes) -> object:
+        if table is NODES:
+            return SimpleNamespace(node_id=A if key == number_key(0) else B)
+        if loss == "no ledger":
+            raise PeerUnreachable("down", peer="ledger")
+        return entry if table is SEGMENTS else Standing(missed_in_row=int(loss == "missed" and key == number_key(2)))
+
+    async def find_many(keys: list) -> list:
+        return [find(*key) for key in keys]
+
+    now_ms = 0
+    repairs = Repairs(None, None, int, lambda: now_ms)
+    repairs.holders = LedgerHolders(neighbours, SimpleNamespace(find_many=find_many))
+    assert sum([await repairs._owes(A, each, 100, 100) for each in segments]) == free
+    assert await repairs._owes(A, segments[0], 100, 100), "a repair that has begun goes on"
+    now_ms = DAY_MS
+    assert await repairs._owes(A, segments[-1], 100, 100)
 
 
 async def test_other_readers_are_served_first(tmp_path: Path) -> None:

@@ -5,8 +5,9 @@
 The query is the reader's own word, and all that it is sure to get by it is a later turn: while others read, all repairs
 together get so many bytes a second. Whom the ledger names as a holder of the segment reads it without a reading account:
 repairs are what the network owes its contents, and would else stop at what is free a day. So that no holder reads for nothing
-in general, that has a bound of its own: a few times this node's share of the segment, a day. What is beyond it is read like
-anything else.
+in general, that has a bound of its own: a few times this node's share of the segment, a day, and only of a segment that the
+ledger shows to have lost a holder. A holder that rebuilds its own damaged share has no such loss to show, and gets a small part
+of the common segments a day. What is beyond that is read like anything else.
 
 Decides whose turn it is and what is owed. Does not decide what other reads cost (meter.py), nor who repairs (node/repair).
 Source: docs/spec/repair.md, "Reading for a repair".
@@ -15,18 +16,19 @@ Source: docs/spec/repair.md, "Reading for a repair".
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from dds.ledger.records import NODES, number_key
+from dds.ledger.records import NODES, SEGMENTS, STANDINGS, number_key
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.port import OwedRead
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID
 from dds.primitives.units import MIB
-from dds.protocol.neighbours import NOBODY, Neighbours
+from dds.protocol.neighbours import NOBODY, Neighbours, Row, row_of
 from dds.protocol.reading_account import DAY_MS
 from dds.runtime.ledger_watch import LedgerPort
 from dds.storage.fragment_store import FragmentStore
@@ -41,6 +43,9 @@ SHARES_PER_DAY: Final = 4  # that a holder may read of one segment for nothing: 
 OWED_MAX: Final = 1 << 17  # holders and segments remembered for a day, some 100 bytes each
 NODES_MAX: Final = 1 << 14  # whose keys are remembered
 LEDGER_TIMEOUT_S: Final = 5.0
+INTACT_SEGMENTS_MIN: Final = 16  # without a loss on the ledger, a holder and day; or, where that is more,
+INTACT_PART: Final = 16  # one in so many of the common segments. A node that lacks more fails its audits, which is a loss
+STANDINGS_KEPT_S: Final = 60.0
 READS: Final = ("/v1/content/{cid}", "/v1/fragments/{root}", "/v1/read", "/v1/blocks/{cid}")
 
 
@@ -49,13 +54,20 @@ class Holders(Protocol):
 
     async def includes(self, node: NodeID, segment: SegmentID) -> bool: ...
 
+    async def has_loss(self, segment: SegmentID) -> bool: ...
+
+    async def common_segments(self, node: NodeID, day: int) -> int: ...
+
 
 class LedgerHolders:
-    """As the ledger said when this node last went through what it keeps; only a node's key is asked for."""
+    """As the ledger said when this node last went through what it keeps; keys and losses are asked for."""
 
     def __init__(self, neighbours: Neighbours, ledger: LedgerPort) -> None:
         self._neighbours, self._ledger = neighbours, ledger
         self._keys: dict[int, bytes] = {}  # by number; a number is never given again
+        self._is_missing: dict[int, bool] = {}  # by number: whether the node missed its last audit
+        self._missing_until_s = 0.0
+        self._common, self._common_day, self._counting = Counter[int](), -1, asyncio.Lock()
 
     async def includes(self, node: NodeID, segment: SegmentID) -> bool:
         """False too where the ledger cannot be asked."""
@@ -67,6 +79,38 @@ class LedgerHolders:
         except (DDSError, TimeoutError):
             pass
         return any(self._keys.get(number) == node for number in numbers)
+
+    async def has_loss(self, segment: SegmentID) -> bool:
+        """Whether an index has no holder, or a holder missed its last audit. True too where the ledger cannot be asked."""
+        try:
+            async with asyncio.timeout(LEDGER_TIMEOUT_S):
+                if await self._lacks(self._neighbours.get(segment)):
+                    return True
+                (entry,) = await self._ledger.find_many([(SEGMENTS, segment)])
+                return await self._lacks(row_of(segment, entry))
+        except (DDSError, TimeoutError):
+            return True
+
+    async def _lacks(self, row: Row | None) -> bool:
+        if row is None or NOBODY in row.holders:
+            return row is not None
+        if (now_s := asyncio.get_running_loop().time()) >= self._missing_until_s:
+            self._is_missing, self._missing_until_s = {}, now_s + STANDINGS_KEPT_S
+        known = self._is_missing
+        if unknown := [number for number in row.holders if number not in known]:
+            found = await self._ledger.find_many([(STANDINGS, number_key(number)) for number in unknown])
+            known |= {number: each is not None and each.missed_in_row > 0 for number, each in zip(unknown, found, strict=True)}
+        return any(known[number] for number in row.holders)
+
+    async def common_segments(self, node: NodeID, day: int) -> int:
+        """That both nodes hold; counted at most once a day."""
+        async with self._counting:
+            if day != self._common_day:
+                self._common = await asyncio.to_thread(
+                    lambda: Counter(n for row in self._neighbours.rows() for n in row.holders)
+                )
+                self._common_day = day
+        return sum(self._common[number] for number, key in self._keys.items() if key == node)
 
     async def _learn(self, numbers: Sequence[int]) -> None:
         if not numbers:
@@ -83,11 +127,25 @@ class Owed:
 
     _day: int = -1
     _read: dict[int, int] = field(default_factory=dict)
+    _intact: Counter[NodeID] = field(default_factory=Counter)  # segments without a loss
+
+    def has_begun(self, node: NodeID, segment: SegmentID, now_ms: int) -> bool:
+        self._turn_day(now_ms)
+        return hash((node, segment)) in self._read
+
+    def intact_segments(self, node: NodeID) -> int:
+        return self._intact[node]
+
+    def count_intact(self, node: NodeID) -> None:
+        self._intact[node] += 1
+
+    def _turn_day(self, now_ms: int) -> None:
+        if now_ms // DAY_MS != self._day:
+            self._day, self._read, self._intact = now_ms // DAY_MS, {}, Counter()
 
     def take(self, node: NodeID, segment: SegmentID, size: int, share_bytes: int, now_ms: int) -> bool:
         """Whether `size` bytes more are owed of a segment of which `share_bytes` lie here; then they count."""
-        if now_ms // DAY_MS != self._day:
-            self._day, self._read = now_ms // DAY_MS, {}
+        self._turn_day(now_ms)
         key = hash((node, segment))  # a number is smaller, and nobody outside can foresee which two are the same
         read = self._read.get(key, 0) + size
         if read > SHARES_PER_DAY * share_bytes:
@@ -158,4 +216,13 @@ class Repairs:
     async def _owes(self, peer: NodeID, segment: SegmentID, share_bytes: int, size: int) -> bool:
         if self.holders is None or not await self.holders.includes(peer, segment):
             return False
-        return self._owed.take(peer, segment, size, share_bytes, self._now_ms())
+        owed, now_ms = self._owed, self._now_ms()
+        if not owed.has_begun(peer, segment, now_ms) and not await self.holders.has_loss(segment):
+            most = INTACT_SEGMENTS_MIN
+            if owed.intact_segments(peer) >= most:
+                most = await self.holders.common_segments(peer, now_ms // DAY_MS) // INTACT_PART
+            if not owed.has_begun(peer, segment, now_ms):  # another fragment's request may have been first
+                if owed.intact_segments(peer) >= most:
+                    return False
+                owed.count_intact(peer)
+        return owed.take(peer, segment, size, share_bytes, now_ms)
