@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -20,7 +21,11 @@ from dds.node.keep.service import own_manifest
 from dds.primitives.cid import cid_of
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.catalog import Catalog
-from dds.storage.home import Home
+from dds.storage.home import Home, NodeConfig, NodeHome, private_directory
+from dds.node.node import open_node
+from dds.wire.api import CommitReply, CommitRequest
+from dds.wire.discovery import parse_address
+from tests.patience import HANG_S
 from dds.storage.manifest_anchors import anchored, anchors_of, unsettled_after
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.manifest import Body, Run, SegmentRow
@@ -68,6 +73,22 @@ async def test_a_rebuilt_share_gets_its_manifests_back_from_the_holders_that_the
             sync.arrived(segment)
             await sync.reconcile_fresh()
         assert site.store.manifests(content) == manifests != [] and [each.content for each in announced] == [content]
+
+
+async def test_a_running_node_that_gets_a_bare_share_fetches_the_manifest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dds.node.keep.manifest_sync.FRESH_AFTER_S", 0.0)
+    files = NodeHome(private_directory(tmp_path / "daemon"))
+    async with sites(tmp_path, 1) as (full,), reader([]) as network, open_node(NodeConfig("one", NETWORK), files) as node:
+        commit(full.store, OURS)
+        node.peers.offer(full.record(), full.node_id)
+        network.client.learn(node.node_id, [parse_address(node.addresses[0])])
+        bare = CommitRequest(OURS.upload, 1, OURS.encoding, list(OURS.held_by(1).values()), None)
+        await network.client.call(node.node_id, "/v1/commit", bare, CommitReply, max_bytes=4096, timeout_s=HANG_S)
+        async with asyncio.timeout(HANG_S):
+            while not node.store.has_manifest(OURS.content):
+                await asyncio.sleep(0.02)
 
 
 async def test_a_round_repairs_what_is_missing_or_damaged_and_then_moves_no_manifest(

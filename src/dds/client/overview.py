@@ -236,7 +236,7 @@ class Observer:
             return found
         found.contents = Counter(row.health for row in listed.contents)
         found.segments = segments_of(seen)
-        hurt = [row for row in listed.contents if row.health in ("lost", "at-risk")]
+        hurt = [row for row in listed.contents if row.health in ("lost", "no-manifest", "at-risk")]
         hurt.sort(key=lambda row: row.health != "lost")
         found.endangered = [ContentHealth(row.name, row.health, row.live, row.fragments) for row in hurt]
         found.notes = [*found.notes, *listed.notes]

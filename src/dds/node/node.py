@@ -26,10 +26,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds import __version__
+from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
 from dds.node.keep.folds import Folds
 from dds.node.keep.let_go import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
+from dds.node.keep.own_store import open_own_store, serve_until
 from dds.node.keep.routes import NodeFaces, NodeRoutes
 from dds.node.keep.service import NodeService, Receipted
 from dds.node.keep.staging import STAGED_SHARE_OF_CAPACITY, StagingQuota
@@ -51,6 +53,7 @@ from dds.node.roles import (
     make_exit,
     make_home,
     make_letting_go,
+    make_manifest_sync,
     make_meter,
     make_own_losses,
     make_paying,
@@ -71,7 +74,7 @@ from dds.runtime.metrics import Registry
 from dds.runtime.signals import stop_requests
 from dds.runtime.supervisor import supervise
 from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.fragment_store import FragmentStore
 from dds.storage.home import (
     Home,
     NodeConfig,
@@ -116,7 +119,7 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
 
     Raises:
         ConfigError: a configuration, key, port or store that cannot be used.
-        StorageError: the disk failed while the store was opened.
+        StorageError: the disk failed while the store was opened, or went away.
     """
     files = NodeHome(private_directory(home))
     log = log_to_file(files.log_file, config.log_level)
@@ -125,7 +128,7 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None])
             async with open_node(config, files) as node:
                 node.say_ready()
                 ready()
-                await asked.wait()
+                await serve_until(asked, node.store)
                 event(_log, logging.INFO, "stopping", node=id_text(node.node_id))
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
@@ -170,9 +173,8 @@ async def _open_store(
     config: NodeConfig, files: NodeHome, pool: ThreadPoolExecutor, metrics: Registry, stack: AsyncExitStack
 ) -> FragmentStore:
     loop = asyncio.get_running_loop()
-    shape = StoreConfig(config.capacity_bytes, trash_window_ms=config.trash_window_s * 1000)
     ops = TimedFileOps(metrics.histogram("dds_fsync_seconds", "Time of one sync of a file or directory."))
-    store = await loop.run_in_executor(pool, lambda: FragmentStore(files.store_dir, shape, ops=ops))
+    store = await loop.run_in_executor(pool, open_own_store, config, files, ops)
     stack.push_async_callback(loop.run_in_executor, pool, store.close)
     return store
 
@@ -233,12 +235,13 @@ class Node:
             repairs=repairs,
         )
         self._stores = context.stores
+        self._service = NodeService(store, key, config.network, self.refused)
         self._parts = self._make_parts(context, purse)
         self.server = PeerServer(
             key,
             network=config.network,
             routes=[
-                *repairs.routes(self.routes.routes(stores=self._stores)),
+                *self._committee.routes(repairs.routes(self.routes.routes(stores=self._stores))),
                 *(route for part in self._parts for route in part.routes()),
             ],
             limits=ServerLimits(bodies_bytes_max=config.memory_bytes_max),
@@ -248,6 +251,8 @@ class Node:
     def _make_parts(self, context: NodeContext, purse: Purse | None) -> list[Part]:
         """Everything that the node does, in the order in which it starts."""
         audits = make_audits(context)
+        self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
+        self._manifests = make_manifest_sync(context, audits, self._service, self._published)
         meter, let_go = make_meter(context, audits), make_letting_go(context, audits)
         popularity = context.repairs.popularity = PopularityCounter(self.store, self.files.root) if self._stores else None
         (origin, home), edge = make_home(context), make_edge(context, meter)
@@ -283,7 +288,7 @@ class Node:
             *make_exit(context, repair, self.refused),
             losses,
             None if audits is None or let_go is None else audits.sealing(self.store, let_go, context.repairs.others_wait),
-            Folds(self.store, None if losses is None else losses.damaged) if self._stores else None,
+            Folds(self.store, None if losses is None else losses.damaged, self._committee.includes) if self._stores else None,
             StoreKeeper(
                 self.store,
                 pace,
@@ -292,6 +297,7 @@ class Node:
                 recheck=recheck,
                 damaged=None if losses is None else losses.damaged,
             ),
+            self._manifests,
             ManifestKeeper(self.store, None if audits is None else audits.ledger),
             AllHeld(self.store, self.announcer),
         ]
@@ -335,7 +341,7 @@ class Node:
     def _routes(
         self, audits: NodeAudits | None, meter: PaidMeter | None, popularity: PopularityCounter | None, let_go: LetGo | None
     ) -> NodeRoutes:
-        service = NodeService(self.store, self._key, self.config.network, self.refused)
+        service = self._service
         if not self.config.ledger:  # a ledger draws it no more, and what was drawn before is taken and handed over
             service.is_leaving = LeavingFiles(self.files.root).is_wished
         faces = NodeFaces(
@@ -481,6 +487,8 @@ class Node:
         self.announcer.announce_segment(segment_id, done.index, hinted=hinted)
         if done.manifest is not None:
             self._published(done.manifest)
+        elif self._manifests is not None:
+            self._manifests.arrived(done.encoding.segment_id)
 
     def _published(self, manifest: Manifest) -> None:
         self.announcer.announce_content(manifest.content, "manifest")

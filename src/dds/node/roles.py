@@ -6,13 +6,15 @@ node carries nothing of what it does not do. Does not decide when they start and
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dds.node.context import NodeContext
 from dds.node.part import Part
 from dds.node.peers.cache import PeerCache
 from dds.node.peers.dialback import DialbackHost, DialbackParts
+from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.storage import known_nodes
@@ -27,12 +29,15 @@ if TYPE_CHECKING:
     from dds.node.audit.audits import NodeAudits
     from dds.node.edge.part import EdgePart
     from dds.node.keep.let_go import LetGo
+    from dds.node.keep.manifest_sync import ManifestSync
+    from dds.node.keep.service import NodeService
     from dds.node.origin.part import OriginPart
     from dds.node.reads.meter import PaidMeter
     from dds.node.reads.paying import PaysForReads
     from dds.node.repair.own_client import RepairContext
     from dds.node.repair.own_losses import OwnLosses
     from dds.node.repair.service import NodeRepair
+    from dds.wire.manifest import Manifest
 
 WITNESS_DIRECTORY: Final = "witness"
 
@@ -265,6 +270,24 @@ def make_exit(node: NodeContext, repair: NodeRepair | None, refused: RefusedList
     parts = _repair_context(node)
     client = OwnClient(parts)
     return [UnpaidExit(files, parts, client), Denylist(refused, parts, client, None)]
+
+
+def make_manifest_sync(
+    node: NodeContext, audits: NodeAudits | None, service: NodeService, published: Callable[[Manifest], None]
+) -> ManifestSync | None:
+    """Of a node that keeps something for others. Without a ledger any storing node may hold the same segment."""
+    if not node.stores:
+        return None
+    from dds.node.keep.manifest_exchange import ManifestExchange
+    from dds.node.keep.manifest_sync import ManifestSync, SyncParts, any_of, ledger_holders
+
+    def storing() -> list[NodeID]:
+        now_ms = wall_clock_ms()
+        return list({peer.node_id for role in STORAGE_ROLES for peer in node.peers.table.candidates(now_ms, role=role)})
+
+    holders = partial(any_of, storing) if audits is None else partial(ledger_holders, audits.ledger)
+    exchange = ManifestExchange(node.store, service, node.pool, is_paid=audits is not None)
+    return ManifestSync(SyncParts(node.store, service, exchange, node.client, node.questions.learn, holders, published))
 
 
 def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None:
