@@ -18,22 +18,22 @@ from dds.node.keep import manifest_exchange
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.manifest_sync import SLICES, STEP_S, ManifestSync, SyncParts, ledger_holders
 from dds.node.keep.service import own_manifest
+from dds.node.node import open_node
 from dds.primitives.cid import cid_of
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.catalog import Catalog
 from dds.storage.home import Home, NodeConfig, NodeHome, private_directory
-from dds.node.node import open_node
-from dds.wire.api import CommitReply, CommitRequest
-from dds.wire.discovery import parse_address
-from tests.patience import HANG_S
 from dds.storage.manifest_anchors import anchored, anchors_of, unsettled_after
 from dds.transport.routes import Request, Response, message_response
+from dds.wire.api import CommitReply, CommitRequest
+from dds.wire.discovery import parse_address
 from dds.wire.manifest import Body, Run, SegmentRow
 from dds.wire.manifest_sync import COMPARE_PATH, HELD_PATH, CompareReply, CompareRequest
 from tests.discovery_samples import NETWORK
 from tests.e2e.sample_share import CREATOR
 from tests.node_sites import Site, reader, sites
 from tests.paid_network import paid_network
+from tests.patience import HANG_S
 from tests.store_kit import open_store
 from tests.unit.test_manifest_keeper import OTHER, OURS, commit, from_stranger
 from tests.unit.test_mend import holders

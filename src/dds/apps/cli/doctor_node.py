@@ -81,6 +81,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
     yield from check_capacity(config, least)
     runs = bool(processes.find([files.root]))
     health = _health(patient) if runs else None
+    yield from check_store_of(files, config, health)
     yield from check_disk_of(files, config, health)
     yield from check_ports(config, runs=runs)
     yield from ledger
@@ -113,11 +114,27 @@ def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
             yield Check("bandwidth", "fail", text, f"raise {name}_bytes_per_s in node.toml")
 
 
+def check_store_of(files: NodeHome, config: NodeConfig, health: dict[str, Any] | None) -> Iterator[Check]:
+    """Only failures: the store is missing, is another one, or lacks much of what the ledger pays for."""
+    from dds.storage.store_identity import HINT, check_store
+
+    if STORAGE_ROLES.isdisjoint(config.roles):
+        return
+    try:
+        check_store(files)
+    except DDSError as error:
+        yield Check("store", "fail", error.message, error.hint or HINT)
+        return
+    missing = (health or {}).get("missing", {})
+    if missing.get("waits_for_operator"):
+        yield Check("store", "fail", f"{missing['shares']:,} shares that the ledger pays for are not in it", HINT)
+
+
 def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object] | None) -> Iterator[Check]:
     """Whether the disk has what the node still promises: a running node says how much of its capacity is free."""
     said = health.get("free_bytes") if health else None
     promised = said if isinstance(said, int) else config.capacity_bytes
-    free = shutil.disk_usage(files.root).free
+    free = shutil.disk_usage(files.store_dir if files.store_dir.exists() else files.root).free
     text = f"{human_bytes(free)} free on the disk, {human_bytes(promised)} of its {human_bytes(config.capacity_bytes)} to fill"
     if free >= promised:
         yield Check("disk", "ok", text)

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from dds.client.check.manifests import without_manifest
 from dds.client.find.network import Network
 from dds.client.pay.after_end import RESCUE
 from dds.client.pay.home_list import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
@@ -68,6 +69,9 @@ async def look(
     if not is_offline:
         looks = {cid: look_of(needs, live, now_ms) for cid, needs in found.needs.items()}
         await asyncio.to_thread(catalog.care.note_looks, {cid: each for cid, each in looks.items() if each is not None})
+        readable = [note for note in notes if (each := looks.get(note.cid)) is not None and each.live >= each.k]
+        found.unfindable = await without_manifest(network, readable, {node for node, said in answers.items() if said})
+        await asyncio.to_thread(catalog.care.note_unfindable, found.unfindable)
     return Seen(found, live, said, is_offline, answers)
 
 
@@ -77,7 +81,7 @@ class Trouble:
 
     content: CID
     name: str
-    code: str  # "silent", "at-risk", "lost", "ends", "ended", "grace", "unsure", "not-renewed"
+    code: str  # "silent", "at-risk", "lost", "no-manifest", "ends", "ended", "grace", "unsure", "not-renewed"
     says: str
     todo: str = ""
 
@@ -107,6 +111,9 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
             f"it is repaired when holders return; {PUT_AGAIN}" if is_lost else f"dds repair {word_for(row.name, row.content)}"
         )
         found.append(trouble(row.health, f"{row.live} of {row.fragments} holders answer, {said}", todo))
+    elif row.health == "no-manifest":
+        says = "its fragments are there, but no node that answers has its manifest"
+        found.append(trouble(row.health, says, f"dds repair {word_for(row.name, row.content)}"))
     elif row.live is not None and row.fragments is not None and row.live < row.fragments:
         silent = row.fragments - row.live
         found.append(
