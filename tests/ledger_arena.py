@@ -7,18 +7,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
+from functools import cache
 from typing import Any
 
 from msgspec.structs import replace
 
 from dds.ledger import rent
+from dds.ledger.audit_money import check_state
 from dds.ledger.awaited import awaited
+from dds.ledger.events import Event
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, apply_genesis, new_genesis
 from dds.ledger.inventory import total_leaves
 from dds.ledger.machine import Context, TxResult, apply_tx, begin_block
 from dds.ledger.params import Params, devnet_params
 from dds.ledger.records import (
     ACCOUNTS,
+    BY_PREFIX,
     CONTRACTS,
     DEPOSITS,
     ENDOWMENTS,
@@ -26,7 +30,9 @@ from dds.ledger.records import (
     NODES,
     OPERATORS,
     RESERVATIONS,
+    SEATS,
     SEGMENTS,
+    STANDINGS,
     Account,
     Contract,
     Segment,
@@ -36,7 +42,9 @@ from dds.ledger.records import (
     receipt_contract,
     reservation_id,
 )
+from dds.ledger.rules.presence import is_heartbeat_due
 from dds.ledger.rules.rates import earned
+from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.state import State
 from dds.ledger.turns import repairer
 from dds.primitives.hashing import sha256
@@ -47,6 +55,7 @@ from dds.wire.ledger import (
     AddReceipts,
     AnyBody,
     CancelContract,
+    Heartbeat,
     OpenContract,
     RegisterSegments,
     Reserve,
@@ -69,6 +78,7 @@ WIDTH, TOLERANCE = 3, 1
 ROOT = sha256(b"root")
 
 
+@cache
 def key_of(name: str) -> SigningKey:
     return SigningKey(sha256(name.encode()))
 
@@ -92,13 +102,16 @@ class Arena:
         owners: dict[int, str] | None = None,
         params: Params | None = None,
         capacity: dict[int, int] | None = None,
+        witnesses: int = WITNESSES,
+        rules: int = NEWEST,
     ) -> None:
         self.params, self.owners, self.capacity = params or arena_params(), owners or {}, capacity or {}
-        self.storing = range(WITNESSES, WITNESSES + storers)
+        self.storing = range(witnesses, witnesses + storers)
+        self.events: list[Event] = []
         self.state, self.epoch, self.made = State({}), 0, 0
         self.base: dict[bytes, bytes] = {}
         self.state = State(self.base)
-        apply_genesis(self.state, self._genesis())
+        apply_genesis(self.state, self._genesis(rules))
         self.down: set[int] = set()
 
     def operator(self, number: int) -> SigningKey:
@@ -107,7 +120,7 @@ class Arena:
     def node_key(self, number: int) -> SigningKey:
         return key_of(f"node {number}")
 
-    def _genesis(self) -> Genesis:
+    def _genesis(self, rules: int) -> Genesis:
         numbers = range(self.storing.stop)
         operators = {self.operator(number).public: None for number in numbers}
         people = {key_of(f"publisher {at}").public: None for at in range(6)}
@@ -117,6 +130,7 @@ class Arena:
             tuple(GenesisAccount(account, FUNDS) for account in operators | people),
             tuple(GenesisOperator(account, BOND, ("r",)) for account in operators),
             tuple(self._node(number) for number in numbers),
+            rules=rules,
         )
 
     def _node(self, number: int) -> GenesisNode:
@@ -124,11 +138,11 @@ class Arena:
             node_id=self.node_key(number).public,
             operator=self.operator(number).public,
             payout=self.operator(number).public,
-            roles=("witness",) if number < WITNESSES else ("ssn",),
+            roles=("witness",) if number < self.storing.start else ("ssn",),
             region=f"r{number % 3}",
             subnet=f"net-{number}",
             capacity_bytes=self.capacity.get(number, 1 << 34),
-            ask_price=PRICE * 9 // 10,
+            ask_price=self.params.price_start * 9 // 10,
             term_epochs_max=10_000,
             pool=POOL,
         )
@@ -138,7 +152,9 @@ class Arena:
     def do(self, key: SigningKey, body: AnyBody) -> TxResult:
         self.made += 1
         nonce = (self.state.find(ACCOUNTS, key.public) or Account()).nonce
-        return apply_tx(self.state, Tx(sha256(self.made.to_bytes(8, "big")), key.public, nonce, body))
+        result = apply_tx(self.state, Tx(sha256(self.made.to_bytes(8, "big")), key.public, nonce, body))
+        self.events += result.events
+        return result
 
     def ok(self, key: SigningKey, body: AnyBody) -> TxResult:
         result = self.do(key, body)
@@ -146,15 +162,25 @@ class Arena:
         return result
 
     def turn(self, epochs: int = 1) -> None:
-        """Honest witnesses report who is up; the next epoch begins."""
+        """Honest witnesses report who is up, nodes that are up send their heartbeats; the next epoch begins."""
         for _ in range(epochs):
+            report = WitnessReport(self.epoch, self.passed(), [], b"", b"")
             for number in self.seats():
-                self.ok(self.node_key(number), WitnessReport(self.epoch, self.passed(), [], b"", b""))
+                if number not in self.down:
+                    self.ok(self.node_key(number), report)
+            if self.epoch % max(1, self.params.offline_epochs // 4) == 0:
+                self._heartbeats()
             self.tick()
+
+    def _heartbeats(self) -> None:
+        for number in range(self.storing.stop):
+            standing, seat = (self.state.find(table, number_key(number)) for table in (STANDINGS, SEATS))
+            if number not in self.down and is_heartbeat_due(standing, seat, is_audited=total_leaves(self.state, number) > 0):
+                self.ok(self.node_key(number), Heartbeat())
 
     def tick(self) -> None:
         self.epoch += 1
-        begin_block(self.state, Context(1, self.epoch * EPOCH_MS))
+        self.events += begin_block(self.state, Context(1, self.epoch * self.params.epoch_ms))
 
     def seats(self) -> Sequence[int]:
         record = self.state.find(EPOCHS, number_key(self.epoch))
@@ -237,6 +263,13 @@ class Arena:
         self.state.committed()
         keys = sorted(key[1:] for key in self.base if key[:1] == table.prefix)
         return [(key, self.state.find(table, key)) for key in keys]
+
+    def assert_sound(self) -> None:
+        tables = BY_PREFIX.values()
+        assert check_state((table.key(key), each) for table in tables for key, each in self.entries(table)) == []
+
+    def named(self, name: str) -> list[Event]:
+        return [event for event in self.events if event.name == name]
 
     def wealth(self, *keys: SigningKey) -> int:
         """All money in the purses of these people: what nobody else can take from them without a fault of theirs."""

@@ -17,7 +17,7 @@ from dds.ledger.records import (
     SEGMENTS,
     Holding,
 )
-from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.rules.upgrade import NEWEST, UNATTENDED
 from dds.ledger.seals import ON_REQUEST
 from dds.wire import ledger as wire
 from tests.ledger_moves_money import (
@@ -63,7 +63,7 @@ from tests.ledger_moves_storing import (
     take_up,
     unsponsor,
 )
-from tests.ledger_moves_watching import report_of, submit_evidence, witness_report
+from tests.ledger_moves_watching import heartbeat, report_of, submit_evidence, witness_report
 from tests.ledger_world import World
 
 Move = Callable[[World, Random], Attempt | None]
@@ -111,8 +111,10 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "SpendEndowment": (spend_endowment, 8),
     "WitnessReport": (witness_report, 3),
     "SubmitEvidence": (submit_evidence, 1),
+    "Heartbeat": (heartbeat, 4),
     "AcceptRules": (accept_rules, 2),
 }
+SINCE: Final = {"SealStripes": ON_REQUEST, "Heartbeat": UNATTENDED}  # moves that are not tried under older rules
 MAY_BE_REFUSED: Final = {  # the draw is not foreseen, nor what of an escrow came from an endowment
     "Reserve": {"not-enough-nodes"},
     "Redraw": {"not-enough-nodes"},
@@ -252,7 +254,7 @@ def play(seed: int, steps: int) -> World:
     for at in range(steps):
         if at == 2 * steps // 3:
             accept_all(w)
-        names = [name for name in MOVES if name != "SealStripes" or w.state.rules >= ON_REQUEST]
+        names = [name for name in MOVES if w.state.rules >= SINCE.get(name, 1)]
         least, weights = min(names, key=lambda name: w.done[name]), [MOVES[name][1] for name in names]
         step(w, rng, least if rng.random() < 0.15 else rng.choices(names, weights)[0])
     w.end_block()

@@ -11,9 +11,13 @@ from dds.ledger.inventory import total_leaves
 from dds.ledger.records import (
     SEGMENTS,
     SPENT_EVIDENCE,
+    STANDINGS,
     Node,
     Segment,
+    Standing,
+    number_key,
 )
+from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.rules.witnesses import beacon_commitment
 from dds.primitives.hashing import sha256, tagged_hash
 from dds.wire import ledger as wire
@@ -67,6 +71,14 @@ def _may_reveal(w: World, number: int) -> bool:
         return False
     at, node_id = record.committee.index(number), node_of(w, number).node_id
     return record.commits[at] == beacon_commitment(node_id, secret_of(node_id, w.epoch - 2))  # else told, or spoiled
+
+
+def heartbeat(w: World, rng: Random) -> Attempt | None:
+    """Mostly by one of those that were silent longest."""
+    if w.state.rules < UNATTENDED:
+        return None
+    nodes = sorted(nodes_of(w), key=lambda node: -(w.get(STANDINGS, number_key(node.number)) or Standing()).silent)
+    return w.keys[rng.choice(nodes[: rng.choice((2, 2, len(nodes)))]).node_id], wire.Heartbeat()
 
 
 def submit_evidence(w: World, rng: Random) -> Attempt | None:

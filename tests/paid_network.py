@@ -25,8 +25,9 @@ from dds.client.pay.offers import accept
 from dds.client.results import PutOptions, PutResult
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
-from dds.ledger.records import SEGMENTS, Segment
+from dds.ledger.records import SEGMENTS, STANDINGS, Segment, number_key
 from dds.ledger.rules.upgrade import NEWEST
+from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.keep.admission import Admission
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -80,12 +81,20 @@ class PaidNetwork:
         return await put(self.network, self.directory / "creator", source, options, desk=desk)
 
     async def pass_epochs(self, count: int, *, without: Collection[Site] = ()) -> None:
-        """So many, in each of which the witness says that all the others have proven what they hold."""
+        """So many, in each of which the witness says that all the others have proven what they hold, or send heartbeats."""
         if not self.desk.replica.params.epoch_of(self.desk.now_ms[0]):
             self.desk.pass_epochs(1)  # the first has no committee
         passed = [node.number for node in self.nodes if node not in without]
         for _ in range(count):
             await asyncio.to_thread(self.desk.report, *passed)
+            await self._heartbeats([node for node in self.nodes if node not in without])
+
+    async def _heartbeats(self, nodes: Collection[Site]) -> None:
+        replica = self.desk.replica
+        for node in nodes:
+            standing = replica.find(STANDINGS, number_key(node.number))
+            if standing is not None and 2 * standing.silent >= replica.params.offline_epochs:
+                await HeartbeatSender(node.key, self.ledger).check(replica.epoch)
 
     def segment(self, segment_id: SegmentID) -> Segment:
         found = self.desk.replica.find(SEGMENTS, segment_id)

@@ -28,6 +28,7 @@ from dds.wire.codec import encode
 from dds.wire.evidence import InvalidAnswer, encode_evidence
 from dds.wire.ledger import (
     CancelContract,
+    CollectPay,
     Deposit,
     Endow,
     ExtendSegments,
@@ -379,6 +380,45 @@ def test_losing_on_purpose_and_repairing_it_as_another_operator_gives_back_at_mo
     profit(lose, MALLORY, MALLET, owners=BY_TWO)
     ((taken, repaid),) = costs
     assert 0 < repaid <= taken * arena_params().slash_repair_ppm // MILLION
+
+
+@pytest.mark.parametrize(("multiple", "losses"), [(2, 1), (3, 1), (3, 4)])
+def test_losing_on_purpose_to_be_paid_a_higher_ask_from_the_common_reserve_costs_more_than_it_takes(
+    multiple: int, losses: int
+) -> None:
+    """Publisher, holders, repairers and market are one person, and the reserve is full of what others paid in."""
+    arena = Arena(owners=BY_TWO)
+    arena.tick()
+    arena.state.set_chain(repair_reserve=TOKEN)
+    arena.state.keep()
+    before = arena.wealth(MALLORY, MALLET)
+    arena.open(MALLORY, term=30)
+    (name,) = arena.store(MALLORY)
+    for number in arena.storing:
+        arena.ok(arena.node_key(number), SetAsk(number, multiple * PRICE * 9 // 10, 1 << 34, 10_000))
+    for turn in range(losses):
+        arena.turn(3)
+        arena.ok(arena.node_key(holders(arena, name)[turn % 3]), ReportLoss([Loss(name, turn % 3)]))
+        arena.ok(MALLET, Redraw(name, [turn % 3]))
+        arena.add_receipts(arena.whose_turn(name) or MALLET, name)
+    arena.turn(30)
+    arena.close_out(MALLORY)
+    aid = sum(event.amount for event in arena.named("repair-aid"))
+    assert 0 < aid <= before - arena.wealth(MALLORY, MALLET)
+
+
+def test_who_is_publisher_holders_and_all_witnesses_still_loses_by_storing() -> None:
+    arena = Arena(owners=dict.fromkeys(range(WITNESSES + 6), "publisher 0"), params=arena_params(witness_pay_ppm=MILLION))
+    arena.tick()
+    before = arena.wealth(MALLORY)
+    arena.open(MALLORY, term=10)
+    arena.store(MALLORY, 4)
+    arena.turn(12)
+    arena.close_out(MALLORY)
+    for number in arena.storing:
+        arena.do(MALLORY, CollectPay(number))
+    assert arena.state.chain.treasury == 0 < arena.state.chain.minted
+    assert arena.wealth(MALLORY) < before
 
 
 def store_with(arena: Arena, number: int) -> tuple[bytes, int]:

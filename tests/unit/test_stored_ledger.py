@@ -24,8 +24,8 @@ HOMES = Path(__file__).parents[1] / "homes"
 class Old:
     """The ledger of a stored home, with a clock that can be moved and all keys at hand."""
 
-    def __init__(self, directory: Path) -> None:
-        with tarfile.open(HOMES / "d2eb0d7.tar.xz") as tar:
+    def __init__(self, directory: Path, release: str) -> None:
+        with tarfile.open(HOMES / f"{release}.tar.xz") as tar:
             tar.extractall(directory, filter="data")
         home = directory / "home"
         files = LedgerHome(home / "devnet/ledger/host-0")
@@ -66,8 +66,8 @@ class Old:
 
 
 @pytest.fixture
-def old(tmp_path: Path):
-    made = Old(tmp_path)
+def old(tmp_path: Path, request: pytest.FixtureRequest):
+    made = Old(tmp_path, getattr(request, "param", "d2eb0d7"))
     yield made
     made.replica.close()
 
@@ -102,3 +102,23 @@ def test_it_goes_on_under_the_newest_rules_with_everything_that_it_had(old: Old)
     assert all(each is not None and each.rate + each.rate_part > 0 for each in earned), "every node holds something"
     old.block(0, *((key, CollectPay(number)) for number, key in enumerate(old.nodes)))
     assert check_state(old.records().items()) == []
+
+
+@pytest.mark.parametrize("old", ["9c54906"], indirect=True)
+def test_a_ledger_stored_under_rules_6_gets_rules_7_and_pays_its_witnesses(old: Old):
+    old.block(2)
+    before = old.records()
+    assert before[UPGRADE.key()].version == 6
+    assert old.block(0, *((key, AcceptRules(7)) for key in old.operators)) == [""] * 3
+    old.block(old.replica.params.unbonding_epochs + 1)
+    after = old.records()
+    assert after[UPGRADE.key()].version == 7
+    assert money(after) == money(before)
+    same = [key for key in before if key[:1] in b"?cgnops"]
+    assert any(key[:1] == SEGMENTS.prefix for key in same) and all(after[key] == before[key] for key in same)
+
+    for _ in range(4):
+        old.report()
+    now = old.records()
+    assert sum(money(now).values()) - sum(money(after).values()) == after[b"!"].treasury - now[b"!"].treasury > 0
+    assert check_state(now.items()) == []

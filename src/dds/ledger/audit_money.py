@@ -115,7 +115,7 @@ def _ranges(tables: dict[bytes, dict[bytes, Any]]) -> Problems:
         if any(part.amount < 0 for part in operator.unbonding):
             yield f"range: operator {key.hex()[:16]} has a negative amount unbonding"
     for key, segment in tables[SEGMENTS.prefix].items():
-        amounts = [amount for sponsor in segment.sponsors for amount in (sponsor.prepaid, sponsor.reserve, sponsor.subsidy)]
+        amounts = [amount for each in segment.sponsors for amount in (each.prepaid, each.reserve, each.subsidy, each.aid)]
         if min(amounts + [assignment.collateral for assignment in segment.assignments], default=0) < 0:
             yield f"range: segment {key.hex()[:16]} holds a negative amount"
 

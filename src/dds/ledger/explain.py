@@ -29,6 +29,8 @@ NAMES: Final[dict[str, str]] = {
     "node-retiring": "the node takes nothing new",
     "node-roles": "the node changed what it does",
     "node-back": "the node takes assignments again",
+    "node-offline": "the node is not selected until it shows that it is running",
+    "node-online": "the node is running again",
     "node-faulted": "the node lost its assignments",
     "jailed": "the operator was jailed",
     # contracts
@@ -71,7 +73,11 @@ NAMES: Final[dict[str, str]] = {
     "slash-burned": "taken, and burned",
     "slash-returned": "taken when it was lost, and given back",
     "repair-pay": "earned by repairing what another lost",
+    "repair-aid": "from the repair reserve, for a new holder that asks more than the segment pays",
     # witnesses
+    "witness-pay": "earned by reporting as a witness",
+    "unseated": "the witness was silent and is left out of committees",
+    "reseated": "the witness can be in committees again",
     "witness-report": "a witness reported what it saw",
     "epoch-unknown": "too few witnesses reported: nobody paid, nobody punished",
     # retrieval

@@ -28,6 +28,7 @@ from dds.ledger.rules import (
     market,
     nodes,
     operators,
+    presence,
     rates,
     reencoding,
     reservations,
@@ -59,6 +60,7 @@ from dds.wire.ledger import (
     ExtendSegments,
     FundPool,
     HandOver,
+    Heartbeat,
     OpenContract,
     RedeemVouchers,
     Redraw,
@@ -137,10 +139,16 @@ RULES: Final[dict[type, Rule]] = {
     SpendEndowment: endowments.spend_endowment,
     WitnessReport: witnesses.witness_report,
     SubmitEvidence: evidence.submit_evidence,
+    Heartbeat: presence.heartbeat,
     AcceptRules: upgrade.accept_rules,
 }
 
-BODIES_SINCE: Final[dict[type, int]] = {HandOver: MENDED, TakeUp: MENDED, SealStripes: ON_REQUEST}  # their first rules
+BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
+    HandOver: MENDED,
+    TakeUp: MENDED,
+    SealStripes: ON_REQUEST,
+    Heartbeat: upgrade.UNATTENDED,
+}
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     witnesses.close_epoch,

@@ -90,7 +90,7 @@ def _operator(operator: Operator) -> int:
 
 def _segment(segment: Segment) -> int:
     """What is withheld for its repairs is told with it."""
-    ahead = sum(sponsor.prepaid + sponsor.reserve for sponsor in segment.sponsors)
+    ahead = sum(sponsor.prepaid + sponsor.reserve + sponsor.aid for sponsor in segment.sponsors)
     return ahead + sum(lost.withheld for lost in segment.lost)
 
 

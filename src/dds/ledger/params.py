@@ -23,6 +23,9 @@ DEVNET_AWAY_MS: Final = 20_000  # on a network to look at others may take a node
 DEVNET_AWAY_EPOCHS_MIN: Final = 2
 DEVNET_RESERVED_MS: Final = 120_000  # for one segment of a put, or one fragment of a repair
 DEVNET_RESERVED_EPOCHS_MIN: Final = 4
+DEVNET_OFFLINE_MS: Final = 100_000  # at least: a busy machine is late with heartbeats
+DEVNET_UNSEAT_MS: Final = 30_000
+DEVNET_UNSEAT_EPOCHS_MIN: Final = 6
 SHARES: Final = 10**12  # the emission's rate is a share of what may still be minted
 
 Ppm = Annotated[int, Meta(ge=0, le=MILLION)]
@@ -119,6 +122,12 @@ class Params(Message, frozen=True):
     scan_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 24 * 14  # one of so many assignments is drawn for a scan, an epoch
     scan_shares_max: Annotated[int, Meta(ge=0, le=SCAN_SHARES_MAX)] = 32  # 2 GiB: who is behind can seal so much in time
 
+    # since rules 7
+    offline_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # without a sign of life, then a node is not selected
+    unseat_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # of silence, then a witness is left out of committees
+    excused_epochs: Number = 24 * 7  # once in so many an operator's witness may fail without a fine for its secrets
+    witness_pay_ppm: Ppm = 500  # of the treasury, for the committee of one judged epoch: half of it in two months
+
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms
 
@@ -134,6 +143,8 @@ def devnet_params(genesis_ms: int, epoch_ms: int = 5_000) -> Params:
         evidence_epochs=12,
         jail_epochs=12,
         reservation_epochs=max(DEVNET_RESERVED_EPOCHS_MIN, -(-DEVNET_RESERVED_MS // epoch_ms)),  # a dead node may be drawn
+        offline_epochs=max(Params().offline_epochs, -(-DEVNET_OFFLINE_MS // epoch_ms)),
+        unseat_epochs=max(DEVNET_UNSEAT_EPOCHS_MIN, -(-DEVNET_UNSEAT_MS // epoch_ms)),
         withdrawal_epochs=4,
         vetted_epochs=10,
         vetted_audits=10,

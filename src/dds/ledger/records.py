@@ -86,6 +86,16 @@ class Standing(Message, frozen=True):
     windows: int = 0  # downtime: bit i says that in the i-th last window something was passed
     window_epoch: int = 0  # the first of the window that bit 0 stands for
     windows_judged: int = 0  # bit i: there was a verdict in that window
+    silent: int = 0  # rules 7: judged epochs since its last sign of life
+
+
+class Seat(Message, frozen=True):
+    """Rules 7: a witness that has not reported lately. Its next report deletes the entry."""
+
+    unheard: int = 0  # since its last sign of life, in 1/72 of an epoch (ledger/rules/seats.py)
+    has_skipped: bool = False  # it was in a committee meanwhile
+    losses: int = 0  # how often it has lost its seat for that
+    barred_until: int = 0  # epoch; a heartbeat before it does not give the seat back
 
 
 class Run(Message, frozen=True):
@@ -182,6 +192,15 @@ class SponsorEntry(Message, frozen=True):
     part: int = 0  # rules 2: the same, of all indices together
     course: int = Course.PAID  # rules 2
     sealed: int = 0  # rules 6: of its stripes, those that it has sealed
+    ceiling: int = 0  # rules 7: the highest price that it pays a holder who asks more than `price`; 0: it pays no more
+    aid: int = 0  # rules 7: from the common repair reserve, for that; what is not needed goes back there
+
+
+class HolderAsk(Message, frozen=True):
+    """Rules 7: a node that came by a repair or a handover and asks more than the segment's sponsors pay."""
+
+    node: int
+    price: int  # per MiB-epoch
 
 
 class Seal(Message, frozen=True):
@@ -242,6 +261,7 @@ class Segment(Message, frozen=True):
     lost: tuple[Lost, ...] = ()  # rules 3, by index
     drawn: tuple[int, ...] = ()  # rules 4: nodes of its redraws that have not come, the latest last
     seals: tuple[Seal, ...] = ()  # rules 6
+    asks: tuple[HolderAsk, ...] = ()  # rules 7
 
 
 class Endowment(Message, frozen=True):
@@ -429,13 +449,15 @@ RENT: Final = Table(b"m", Rent, hot=True)  # identifier: empty
 TRAFFIC: Final = Table(b"f", Traffic, hot=True)  # identifier: empty
 EARNINGS: Final = Table(b"p", Earning)  # number_key
 ROSTERS: Final = Table(b"w", Roster, hot=True)  # storing role; with a page's number (u32) behind it that page
+SEATS: Final = Table(b"h", Seat, hot=True)  # number_key
+EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the last round whose missing secret was forgiven
 KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its programs know
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     RENT, EARNINGS, TRAFFIC,
-    ROSTERS,
+    ROSTERS, SEATS, EXCUSED,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
 
@@ -455,6 +477,8 @@ def encoded(record: Message) -> bytes:
     long as it has nothing in them."""
     if type(record) is Segment:
         return _encoder.encode(_segment_fields(record))
+    if type(record) is Standing and not record.silent:
+        return _encoder.encode(astuple(record)[:-1])
     if type(record) is Params:
         known = next((rules for rules in _PARAMS_SINCE if record == known_params(record, rules)), None)
         return _encoder.encode(record if known is None else params_fields(record, known))
@@ -470,10 +494,15 @@ def _segment_fields(segment: Segment) -> list[Any]:
     if segment.charged < 0:
         fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
         return fields[: _FIRST_FIELDS[Segment]]
-    fields[_SPONSORS] = [entry if entry.sealed else astuple(entry)[:-1] for entry in segment.sponsors]
+    fields[_SPONSORS] = [_sponsor_fields(entry) for entry in segment.sponsors]
     while not fields[-1] and len(fields) > _RATED_FIELDS:
         fields.pop()
     return fields
+
+
+def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
+    fields = astuple(entry)
+    return fields if entry.ceiling or entry.aid else fields[:-2] if entry.sealed else fields[:-3]
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -27,6 +27,7 @@ class Reason(StrEnum):
     NO_BOND = "no-bond"
     JAILED = "jailed"
     HOLDS = "holds"
+    OFFLINE = "offline"
     NO_ROOM = "no-room"
     ASK = "ask-above-price"
     TERM = "term-too-short"
@@ -42,6 +43,7 @@ TEXTS: Final = {
     Reason.NO_BOND: "its operator has no bond",
     Reason.JAILED: "its operator is jailed",
     Reason.HOLDS: "holds a fragment of this segment already",
+    Reason.OFFLINE: "is offline: the ledger has not heard from it for too long",
     Reason.NO_ROOM: "has no room for a fragment of this size",
     Reason.ASK: "asks more than the price",
     Reason.TERM: "takes no content for so long",
@@ -57,6 +59,7 @@ BRIEF: Final = {  # behind a number of nodes
     Reason.NO_BOND: "whose operator has no bond",
     Reason.JAILED: "whose operator is jailed",
     Reason.HOLDS: "holding a part already",
+    Reason.OFFLINE: "offline",
     Reason.NO_ROOM: "without room",
     Reason.ASK: "asking more than the price",
     Reason.TERM: "taking only shorter terms",

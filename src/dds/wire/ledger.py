@@ -412,6 +412,10 @@ class SubmitEvidence(Body, frozen=True, tag=81):
     evidence: Annotated[bytes, Meta(max_length=64 * KIB)]
 
 
+class Heartbeat(Body, frozen=True, tag=82):
+    """Rules 7: the sender, a node, is running."""
+
+
 # -- rules ------------------------------------------------------------------------------------------------------------------
 
 
@@ -461,6 +465,7 @@ AnyBody = (
     | SpendEndowment
     | WitnessReport
     | SubmitEvidence
+    | Heartbeat
     | AcceptRules
 )
 

@@ -7,7 +7,9 @@ import time
 from typing import Final
 
 from dds.apps.cli.checks import Check
+from dds.apps.cli.witness_health import read_witness_health
 from dds.client.find.network import Network, open_network
+from dds.ledger.records import CHAIN, PARAMS
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.protocol.connectivity import knows_too_few
@@ -26,7 +28,8 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     try:
         async with open_network(key, config, remembered=remembered) as network:
             if network.known_nodes():
-                return bool(network.answered), [await check_nodes(network, config), await check_dht(network)]
+                checks = [await check_nodes(network, config), await check_dht(network)]
+                return bool(network.answered), checks + await check_quorum(network, config)
             reason = "no node is known"
     except DDSError as error:
         reason = error.message
@@ -48,6 +51,19 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
     if knows_too_few(count, len(registered)):
         return Check("nodes", "fail", found, "the others are down, or the bootstrap nodes are cut off: run dds doctor there")
     return Check("nodes", "ok", found)
+
+
+async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
+    """An alarm if the witnesses judge no epochs. That the ledger cannot be asked is reported by other checks."""
+    if not config.ledger:
+        return []
+    try:
+        ledger = network.ledger(config.ledger_access)
+        chain, params = await ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
+        alarm = (await read_witness_health(ledger, params, chain.epoch)).alarm(params)
+    except DDSError:
+        return []
+    return [] if alarm is None else [alarm]
 
 
 async def check_dht(network: Network) -> Check:

@@ -20,12 +20,14 @@ from dds.apps.cli.ledger_hosts import HostRow, host_rows, host_table, require_no
 from dds.apps.cli.ledger_session import Desk, with_ledger
 from dds.apps.cli.ledger_text import duration_text, facts, table
 from dds.apps.cli.session import Session, command, command_hint, group
+from dds.apps.cli.witness_health import WitnessHealth, read_witness_health
 from dds.primitives.errors import InputError, IntegrityError
 from dds.primitives.money import format_tokens
 
 if TYPE_CHECKING:
     from dds.apps.cli.ledger_archive import Archive
     from dds.apps.cli.ledger_replay import Replayed
+    from dds.ledger.params import Params
     from dds.ledger.records import Chain, Upgrade
     from dds.wire.ledger_api import Head
     from dds.wire.ledger_checkpoint import KeptReply
@@ -55,17 +57,21 @@ def status(
 ) -> None:
     """Show where the ledger stands: engine, height, epoch, root, the supply of money, and each host."""
 
-    async def work(desk: Desk) -> tuple[Head, Chain, Upgrade, KeptReply, list[HostRow], Replayed | None]:
+    async def work(desk: Desk) -> tuple[Head, Chain, Upgrade, KeptReply, list[HostRow], Params, WitnessHealth, Replayed | None]:
         await desk.client.signed_networks()
         head, chain = await desk.client.head(), await desk.chain()
         hosts = await host_rows(desk.client, desk.home.client_config().ledger_access)
-        return head, chain, desk.client.upgrade, await desk.client.kept(), hosts, await _replay(desk) if where else None
+        params, kept = await desk.params(), await desk.client.kept()
+        witnesses = await read_witness_health(desk.client, params, head.epoch)
+        return head, chain, desk.client.upgrade, kept, hosts, params, witnesses, await _replay(desk) if where else None
 
-    head, chain, upgrade, kept, hosts, found = with_ledger(session, work)
+    head, chain, upgrade, kept, hosts, params, witnesses, found = with_ledger(session, work)
     held = {} if found is None else {"held": found.held, "owed": found.owed, "holds": not found.problems}
     lines = [describe(head, chain, upgrade), "", host_table(hosts)] + ([] if found is None else ["", held_table(found)])
     held |= {"first_height": kept.first_height, "checkpoints": [offer.height for offer in kept.checkpoints]}
-    session.result({**status_document(head, chain, upgrade), **held, "hosts": hosts}, "\n".join(lines))
+    alarm = witnesses.alarm(params)
+    lines += [] if alarm is None else ["", f"ALARM: {alarm.found}", f"next: {alarm.todo}"]
+    session.result({**status_document(head, chain, upgrade), **held, "hosts": hosts, "witnesses": witnesses}, "\n".join(lines))
     require_no_fork(hosts)
     if kept.first_height > 1:
         session.say(f"its host keeps blocks from {kept.first_height:,} on; an archive has more: dds ledger archive FILE")

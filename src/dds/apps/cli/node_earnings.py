@@ -71,7 +71,8 @@ def earnings(
         data["storing"] = storing
         if storing is not None:
             lost = [("slashed", storing.loss_text(session))] if storing.slashed else []
-            rows = [("storing", storing.text()), *lost, *rows]
+            witnessing = [("witnessing", format_tokens(storing.witnessing))] if storing.witnessing else []
+            rows = [("storing", storing.text()), *witnessing, *lost, *rows]
     session.result(data, facts(rows))
 
 
@@ -84,6 +85,7 @@ class Storing:
     withheld: int = 0
     slashed: int = 0  # of the node's collateral and, for what it did, of its operator's bond
     node: str = ""  # its NodeID
+    witnessing: int = 0  # for its reports, from the treasury
 
     def text(self) -> str:
         held_back = f", {format_tokens(self.withheld)} withheld for proofs that were missing" if self.withheld else ""
@@ -109,7 +111,8 @@ def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: 
         sums: Counter[str] = Counter()
         async for row in desk.client.all_events(node=entry.number):
             sums[row.event.name] += row.event.delta or row.event.amount
-        return Storing(sums["pay"], sums["subsidy"], sums["withheld"], sums["slash"] + sums["slash-bond"], id_text(key.public))
+        slashed = sums["slash"] + sums["slash-bond"]
+        return Storing(sums["pay"], sums["subsidy"], sums["withheld"], slashed, id_text(key.public), sums["witness-pay"])
 
     try:
         found = with_ledger(session, work, node=config)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.checks import Check
 from dds.apps.cli.session import Session, command_hint
+from dds.apps.cli.witness_health import read_witness_health
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.units import human_bytes
 
@@ -95,8 +96,8 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
         DDSError: the ledger cannot be asked.
     """
     from dds.apps.cli.stake import price_now
-    from dds.apps.cli.standing_text import is_leaving, standing_checks
-    from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, OPERATORS, PARAMS, STANDINGS, number_key
+    from dds.apps.cli.standing_text import is_leaving, seat_checks, standing_checks
+    from dds.ledger.records import CHAIN, NODES, NUMBERS, OPERATORS, PARAMS, SEATS, STANDINGS, number_key
 
     params, chain = await ledger.find(PARAMS), await ledger.find(CHAIN)
     assert params is not None
@@ -106,15 +107,17 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
     if node is None:
         return NodeStanding(params, checks=[Check("ledger", "fail", "the ledger does not know this node", "dds node join")])
     epoch = (await ledger.head()).epoch
-    standing, operator, record = await ledger.find_many(
-        [(STANDINGS, number_key(node.number)), (OPERATORS, node.operator), (EPOCHS, number_key(epoch))]
+    standing, operator, seat = await ledger.find_many(
+        [(STANDINGS, number_key(node.number)), (OPERATORS, node.operator), (SEATS, number_key(node.number))]
     )
     siblings = await ledger.find_many([(NODES, number_key(number)) for number in (operator.nodes if operator else ())])
     price = price_now(chain, node.roles)
     checks = standing_checks(node, standing, operator, offered_bytes(siblings), params, epoch, price)
     if is_leaving(node) and not node.assignments:
         return NodeStanding(params, node, standing, checks)
-    checks += [check_witnesses(node, 0 if record is None else len(record.committee)), *check_offer(node, config)]
+    witnesses = await read_witness_health(ledger, params, epoch)
+    checks.append(witnesses.alarm(params) or check_witnesses(node, witnesses.seats))
+    checks += [*seat_checks(node, seat, params, epoch), *check_offer(node, config)]
     return NodeStanding(params, node, standing, checks)
 
 

@@ -14,7 +14,7 @@ from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
-    from dds.ledger.records import Node, Operator, Standing
+    from dds.ledger.records import Node, Operator, Seat, Standing
 
 TIB = GIB << 10
 HAND_OVER = "it hands over what it holds while it runs; to begin at once, in the node's home: dds node leave"
@@ -57,6 +57,7 @@ def standing_checks(
         return [_status(node), _score(standing, params)]
     return [
         _status(node),
+        *_offline(standing, params),
         _vetting(node, standing, params, epoch),
         _score(standing, params),
         _uptime(standing, params, epoch),
@@ -84,6 +85,26 @@ def _status(node: Node) -> Check:
         case NodeStatus.FAULTED:
             todo = "when it holds nothing any more: dds stake ask NODE --capacity SIZE brings it back"
             return Check("ledger", "fail", f"{text}; caught: {node.fault_reason}", todo)
+
+
+def _offline(standing: Standing | None, params: Params) -> list[Check]:
+    from dds.ledger.rules.standing import is_offline
+
+    if standing is None or not is_offline(standing, params):
+        return []
+    text = f"the ledger takes it for offline after {span_text(standing.silent, params)} without a sign of life"
+    return [Check("online", "fail", text, "keep it running: it is selected again after its next heartbeat or passed audit")]
+
+
+def seat_checks(node: Node, seat: Seat | None, params: Params, epoch: int) -> list[Check]:
+    """Of a witness that has lost its seat."""
+    from dds.ledger.rules.seats import WITNESS_ROLE, is_unseated
+
+    if seat is None or WITNESS_ROLE not in node.roles or not is_unseated(seat, params):
+        return []
+    when = f"in {span_text(seat.barred_until - epoch, params)}" if seat.barred_until > epoch else "with its next heartbeat"
+    todo = f"keep it running, and see node.log: it gets the seat back {when}"
+    return [Check("seat", "warn", "it was silent as a witness, and is left out of committees", todo)]
 
 
 def _vetting(node: Node, standing: Standing | None, params: Params, epoch: int) -> Check:

@@ -64,7 +64,8 @@ class Figures:
             if len(events) > EVENTS_READ_MAX:
                 raise Refusal(422, "this node has too many events for a page", f"dds explain {id_text(node)}")
         told = explain_node(events, entry.number)
-        earned = sum(total.delta for total in told.totals if total.name in ("pay", "subsidy", "retrieval", "repair-pay"))
+        income = ("pay", "subsidy", "retrieval", "repair-pay", "witness-pay")
+        earned = sum(total.delta for total in told.totals if total.name in income)
         return {
             "earned": format_tokens(earned),
             "totals": [[total.what, total.count, _money(total.delta or total.amount)] for total in told.totals],

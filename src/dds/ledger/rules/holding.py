@@ -28,6 +28,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored
+from dds.ledger.rules.gaps import return_aid
 from dds.ledger.rules.losses import MENDED, end_unneeded, is_remembered, remember, see_answers
 from dds.ledger.rules.rates import (
     RATED,
@@ -44,6 +45,7 @@ from dds.ledger.rules.renewal import go_on
 from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
+from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.seals import following_sponsors
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens, share_ppm
@@ -68,9 +70,7 @@ def touch(state: State, segment_id: bytes) -> Segment:
     segment = _end_sponsors(state, segment_id, segment)
     if state.rules >= RATED and not is_rated(segment):
         segment = begin_rate(state, segment)
-    if segment != before:
-        keep(state, segment_id, segment)
-    return segment
+    return segment if segment == before else keep(state, segment_id, segment)
 
 
 def _paid_up(state: State, segment_id: bytes, segment: Segment, indices: Sequence[int] | None = None) -> Segment:
@@ -329,11 +329,13 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Those whose paid time is over go on where they can."""
+    """Those whose paid time is over go on where they can. From rules 7 on collateral follows the price of that day."""
     sponsors = tuple(
         (go_on(state, segment_id, segment, entry) or entry) if entry.end_epoch <= segment.charged else entry
         for entry in segment.sponsors
     )
+    if state.rules >= UNATTENDED and sponsors != segment.sponsors:
+        segment = replace(segment, price=state.chain.lane(segment.role).price)
     return replace(segment, sponsors=sponsors)
 
 
@@ -342,6 +344,7 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
     count_sponsored(state, entry.contract, -1, -rent.sponsored_bytes(segment.stripes, entry.stripes))
     if entry.part:  # of a base unit: nobody else can be given the rest of it
         entry = pay_part(state, entry)
+    return_aid(state, entry.aid)
     contract, left = _contract(state, entry), entry.prepaid + entry.reserve
     if is_rated(segment):
         left -= return_gift(state, entry.contract, left)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from dds.ledger import inventory, money, rent
 from dds.ledger.records import Assignment, Holding, Lost, Segment
+from dds.ledger.rules.gaps import aided
 from dds.ledger.rules.rates import is_rated, rent_of
 from dds.ledger.rules.standing import passes_in, standing_of
 from dds.ledger.state import State
@@ -55,8 +56,10 @@ def find(segment: Segment, index: int) -> Lost | None:
 
 def settle_repair(state: State, sender: bytes, segment_id: bytes, before: Segment, segment: Segment, index: int) -> Segment:
     """An index that was awaited `before` is held now, by a receipt that `sender` brought: who loses and who is paid."""
-    if find(segment, index) is None:
+    lost = find(segment, index)
+    if lost is None:
         return segment
+    segment = aided(state, segment_id, segment, lost.withheld - lost.repair)
     turn = repairer(segment_id, before, state.epoch, state.params, state.node)
     return end_loss(state, segment_id, segment, index, state.node_number(sender) if sender == turn else None)
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import money, queues, rent
+from dds.ledger import money, queues
 from dds.ledger.faults import Refused, require
 from dds.ledger.params import Params
 from dds.ledger.records import (
@@ -36,7 +36,8 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
-from dds.ledger.rules.settlement import SPLIT, UNIT, closed_before
+from dds.ledger.rules.gaps import covered, funded, parts, price_for
+from dds.ledger.rules.settlement import UNIT, closed_before
 from dds.ledger.state import State
 from dds.primitives.money import MILLION
 from dds.wire.ledger import CollectPay, Tx
@@ -97,19 +98,9 @@ def told_in_epochs(segment: Segment, epoch: int, clock: int) -> Segment:
 
 def shares(segment: Segment, index: int) -> list[int]:
     """By sponsor, what it pays the holder of `index` an epoch: numerators. One that begins with the next pays nothing yet."""
-    sponsors = segment.sponsors
-    if len(sponsors) == 1:
-        if sponsors[0].start_epoch > segment.charged:
-            return [0]
-        return [SPLIT * rent.stripes_bytes(segment.stripes, index, ~sponsors[0].stripes) * sponsors[0].price]
-    paid = [0] * len(sponsors)
-    paying = [0 if entry.start_epoch > segment.charged else entry.stripes for entry in sponsors]
-    for number, run in rent.shapes(segment.stripes):
-        if index < run.k + run.m:
-            payers = [at for at, stripes in enumerate(paying) if stripes >> number & 1]
-            for at in payers:
-                paid[at] += run.slot_bytes * (SPLIT // len(payers)) * sponsors[at].price
-    return paid
+    holder = segment.assignments[index].node
+    sizes = zip(parts(segment, index), segment.sponsors, strict=True)
+    return [size * price_for(segment, entry, holder) for size, entry in sizes]
 
 
 def _held(segment: Segment) -> list[tuple[int, list[int]]]:
@@ -135,7 +126,7 @@ def charge(state: State, segment: Segment, more: int = 0) -> Segment:
         return segment
     totals = [sum(paid) for paid in zip(*(paid for _, paid in _held(segment)), strict=True)] or [0] * len(segment.sponsors)
     sponsors, moved = [], 0
-    for entry, total in zip(segment.sponsors, totals, strict=True):
+    for entry, total in zip(funded(segment, epochs).sponsors, totals, strict=True):
         due, part = divmod(entry.part + total * epochs, UNIT)
         assert due <= entry.prepaid, "a sponsorship ends when its money does"
         sponsors.append(replace(entry, prepaid=entry.prepaid - due, part=part))
@@ -204,9 +195,10 @@ def _dates(segment: Segment | None) -> set[int]:
     return begins | shown | {entry.end_epoch for entry in segment.sponsors}
 
 
-def keep(state: State, segment_id: bytes, segment: Segment) -> None:
-    """Put a segment whose sponsors are charged, and let its nodes earn what it pays from now on."""
+def keep(state: State, segment_id: bytes, segment: Segment) -> Segment:
+    """Put a segment whose sponsors are charged, and let its nodes earn what it pays from now on; the segment as it was put."""
     if is_rated(segment):
+        segment = covered(state, segment)
         old = state.find(SEGMENTS, segment_id)
         for clock in sorted(_dates(segment) - _dates(old)):
             queues.append(state, due_key(clock), segment_id)
@@ -215,6 +207,7 @@ def keep(state: State, segment_id: bytes, segment: Segment) -> None:
             if before[node] != after[node]:
                 _change_rate(state, node, after[node] - before[node])
     state.put(SEGMENTS, segment_id, segment)
+    return segment
 
 
 # -- nodes ------------------------------------------------------------------------------------------------------------------
@@ -294,8 +287,8 @@ def collect_pay(state: State, tx: Tx, body: CollectPay) -> None:
     if found.missed:
         state.emit("withheld", amount=found.missed, **about)
     chain, params = state.chain, state.params
-    covered = chain.burned_for_subsidy * params.subsidy_ppm // MILLION - chain.minted
+    backed = chain.burned_for_subsidy * params.subsidy_ppm // MILLION - chain.minted
     wanted = subsidy(params, found.due) * chain.subsidy_scale_ppm // MILLION
-    money.mint(state, node.payout, max(0, min(wanted, covered, chain.emission_budget)), "subsidy", **about)
+    money.mint(state, node.payout, max(0, min(wanted, backed, chain.emission_budget)), "subsidy", **about)
     paid = replace(found, due=0, missed=0, since_clock=found.clock, since_passed=found.passed)
     state.put(EARNINGS, number_key(node.number), paid)

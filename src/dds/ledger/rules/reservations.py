@@ -8,6 +8,7 @@ has nothing to get back but its earmark. Source: docs/spec/ledger.md, "Segments,
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -27,11 +28,14 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
+from dds.ledger.rules.gaps import with_asks
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
+from dds.ledger.rules.market import ceiling
 from dds.ledger.rules.passing_over import SINCE_RULES, has_tried_all, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.standing import is_vetted, standing_of
+from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
 from dds.placement.draw import Draw
@@ -210,11 +214,54 @@ def draw_anew(
     `leaving`: indices whose holders count in no limit. `barred`: nodes that are not drawn. Who lost an index can have that
     again by itself, and is drawn only where the others are too few or did not come, and when it passes its audits.
     """
+    number = segment.redraws + 1
+    *first, last = _prices(state, segment)
+    for price in first:
+        with suppress(Refused):
+            drawing = _draw_at(state, segment, indices, leaving, barred, price, explained=explained)
+            break
+    else:
+        drawing = _draw_at(state, segment, indices, leaving, barred, last, explained=explained)
+    bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
+    chosen = _numbers(state, drawing.found.chosen)
+    segment = with_drawn(state, replace(segment, redraws=number), chosen)
+    if state.rules >= UNATTENDED:
+        segment = with_asks(state, segment, chosen)
+    pending = {}
+    for index, drawn in zip(indices, chosen, strict=True):
+        pending[index] = _pending(state, segment, index, drawn)
+        detail = "; ".join((f"draw {number}", *bends, *_unvetted(state, [drawn])))
+        state.emit("redrawn", node=drawn, segment=segment_id, index=index, detail=detail)
+    return segment, drawing, pending
+
+
+def _prices(state: State, segment: Segment) -> list[int]:
+    """The highest asks that are selected, one after the other until enough nodes are found.
+
+    Rules 7: the market's price only makes sure of as many nodes as one segment has, and those may all hold this one already.
+    """
+    if state.rules < UNATTENDED:
+        return [segment.price]
+    lane = state.chain.lane(segment.role)
+    return sorted({max(segment.price, price) for price in (lane.price, ceiling(lane.reference, state.params))})
+
+
+def _draw_at(
+    state: State,
+    segment: Segment,
+    indices: Sequence[int],
+    leaving: Collection[int],
+    barred: Collection[int],
+    price: int,
+    *,
+    explained: bool,
+) -> Drawing:
+    """The segment's next draw, among the nodes that ask at most `price`."""
     number, losers = segment.redraws + 1, {lost.node for lost in segment.lost}
     seed_of = tagged_hash(b"dds/redraw/v1", segment.reservation, number.to_bytes(8, "big"))
 
     def draw_once(out: Collection[int]) -> Drawing:
-        draws = _newcomers(state, segment, indices, leaving, out, explained=explained)
+        draws = _newcomers(state, segment, indices, leaving, out, price, explained=explained)
         return draws.draw(len(indices), segment.loss_tolerance, seed_of)
 
     def draw_without(out: Collection[int]) -> Drawing:
@@ -230,15 +277,7 @@ def draw_anew(
     else:
         if silent != losers and has_tried_all(state, segment, drawing):
             drawing = draw_without({*barred, *silent})
-    bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
-    chosen = _numbers(state, drawing.found.chosen)
-    segment = with_drawn(state, replace(segment, redraws=number), chosen)
-    pending = {}
-    for index, drawn in zip(indices, chosen, strict=True):
-        pending[index] = _pending(state, segment, index, drawn)
-        detail = "; ".join((f"draw {number}", *bends, *_unvetted(state, [drawn])))
-        state.emit("redrawn", node=drawn, segment=segment_id, index=index, detail=detail)
-    return segment, drawing, pending
+    return drawing
 
 
 def _without_the_away(state: State, segment_id: bytes, segment: Segment, indices: Sequence[int]) -> Segment:
@@ -257,6 +296,7 @@ def _newcomers(
     indices: Sequence[int],
     leaving: Collection[int],
     barred: Collection[int],
+    price: int,
     *,
     explained: bool,
 ) -> Draws:
@@ -268,7 +308,7 @@ def _newcomers(
     wanted = Wanted(
         role=segment.role,
         fragment_bytes=max(rent.stripes_bytes(segment.stripes, index, segment.released) for index in indices),
-        price=segment.price,
+        price=price,
         term_epochs=1 if state.rules >= SINCE_RULES else paid_epochs,
     )
     return Draws(state, wanted, holders, barred, explained=explained)

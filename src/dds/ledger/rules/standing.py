@@ -60,6 +60,11 @@ def is_suspended(standing: Standing, params: Params, epoch: int) -> bool:
     return passed * MILLION < judged * params.downtime_suspend_ppm
 
 
+def is_offline(standing: Standing, params: Params) -> bool:
+    """Rules 7: whether it has given no sign of life for too long (presence.py)."""
+    return standing.silent >= params.offline_epochs
+
+
 def windows_seen(standing: Standing, params: Params, epoch: int) -> tuple[int, int]:
     """How many of the finished windows that are remembered had a pass, and how many a verdict, as seen from `epoch`."""
     _, passed, judged = _turned(standing, params, epoch)
@@ -132,6 +137,7 @@ def _judged(standing: Standing, params: Params, epoch: int, runs: tuple[Run, ...
         windows | passed,
         first_epoch,
         windows_judged | 1,
+        standing.silent,
     )
 
 

@@ -16,11 +16,11 @@ from dds.ledger.records import TRAFFIC, Traffic
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
-from dds.wire.ledger import AcceptRules, CollectPay, ReportLoss, SubmitEvidence, Tx, WitnessReport
+from dds.wire.ledger import AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, Tx, WitnessReport
 
 PRICED: Final = 2  # the first rules under which traffic has a price
 CROWDED: Final = "crowded"
-FREE: Final = (AcceptRules, CollectPay, ReportLoss, SubmitEvidence, WitnessReport)
+FREE: Final = (AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, WitnessReport)
 
 
 def price_of(state: State, tx: Tx) -> int:

@@ -48,7 +48,7 @@ def accept_rules(state: State, tx: Tx, body: AcceptRules) -> None:
     require(is_new, "known-already", f"the operator accepts rules {body.version} already")
     state.put(KNOWN_RULES, operator, NumberOf(body.version))
     state.emit("rules-accepted", account=operator, detail=f"up to rules {body.version}")
-    _decide(state)
+    decide(state)
 
 
 def _operator_of(state: State, sender: bytes) -> bytes:
@@ -60,7 +60,7 @@ def _operator_of(state: State, sender: bytes) -> bytes:
     return operator
 
 
-def _decide(state: State) -> None:
+def decide(state: State) -> None:
     """Fix the epoch of the newest rules that enough bond knows, where nothing is fixed yet."""
     present = state.find(UPGRADE) or Upgrade()
     version = _accepted(state, present.version)
@@ -72,11 +72,14 @@ def _decide(state: State) -> None:
 
 
 def _accepted(state: State, present: int) -> int:
-    """The newest rules that at least `quorum_ppm` of the bond of all operators with nodes accepts."""
+    """The newest rules that at least `quorum_ppm` of the bond of all operators with nodes accepts.
+
+    From rules 7 on nodes that are gone do not count: over the years their bonds would outweigh those of the living.
+    """
     bonds: dict[bytes, int] = {}
-    for node in state.nodes():
-        operator = state.find(OPERATORS, node.operator)
-        bonds[node.operator] = operator.bond if operator else 0
+    for node, operator, standing in state.members():
+        if standing.silent < max(1, state.params.gone_epochs):
+            bonds[node.operator] = operator.bond if operator else 0
     versions = {operator: known.number for operator in bonds if (known := state.find(KNOWN_RULES, operator)) is not None}
     total = sum(bonds.values())
     for version in sorted(set(versions.values()), reverse=True):
@@ -110,7 +113,7 @@ def activate(state: State, beginning: int, genesis: bytes) -> None:
     for newer in range(upgrade.version + 1, version + 1):
         _CHANGES[newer](state, genesis)
     state.emit("rules-hold", detail=f"rules {version}")
-    _decide(state)  # others may have been accepted meanwhile
+    decide(state)  # others may have been accepted meanwhile
 
 
 def _seal(state: State, genesis: bytes) -> None:

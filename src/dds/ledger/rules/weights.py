@@ -15,7 +15,7 @@ from typing import Final
 from dds.ledger import rent
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus
-from dds.ledger.rules.standing import is_suspended, is_vetted, score_ppm
+from dds.ledger.rules.standing import is_offline, is_suspended, is_vetted, score_ppm
 from dds.ledger.state import Member, State
 from dds.placement.draw import WEIGHT_MAX, Candidate
 from dds.placement.explain import LeftOut, Reason
@@ -89,6 +89,8 @@ def refusal(
         if operator.jailed_until > epoch
         else Reason.HOLDS
         if node.number in exclude
+        else Reason.OFFLINE
+        if is_offline(standing, params)
         else Reason.NO_ROOM
         if node.capacity_bytes - node.promised_bytes < max(1, wanted.fragment_bytes)
         else Reason.ASK

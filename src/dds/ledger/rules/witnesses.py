@@ -17,14 +17,29 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require
 from dds.ledger.inventory import all_leaves
 from dds.ledger.params import Params
-from dds.ledger.records import EPOCHS, SEGMENTS, EpochRecord, Holding, LossVotes, NodeStatus, number_key
+from dds.ledger.records import (
+    EPOCHS,
+    EXCUSED,
+    SEATS,
+    SEGMENTS,
+    EpochRecord,
+    Holding,
+    LossVotes,
+    NodeStatus,
+    NumberOf,
+    number_key,
+)
 from dds.ledger.rules.holding import end_due, release
+from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import RATED, tick
+from dds.ledger.rules.seats import WITNESS_ROLE, count_absence, is_unseated, pay, reporters_of
 from dds.ledger.rules.slashing import take_bond
 from dds.ledger.rules.standing import is_suspended, record_miss, record_passes, score_ppm
+from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.state import State
 from dds.placement.draw import WEIGHT_MAX, Candidate, Rules, draw
 from dds.primitives.hashing import tagged_hash
@@ -32,7 +47,6 @@ from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import LossFound, Tx, WitnessReport
 
-WITNESS_ROLE: Final = "witness"
 SECRET_BYTES: Final = 32
 REVEAL_DELAY: Final = 2  # epochs from the audited one to the one in which its round is revealed
 _BEACON_TAG: Final = b"dds/beacon/v1"
@@ -221,6 +235,8 @@ def _mix(state: State, epoch: int) -> None:
     silent = [witness for at, witness in enumerate(record.committee) if record.commits[at] and not record.revealed >> at & 1]
     if len(silent) <= len(told):
         for number in silent:
+            if _excuse(state, number, epoch):
+                continue
             take_bond(
                 state,
                 state.node(number).operator,
@@ -230,6 +246,23 @@ def _mix(state: State, epoch: int) -> None:
                 evidence=b"",
                 node=number,
             )
+
+
+def _excuse(state: State, number: int, epoch: int) -> bool:
+    """Rules 7: whether this secret is forgiven as part of an outage, which takes two. An operator has one in `excused_epochs`.
+
+    A witness that reported while its secret was due was not down.
+    """
+    if state.rules < UNATTENDED:
+        return False
+    operator, following = state.node(number).operator, _record(state, epoch + 1)
+    if following is not None and number in reporters_of(following):
+        return False
+    last = state.find(EXCUSED, operator)
+    if last is None or epoch >= last.number + state.params.excused_epochs:
+        state.put(EXCUSED, operator, NumberOf(epoch))
+        return True
+    return epoch == last.number + 1
 
 
 # -- the epoch's change -----------------------------------------------------------------------------------------------------
@@ -265,6 +298,8 @@ def _close(state: State, epoch: int) -> None:
         _judge(state, epoch, record, needed)
         if state.rules >= RATED:
             end_due(state, tick(state))
+    if state.rules >= UNATTENDED:
+        count_absence(state, record)
     state.put(EPOCHS, number_key(epoch), replace(record, passes=b"", losses=()))
 
 
@@ -280,6 +315,10 @@ def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
     record_passes(state, passes, epoch, scale_ppm)
     for number in missed:
         record_miss(state, number, epoch)
+    if state.rules >= UNATTENDED:
+        reporters = reporters_of(record)
+        count_silence(state, {*passes, *(each for each in reporters if not was_audited(record, each))}, record.node_count)
+        pay(state, epoch, reporters, len(record.committee))
 
 
 def open_epoch(state: State, ending: int, beginning: int) -> None:
@@ -300,16 +339,8 @@ def open_epoch(state: State, ending: int, beginning: int) -> None:
 
 def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
     """One witness an operator, weighed by bond and squared score, drawn without replacement."""
-    weights: dict[bytes, tuple[int, int]] = {}  # operator -> number of its first fit witness, weight
-    params = state.params
-    for node, operator, standing in state.members():
-        if node.operator in weights or node.status != NodeStatus.ACTIVE or WITNESS_ROLE not in node.roles:
-            continue
-        if operator is None or operator.jailed_until > epoch or is_suspended(standing, params, epoch):
-            continue
-        weight = operator.bond * score_ppm(standing, params) ** 2
-        if weight:
-            weights[node.operator] = (node.number, weight)
+    has_seats = state.rules >= UNATTENDED  # older rules must not read them: their evidence files have no such entries
+    weights = _fit_witnesses(state, epoch, with_unseated=not has_seats) or _fit_witnesses(state, epoch, with_unseated=True)
     surplus = max(0, max((weight for _, weight in weights.values()), default=0).bit_length() - (WEIGHT_MAX.bit_length() - 1))
     pool = [
         Candidate(NodeID(number_key(number)), "", operator.hex(), "", max(1, weight >> surplus))
@@ -319,6 +350,23 @@ def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
     free = Rules(per_region=max(1, seats), per_operator=1, per_subnet=max(1, seats))
     drawn = draw(pool, seats, free, tagged_hash(_COMMITTEE_TAG, beacon), spares=0)
     return tuple(int.from_bytes(seat, "big") for seat in drawn.chosen)
+
+
+def _fit_witnesses(state: State, epoch: int, *, with_unseated: bool) -> dict[bytes, tuple[int, int]]:
+    """By operator: the number of its first fit witness, and its weight."""
+    weights: dict[bytes, tuple[int, int]] = {}
+    params = state.params
+    for node, operator, standing in state.members():
+        if node.operator in weights or node.status != NodeStatus.ACTIVE or WITNESS_ROLE not in node.roles:
+            continue
+        if not with_unseated and is_unseated(state.find(SEATS, number_key(node.number)), params):
+            continue
+        if operator is None or operator.jailed_until > epoch or is_suspended(standing, params, epoch):
+            continue
+        weight = operator.bond * score_ppm(standing, params) ** 2
+        if weight:
+            weights[node.operator] = (node.number, weight)
+    return weights
 
 
 def _audited(state: State) -> bytes:

@@ -14,6 +14,7 @@ from typing import Final
 
 from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
+from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.audit.possession import Possession
 from dds.node.audit.recheck import Rechecker
 from dds.node.audit.sealer import Sealer
@@ -65,6 +66,7 @@ class NodeAudits(Part):
         self.settler = None if store is None else Settler(parts.key, store, parts.ledger, settle_epochs, parts.metrics)
         self.witness = self._make_witness(witness_dir) if witness_dir is not None else None
         self.acceptor = RulesAcceptor(parts.key, parts.ledger, parts.rules_max)
+        self.heartbeat = HeartbeatSender(parts.key, parts.ledger)
 
     def _make_auditor(self, store: FragmentStore) -> Auditor:
         p = self._parts
@@ -103,7 +105,7 @@ class NodeAudits(Part):
 
     def jobs(self) -> Mapping[str, Job]:
         running = {"auditor": self.auditor, "settler": self.settler, "witness": self.witness, "rules": self.acceptor}
-        return {name: part.run for name, part in running.items() if part is not None}
+        return {name: part.run for name, part in running.items() if part is not None} | {"heartbeat": self.heartbeat.run}
 
     async def _send(self, witness: NodeID, message: bytes) -> AuditReply:
         self._parts.learn(witness)

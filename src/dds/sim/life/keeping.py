@@ -10,16 +10,19 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from dds.ledger.facts import was_audited
 from dds.ledger.records import (
     EPOCHS,
     NODES,
     RESERVATIONS,
+    SEATS,
     SEGMENTS,
     STANDINGS,
     Holding,
     NodeStatus,
     number_key,
 )
+from dds.ledger.rules.presence import is_heartbeat_due
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
@@ -30,7 +33,7 @@ from dds.sim.life.own_places import OwnPlaces
 from dds.sim.life.promises import Promises
 from dds.sim.life.sites import Lie, Site
 from dds.sim.life.world import Steps, World
-from dds.wire.ledger import CollectPay, Loss, LossFound, ReportLoss, SetAsk, WitnessReport
+from dds.wire.ledger import CollectPay, Heartbeat, Loss, LossFound, ReportLoss, SetAsk, WitnessReport
 
 TRASH_EPOCHS: Final = 4
 LOOK_EPOCHS: Final = 4  # between two looks through all that it holds
@@ -52,6 +55,9 @@ class Witnesses:
         record = books.find(EPOCHS, number_key(epoch))
         if record is None or not self.world.ledger_is_up:
             return
+        for number, key in self.keys.items():
+            if number != self.away and is_heartbeat_due(None, books.find(SEATS, number_key(number)), is_audited=False):
+                self.world.submit(key, Heartbeat())
         passed, losses = self._look(epoch)
         self.promises.audited(epoch, int.from_bytes(record.audited, "little"), {loss.node for loss in losses})
         for number in record.committee:
@@ -135,6 +141,7 @@ class Keepers:
         if node.status == NodeStatus.FAULTED and not node.assignments:
             ask = SetAsk(site.number, node.ask_price, node.capacity_bytes, node.term_epochs_max)
             world.submit(site.key, ask)  # it comes back after it was taken for gone
+        self._heartbeat(site)
         if rng.random() < 0.04:
             world.submit(site.key, CollectPay(site.number))
         if site.lie is Lie.NONE and not (site.blameless or site.is_unsure) and rng.random() < 0.3:
@@ -146,6 +153,13 @@ class Keepers:
             if (site.seen_epochs + site.number) % LOOK_EPOCHS == 0:
                 self._let_go(site)
                 self._let_manifests_go(site)
+
+    def _heartbeat(self, site: Site) -> None:
+        books, key = self.world.books, number_key(site.number)
+        record = books.find(EPOCHS, number_key(books.epoch))
+        is_audited = record is not None and was_audited(record, site.number)
+        if is_heartbeat_due(books.find(STANDINGS, key), books.find(SEATS, key), is_audited=is_audited):
+            self.world.submit(site.key, Heartbeat())
 
     def _own_up(self, site: Site) -> None:
         """A scrub has found what is not as it was: the node says so, which costs less than being found out."""

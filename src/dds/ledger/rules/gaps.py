@@ -1,0 +1,148 @@
+"""The gap between what a replacement holder asks and what the segment's sponsors pay (rules 7), and who covers it.
+
+A segment is repaired at today's asks, whatever it was bought for. The new holder's ask is noted with the segment, and each
+sponsor pays the difference by rate, like rent, as far as these last until its paid time ends:
+
+    its own reserve      paid with the rent
+    aid                  from the common repair reserve: at most half of what the failed holder's fault burned, so that a loss
+                         on purpose always costs more than it brings. What is not needed goes back; no publisher gets it
+
+Where they do not last, the sponsor's `ceiling` limits the price that it pays, and the segment is repaired all the same.
+Source: docs/spec/ledger.md, "Repairs above the price".
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.ledger import rent
+from dds.ledger.awaited import members
+from dds.ledger.records import HolderAsk, Holding, Segment, SponsorEntry
+from dds.ledger.rules.settlement import SPLIT, UNIT
+from dds.ledger.state import State
+from dds.primitives.money import share_ppm
+
+AID_PPM: Final = 500_000  # of what a loss burned
+
+Claims = Sequence[tuple[int, int]]  # of one sponsor: (its part of an index in 1/840 byte, that holder's ask)
+
+
+def parts(segment: Segment, index: int) -> list[int]:
+    """By sponsor, the bytes of `index` that it pays for, in 840ths. One that begins with the next epoch pays for none yet."""
+    sponsors = segment.sponsors
+    if len(sponsors) == 1:
+        if sponsors[0].start_epoch > segment.charged:
+            return [0]
+        return [SPLIT * rent.stripes_bytes(segment.stripes, index, ~sponsors[0].stripes)]
+    paid = [0] * len(sponsors)
+    paying = [0 if entry.start_epoch > segment.charged else entry.stripes for entry in sponsors]
+    for number, run in rent.shapes(segment.stripes):
+        if index < run.k + run.m:
+            payers = [at for at, stripes in enumerate(paying) if stripes >> number & 1]
+            for at in payers:
+                paid[at] += run.slot_bytes * (SPLIT // len(payers))
+    return paid
+
+
+def price_for(segment: Segment, entry: SponsorEntry, node: int) -> int:
+    """What this sponsor pays this holder, per MiB-epoch."""
+    if not entry.ceiling:
+        return entry.price
+    ask = next((each.price for each in segment.asks if each.node == node), 0)
+    return max(entry.price, min(ask, entry.ceiling))
+
+
+def with_asks(state: State, segment: Segment, numbers: Collection[int]) -> Segment:
+    """These nodes were just selected, at what they ask now. Later they can lower that, but not raise it."""
+    others = [each for each in segment.asks if each.node not in numbers]
+    return replace(segment, asks=(*others, *(HolderAsk(number, state.node(number).ask_price) for number in numbers)))
+
+
+def covered(state: State, segment: Segment) -> Segment:
+    """A charged segment with the ceilings that its sponsors can afford from now on; aid that is not needed goes back."""
+    if not segment.asks and not any(entry.ceiling or entry.aid for entry in segment.sponsors):
+        return segment
+    segment = replace(segment, asks=_open_asks(state, segment))
+    sponsors = []
+    for entry, claims in zip(segment.sponsors, _claims(segment), strict=True):
+        aid = min(entry.aid, _shortfall(segment, entry, claims))
+        return_aid(state, entry.aid - aid)
+        sponsors.append(replace(entry, aid=aid, ceiling=_ceiling(segment, entry, claims, entry.reserve + aid)))
+    return replace(segment, sponsors=tuple(sponsors))
+
+
+def funded(segment: Segment, epochs: int) -> Segment:
+    """The segment with what its gaps cost in so many epochs moved into the prepaid rent, from which holders are paid."""
+    if not segment.asks:
+        return segment
+    sponsors = []
+    for entry, claims in zip(segment.sponsors, _claims(segment), strict=True):
+        cost = _cost(entry, claims, entry.ceiling, epochs)
+        own = min(cost, entry.reserve)
+        assert cost - own <= entry.aid, "a ceiling is what can be afforded until the paid time ends"
+        sponsors.append(replace(entry, prepaid=entry.prepaid + cost, reserve=entry.reserve - own, aid=entry.aid - cost + own))
+    return replace(segment, sponsors=tuple(sponsors))
+
+
+def aided(state: State, segment_id: bytes, segment: Segment, burned: int) -> Segment:
+    """A lost index has a new holder, and `burned` of the old one's collateral are gone: help where the reserves are short."""
+    if not segment.asks:
+        return segment
+    allowed = left = min(state.chain.repair_reserve, share_ppm(burned, AID_PPM))
+    sponsors = []
+    for entry, claims in zip(segment.sponsors, _claims(segment), strict=True):
+        more = min(left, max(0, _shortfall(segment, entry, claims) - entry.aid))
+        sponsors.append(replace(entry, aid=entry.aid + more))
+        left -= more
+    if left < allowed:
+        state.set_chain(repair_reserve=state.chain.repair_reserve - (allowed - left))
+        state.emit("repair-aid", amount=allowed - left, segment=segment_id, detail="its own reserve is too small")
+    return replace(segment, sponsors=tuple(sponsors))
+
+
+def return_aid(state: State, amount: int) -> None:
+    if amount:
+        state.set_chain(repair_reserve=state.chain.repair_reserve + amount)
+
+
+def _open_asks(state: State, segment: Segment) -> tuple[HolderAsk, ...]:
+    """Of nodes that still belong to the segment and still ask more than some sponsor pays."""
+    present, least = members(segment), min((entry.price for entry in segment.sponsors), default=0)
+    asks = (HolderAsk(each.node, min(each.price, state.node(each.node).ask_price)) for each in segment.asks)
+    return tuple(each for each in asks if each.node in present and each.price > least)
+
+
+def _claims(segment: Segment) -> list[Claims]:
+    """By sponsor."""
+    asks = {each.node: each.price for each in segment.asks}
+    held = [
+        (parts(segment, index), asks[each.node])
+        for index, each in enumerate(segment.assignments)
+        if each.state == Holding.ACTIVE and each.node in asks
+    ]
+    return [[(sizes[at], ask) for sizes, ask in held if ask > entry.price] for at, entry in enumerate(segment.sponsors)]
+
+
+def _cost(entry: SponsorEntry, claims: Claims, ceiling: int, epochs: int) -> int:
+    """Base units, rounded up."""
+    return -(-sum(size * max(0, min(ask, ceiling) - entry.price) for size, ask in claims) * epochs // UNIT)
+
+
+def _shortfall(segment: Segment, entry: SponsorEntry, claims: Claims) -> int:
+    """What the sponsor's reserve lacks to pay every ask in full until its paid time ends."""
+    highest = max((ask for _, ask in claims), default=0)
+    return max(0, _cost(entry, claims, highest, max(0, entry.end_epoch - segment.charged)) - entry.reserve)
+
+
+def _ceiling(segment: Segment, entry: SponsorEntry, claims: Claims, funds: int) -> int:
+    """The highest price that `funds` pay until the paid time ends; 0 where that is no more than the sponsor's own."""
+    epochs = entry.end_epoch - segment.charged
+    if epochs <= 0 or not claims:
+        return 0
+    prices = range(entry.price + 1, max(ask for _, ask in claims) + 1)
+    affordable = bisect_right(prices, funds, key=lambda price: _cost(entry, claims, price, epochs))
+    return prices[affordable - 1] if affordable else 0

@@ -1,0 +1,64 @@
+"""Which nodes are still there (rules 7): signs of life, and what follows when they stop.
+
+A node that holds something shows itself by passing audits, a witness by reporting, every other node by a heartbeat. Silence is
+counted only in epochs that a quorum judged, so an outage of the ledger counts against nobody. It costs no money and no score:
+
+    `offline_epochs`   the node is not selected and its ask does not count, until its next sign of life
+    `gone_epochs`      its operator's bond no longer counts when new rules are decided
+
+Seats in the committee are seats.py's. Source: docs/spec/ledger.md, "Signs of life".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from dds.ledger.faults import Refused
+from dds.ledger.records import STANDINGS, Seat, Standing, number_key
+from dds.ledger.rules import seats
+from dds.ledger.rules.standing import is_offline, standing_of
+from dds.ledger.rules.upgrade import decide
+from dds.ledger.state import State
+from dds.wire.ledger import Heartbeat, Tx
+
+
+def is_heartbeat_due(standing: Standing | None, seat: Seat | None, *, is_audited: bool) -> bool:
+    """Whether a running node should send one. An audited node that fails its audits is right to be taken for offline."""
+    return (standing is not None and standing.silent > 0 and not is_audited) or (seat is not None and seat.unheard > 0)
+
+
+def heartbeat(state: State, tx: Tx, _body: Heartbeat) -> None:
+    number = state.node_number(tx.sender)
+    if number is None:
+        raise Refused("not-a-node", "the sender is no registered node")
+    _hear(state, number)
+    seats.hear(state, number)
+
+
+def count_silence(state: State, heard: Collection[int], node_count: int) -> None:
+    """An epoch was judged. Of the `node_count` nodes that it began with, those in `heard` passed or reported."""
+    params = state.params
+    most = max(params.offline_epochs, params.gone_epochs)  # from then on a dead node causes no more writes
+    counted = [(node.number, standing) for node, _, standing in state.members() if standing.silent < most]
+    is_any_gone = False
+    for number, standing in counted:
+        if number < node_count and number not in heard:
+            silent = standing.silent + 1
+            state.put(STANDINGS, number_key(number), replace(standing, silent=silent))
+            is_any_gone = is_any_gone or silent == params.gone_epochs
+            if silent == params.offline_epochs:
+                state.emit("node-offline", node=number, detail=f"no sign of life for {silent} epochs")
+    for number in sorted(heard):
+        _hear(state, number)
+    if is_any_gone:
+        decide(state)
+
+
+def _hear(state: State, number: int) -> None:
+    standing = standing_of(state, number)
+    if standing.silent:
+        state.put(STANDINGS, number_key(number), replace(standing, silent=0))
+    if is_offline(standing, state.params):
+        state.emit("node-online", node=number)

@@ -1,0 +1,88 @@
+"""Witnesses' seats (rules 7): who has lost one by silence, how it comes back, and what a report earns.
+
+No rule can tell dead witnesses from witnesses that are cut off, except by waiting. So the fewer of a committee still report,
+the more slowly the silence of the others counts; with the default `unseat_epochs` they lose their seats after
+
+    20 epochs    while at least half of the committee reports
+    160 epochs   while more than a third does
+    720 epochs   while anybody does
+
+Losing a seat costs nothing else. Source: docs/spec/ledger.md, "Seats".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.ledger import money
+from dds.ledger.params import Params
+from dds.ledger.records import SEATS, EpochRecord, NodeStatus, Seat, number_key
+from dds.ledger.state import State
+from dds.primitives.money import share_ppm
+
+WITNESS_ROLE: Final = "witness"
+EPOCH_STEPS: Final = 72  # `Seat.unheard` counts in such parts of an epoch
+MINORITY_STEPS: Final = 9  # for an epoch in which more than a third of the committee reported, and less than half
+REMNANT_STEPS: Final = 2  # for one in which even fewer did
+LOSSES_MAX: Final = 6  # that are counted: each doubles the wait for the next seat
+
+
+def reporters_of(record: EpochRecord) -> list[int]:
+    """Node numbers, in the committee's order."""
+    return [number for place, number in enumerate(record.committee) if record.reported >> place & 1]
+
+
+def is_unseated(seat: Seat | None, params: Params) -> bool:
+    return seat is not None and seat.unheard >= params.unseat_epochs * EPOCH_STEPS
+
+
+def steps_of(reports: int, seats: int) -> int:
+    """How much an epoch with so many reports adds to the silence of the other witnesses."""
+    return EPOCH_STEPS if 2 * reports >= seats else MINORITY_STEPS if 3 * reports > seats else REMNANT_STEPS
+
+
+def count_absence(state: State, record: EpochRecord) -> None:
+    """An epoch with at least one report is closed. Witnesses outside its committee count too: they send heartbeats."""
+    params, reporters, active = state.params, reporters_of(record), int(NodeStatus.ACTIVE)
+    steps, nodes = steps_of(len(reporters), len(record.committee)), state.nodes()[: record.node_count]
+    numbers = [node.number for node in nodes if node.status == active and WITNESS_ROLE in node.roles]
+    for number, found in zip(numbers, state.find_all(SEATS, map(number_key, numbers)), strict=True):
+        if number in reporters:
+            if found is not None:
+                state.delete(SEATS, number_key(number))
+        elif not is_unseated(found, params):
+            seat = found or Seat()
+            seat = replace(seat, unheard=seat.unheard + steps, has_skipped=seat.has_skipped or number in record.committee)
+            state.put(SEATS, number_key(number), _unseat(state, number, seat) if is_unseated(seat, params) else seat)
+
+
+def _unseat(state: State, number: int, seat: Seat) -> Seat:
+    """A node that keeps sending heartbeats and never reports must not block every other quorum: it waits longer each time."""
+    wait = state.params.unseat_epochs * ((1 << seat.losses) - 1)
+    state.emit("unseated", node=number, detail=f"a heartbeat from epoch {state.epoch + wait} on gives it back")
+    return replace(seat, losses=min(LOSSES_MAX, seat.losses + seat.has_skipped), barred_until=state.epoch + wait)
+
+
+def hear(state: State, number: int) -> None:
+    """A heartbeat. It does not make up for a report that was due."""
+    seat = state.find(SEATS, number_key(number))
+    if seat is None:
+        return
+    if is_unseated(seat, state.params):
+        if state.epoch >= seat.barred_until:
+            state.put(SEATS, number_key(number), Seat(losses=seat.losses))
+            state.emit("reseated", node=number)
+    elif not seat.has_skipped:
+        state.put(SEATS, number_key(number), Seat(losses=seat.losses))
+
+
+def pay(state: State, epoch: int, reporters: Sequence[int], seats: int) -> None:
+    """For a judged epoch, from the treasury. The share of an empty seat stays there, so nobody gains by another's silence."""
+    treasury = state.chain.treasury
+    each = share_ppm(treasury, state.params.witness_pay_ppm) // seats
+    state.set_chain(treasury=treasury - each * len(reporters))
+    for number in reporters:
+        money.credit(state, state.node(number).payout, each, "witness-pay", node=number, detail=f"report on epoch {epoch}")
