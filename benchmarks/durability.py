@@ -14,7 +14,7 @@ their own randomness say how far off the result may be. The same seed gives the 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from functools import cache, cached_property
 from math import inf, sqrt
 from random import Random
@@ -25,11 +25,12 @@ from numpy.typing import NDArray
 
 from benchmarks.rows import Row
 from dds.erasure.geometry import ARCHIVE, HOT, STANDARD, Geometry
+from dds.ledger.params import Params
 from dds.placement.draw import Candidate, Rules, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.units import GIB, MIB
-from dds.protocol.durability import YEAR_DAYS, outlook
+from dds.protocol.durability import YEAR_DAYS, outlook, waits_of
 from dds.protocol.plan import nines_of
 from dds.protocol.repair.policy import is_worth_it, urgency
 
@@ -300,19 +301,21 @@ def _placements(geometry: Geometry, regions: int, operators: int) -> tuple[NDArr
 
 ALONE: Final = "nodes fail alone"
 REGION: Final = "a region vanishes once in 100 years"
+WAITS: Final = waits_of(Params(), NODES)
+RULED: Final = World(patience_hours=WAITS.wait_days * 24)
 WORLDS: Final = {
-    ALONE: World(),
-    "every repair takes a day": World(is_steady=True),
-    "an operator vanishes in 10 years": World(operator_life_years=10),
-    REGION: World(region_life_years=100),
-    "the same, 1 TiB a node at 1 MiB/s": World(region_life_years=100, repair_bytes_per_s=MIB),
+    ALONE: RULED,
+    "every repair takes a day": replace(RULED, is_steady=True),
+    "an operator vanishes in 10 years": replace(RULED, operator_life_years=10),
+    REGION: replace(RULED, region_life_years=100),
+    "the same, 1 TiB a node at 1 MiB/s": replace(RULED, region_life_years=100, repair_bytes_per_s=MIB),
 }
 
 
 def run() -> Iterator[Row]:
     """Against the closed form, which knows only of nodes that fail alone; `ratio` is of the losses."""
     for geometry, names in ((STANDARD, list(WORLDS)), (HOT, [ALONE]), (ARCHIVE, [ALONE])):
-        told = outlook(geometry, 1, 1)
+        told = outlook(geometry, 1, 1, WAITS)
         for name in names:
             found = simulate(geometry, WORLDS[name])
             loss, known = found.loss_per_year, told.loss_per_year

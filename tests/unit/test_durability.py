@@ -4,7 +4,8 @@ import pytest
 
 from benchmarks.durability import Simulation, World, simulate
 from dds.erasure.geometry import ARCHIVE, HOT, STANDARD, Geometry
-from dds.protocol.durability import loss_of_any, outlook
+from dds.ledger.params import Params
+from dds.protocol.durability import brake_chance, loss_of_any, outlook, waits_of
 
 
 def test_a_standard_segment_is_lost_once_in_some_million_years_and_repaired_with_half_the_reads() -> None:
@@ -44,6 +45,21 @@ def test_simulated_lives_are_lost_as_often_as_the_closed_form_says(geometry: Geo
     assert found.error < 0.3
     assert abs(found.loss_per_year / told.loss_per_year - 1) < 4 * found.error
     assert found.moved_per_lost == pytest.approx(told.reads_per_lost + 1, rel=0.02)
+
+
+def test_under_the_real_rules_simulated_lives_are_lost_as_often_as_the_closed_form_says() -> None:
+    waits = waits_of(Params(), network_nodes=100)
+    found = simulate(STANDARD, World(patience_hours=waits.wait_days * 24), lives=2_000, batches=6)
+    told = outlook(STANDARD, 1, 1, waits).loss_per_year
+    assert told == pytest.approx(8.5e-7, rel=0.02), "as published"
+    assert found.error < 0.15 and abs(found.loss_per_year / told - 1) < 4 * found.error
+
+
+def test_a_small_network_brakes_more_often_and_short_lives_are_never_safer() -> None:
+    small, large = waits_of(Params(), 30), waits_of(Params(), 100_000)
+    assert brake_chance(STANDARD, 1, small) == pytest.approx(1) and brake_chance(STANDARD, 1, large) < 1e-9
+    assert outlook(STANDARD, 1, 1, small).loss_per_year > 5 * outlook(STANDARD, 1, 1, large).loss_per_year
+    assert all(outlook(STANDARD, life_years, 1e-6, large).loss_per_year > 10 for life_years in (1e-2, 1e-3, 1e-5))
 
 
 def test_a_region_that_vanishes_does_what_the_closed_form_says() -> None:

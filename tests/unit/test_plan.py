@@ -32,10 +32,10 @@ def planned(capsys: Capture, home: Path, *argv: str) -> dict[str, Any]:
     return made
 
 
-def test_eleven_nines_for_five_years_take_class_archive(tmp_path: Path, capsys: Capture) -> None:
-    found = planned(capsys, tmp_path, "--nines", "11", "--for", "5y", "--size", "100GB")
+def test_ten_nines_for_five_years_take_class_archive(tmp_path: Path, capsys: Capture) -> None:
+    found = planned(capsys, tmp_path, "--nines", "10", "--for", "5y", "--size", "100GB")
     assert found["recommended"]["command"] == "dds put --class archive PATH"
-    assert found["recommended"]["nines"] >= 11 > max(each["nines"] for each in found["options"][:2])
+    assert found["recommended"]["nines"] >= 10 > max(each["nines"] for each in found["options"][:2])
     assert found["would_do"] == [] and found["recommended"]["price_month"] is None
 
 
@@ -52,20 +52,28 @@ def test_people_read_the_class_and_one_line_of_assumptions(tmp_path: Path, capsy
     assert "a repair takes 12 h" in assumed and "nodes stay 1 y" in assumed
 
 
-def test_where_no_class_is_enough_it_says_what_would_be(tmp_path: Path, capsys: Capture) -> None:
-    asked = ["--nines", "18", "--nodes", "16", "--home", str(tmp_path)]
+def test_no_speed_of_repair_makes_up_for_the_wait_of_the_rules(tmp_path: Path, capsys: Capture) -> None:
+    found = planned(capsys, tmp_path, "--size", "1MiB", "--repair-within", "1min")
+    assert found["waits"]["wait_days"] == pytest.approx(30 / 24) and 1e-9 < found["options"][0]["loss"] < 1e-7
+
+
+@pytest.mark.parametrize(("nines", "repair_days", "advice"), [("18", 1, "nodes a segment:"), ("3", 45, "repairs within")])
+def test_where_no_class_is_enough_it_says_what_would_be(
+    nines: str, repair_days: int, advice: str, tmp_path: Path, capsys: Capture
+) -> None:
+    asked = ["--nines", nines, "--nodes", "16", "--repair-within", str(repair_days), "--home", str(tmp_path)]
     assert run(["plan", *asked]) == exits.OK
     told = capsys.readouterr().out
-    assert "no class has 18 nines" in told and "repairs within" in told and "nodes a segment:" in told
+    assert f"no class has {nines} nines" in told and advice in told
     found = planned(capsys, tmp_path, *asked[:-2])
     assert found["recommended"] is None
     for way in found["would_do"]:
-        days, nodes = way.get("repair_days", 1), str(way.get("nodes_max", 16))
+        days, nodes = way.get("repair_days", repair_days), str(way.get("nodes_max", 16))
         own = ["-k", str(way["k"]), "-m", str(way["m"])]
         assert way["command"] == " ".join(
             ["dds put --class", way["class_name"], *own * (way["class_name"] == "custom"), "PATH"]
         )
-        again = planned(capsys, tmp_path, "--nines", "18", "--repair-within", f"{days:.9f}", "--nodes", nodes)
+        again = planned(capsys, tmp_path, "--nines", nines, "--repair-within", f"{days:.9f}", "--nodes", nodes)
         assert again["recommended"] is not None
 
 

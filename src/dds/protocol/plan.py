@@ -15,7 +15,7 @@ from typing import Final
 
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, CLASSES, CUSTOM_CLASS, STANDARD, Geometry, custom_geometry
 from dds.primitives.units import K_MAX, N_MAX
-from dds.protocol.durability import loss_of_any, outlook
+from dds.protocol.durability import NO_WAITS, Waits, loss_of_any, outlook
 
 NINES_MAX: Final = 300  # beyond them a float has no smaller number
 REPAIR_DAYS_MIN: Final = 1 / 1440  # a minute: no repair is sooner done
@@ -34,6 +34,7 @@ class Wish:
     regions: int  # over which the network spreads a segment evenly
     nodes_max: int  # of one segment
     archive_nodes_max: int | None = None  # the same in class archive, where other nodes keep it; None: as many
+    waits: Waits = NO_WAITS  # of the rules, before `repair_days` begin
 
     def nodes_for(self, class_name: str) -> int:
         most = self.archive_nodes_max if class_name == ARCHIVE_CLASS else None
@@ -72,7 +73,7 @@ def options(wish: Wish, archive: Geometry = ARCHIVE) -> list[Option]:
 
 
 def option(wish: Wish, class_name: str, geometry: Geometry) -> Option:
-    found = outlook(geometry, wish.node_life_years, wish.repair_days)
+    found = outlook(geometry, wish.node_life_years, wish.repair_days, wish.waits)
     segments = -(-wish.size_bytes // geometry.segment_bytes)
     loss = loss_of_any(segments, -math.expm1(-found.loss_per_year * wish.years))
     return Option(

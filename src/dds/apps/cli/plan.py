@@ -28,6 +28,7 @@ NINES_MOST: Final = 50  # whoever says more means a percentage
 NINES_SHOWN_MAX: Final = 20  # what decides beyond them is in no model
 NINES_HINT: Final = "a number of nines such as 11, or for example 99.999%"
 NODES_DEFAULT: Final = 32  # as class archive takes
+NETWORK_NODES_DEFAULT: Final = 100  # where no ledger says how many there are
 REGIONS_MAX: Final = 1_000
 NODES_LOOKED_AT_MAX: Final = 512  # on the ledger: whether there are enough for a segment shows in the first
 PRICE_WAIT_S: Final = 10.0
@@ -52,7 +53,8 @@ def plan(
         str, typer.Option(metavar="TIME", help="How long a node stays on average: years, or for example 180d.")
     ] = "1y",
     repair_within: Annotated[
-        str, typer.Option(metavar="TIME", help="How long a repair takes on average: days, or for example 12h.")
+        str,
+        typer.Option(metavar="TIME", help="How long a repair takes on average once it may begin: days, or e.g. 12h."),
     ] = "1d",
     regions: Annotated[int, typer.Option(min=1, max=REGIONS_MAX, help="Regions that the network has.")] = 5,
     nodes: Annotated[
@@ -62,6 +64,8 @@ def plan(
 ) -> None:
     """Show which class is sure enough at least cost. Needs no network; with a ledger it shows prices too."""
     from dds.apps.cli.market import QUOTE_BYTES_MAX
+    from dds.ledger.params import Params
+    from dds.protocol.durability import waits_of
     from dds.protocol.plan import Wish, cheapest, options
 
     sure, wanted = parse_nines(nines), session.size(size)
@@ -74,7 +78,8 @@ def plan(
     most, archive_most = NODES_DEFAULT if nodes is None else nodes, None
     if nodes is None and not isinstance(market, str):
         most, archive_most = (min(NODES_DEFAULT, market.sellers[role]) for role in ("ssn", "asn"))
-    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most)
+    waits = waits_of(Params(), NETWORK_NODES_DEFAULT) if isinstance(market, str) else waits_of(market.params, market.nodes)
+    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits)
     found = options(wish, _archive(session))
     prices = [None if isinstance(market, str) else _month(each, wanted, market) for each in found]
     costs = {each: each.geometry.expansion if price is None else price for each, price in zip(found, prices, strict=True)}
@@ -123,6 +128,7 @@ class Market:
     chain: Chain
     params: Params
     sellers: Counter[str]  # nodes that take something new, by storing role
+    nodes: int = NETWORK_NODES_DEFAULT  # all of them
 
 
 def _market(session: Session) -> Market | str:
@@ -137,8 +143,8 @@ def _market(session: Session) -> Market | str:
         async with asyncio.timeout(PRICE_WAIT_S):
             chain = await desk.chain()
             found = await desk.find_many(NODES, [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))])
-            sellers = Counter(role for node in found if node is not None and is_offer(node) for role in node.roles)
-            return Market(chain, await desk.params(), sellers)
+            offers = [node for node in found if node is not None and is_offer(node)]
+            return Market(chain, await desk.params(), Counter(role for node in offers for role in node.roles), len(offers))
 
     try:
         return with_ledger(session, work)
@@ -161,6 +167,7 @@ def _data(wish: Wish, costs: dict[Option, float], best: Option | None, no_price:
     rows = {each: {**_row(each), "price_month": None if no_price else cost} for each, cost in costs.items()}
     return {
         **fields(wish),
+        "waits": fields(wish.waits),
         "options": list(rows.values()),
         "recommended": None if best is None else {**rows[best], "command": _put(best)},
         "would_do": [] if best else [{**_row(each), **more, "command": _put(each)} for each, more, _ in _would_do(wish, costs)],
@@ -244,7 +251,11 @@ def _assumptions(wish: Wish) -> str:
 
     life, repair = duration_text(round(wish.node_life_years * YEAR_MS)), duration_text(round(wish.repair_days * DAY_MS))
     place = "one region" if wish.regions == 1 else f"{wish.regions} regions"
-    return f"nodes stay {life} on average and fail each for itself, a repair takes {repair}, {place}, terms are renewed"
+    wait, braked = (duration_text(round(days * DAY_MS)) for days in (wish.waits.wait_days, wish.waits.braked_wait_days))
+    return (
+        f"nodes stay {life} on average and fail independently, a repair takes {repair} and begins {wait} after the loss "
+        f"({braked} in a mass outage), {wish.waits.network_nodes} nodes in {place}, terms are renewed"
+    )
 
 
 def odds(chance: float) -> str:
