@@ -97,7 +97,7 @@ def test_the_scrub_of_a_large_store_is_fast_enough_to_finish_in_its_period() -> 
     empty, pace = Stats(*[0] * len(fields(Stats))), Pace()
     assert pace.scrub_rate(replace(empty, committed_bytes=10**9, committed_count=1000)) == pace.scrub_bytes_per_s
     large = replace(empty, committed_bytes=16 * 10**12, committed_count=15_000_000, hold_count=15_000_000)
-    assert 28 * 86_400 < large.used_bytes / pace.scrub_rate(large) <= 30 * 86_400
+    assert 21 * 86_400 < large.used_bytes / pace.scrub_rate(large) <= 30 * 86_400
 
 
 async def test_the_scrub_goes_on_after_a_step_that_is_too_small_to_show_in_its_position(tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 
 NOBODY: Final = 0xFFFF_FFFF  # in the place of a holder
 PREFIX_BITS: Final = 12  # of a segment's id: so many buckets, of 250 segments each where there are a million
+_HOLDING: Final = frozenset((Holding.ACTIVE, Holding.DRAINING))
 _HEAD: Final = struct.Struct(f">{ID_BYTES}sBBB")  # id, k, how many holders and losers follow
 _HEAD_BYTES: Final = _HEAD.size
 
@@ -41,11 +42,9 @@ def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
     """None where nobody pays for the segment, so that nobody repairs it. Indices that nobody needs any more are left out."""
     if entry is None or not entry.sponsors:
         return None
-    holders = tuple(
-        each.node if each.state in (Holding.ACTIVE, Holding.DRAINING) else NOBODY
-        for index, each in enumerate(entry.assignments)
-        if rent.stripes_bytes(entry.stripes, index, entry.released) > 0
-    )
+    kept = [run for number, run in rent.shapes(entry.stripes) if not entry.released >> number & 1]
+    needed = entry.assignments[: rent.width(kept)] if kept else ()
+    holders = tuple([each.node if each.state in _HOLDING else NOBODY for each in needed])
     return Row(segment_id, max(run.k for run in entry.stripes), holders, tuple(sorted(losers(entry)))) if holders else None
 
 

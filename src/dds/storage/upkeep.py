@@ -32,7 +32,7 @@ SWEEP_ITEMS = 64
 SHORT_PART = 20  # of the capacity: with less than a 20th of it left, on the quota or the device, a store is short of space
 COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
-SCRUB_ITEM_BYTES_MIN = 16 << 10  # what a node's scrub counts for a smaller item: a lookup and a seek cost as much
+SCRUB_ITEM_BYTES_MIN = 64 << 10  # what a node's scrub counts for a smaller item: a lookup and a seek cost as much
 _LIVE_RECORD_BYTES = 160  # what a live fragment or hold occupies in the journal beside its blobs, about
 
 
