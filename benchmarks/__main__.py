@@ -104,6 +104,12 @@ def _stored() -> Iterable[Row]:
     return stored.run()
 
 
+def _large_node() -> Iterable[Row]:
+    from benchmarks import large_node
+
+    return large_node.run()
+
+
 def _durability() -> Iterable[Row]:
     from benchmarks import durability
 
@@ -139,6 +145,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "scale": _scale,
     "stored": _stored,
     "ledger-bytes": _ledger_bytes,
+    "large-node": _large_node,
     "durability": _durability,
     "proofs": _proofs,
     "attacks": _attacks,

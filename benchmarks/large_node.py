@@ -1,0 +1,204 @@
+"""What a paid node costs that holds very many shares: its start, its memory, and its CPU when there is nothing to do.
+
+The real daemon runs against a real ledger host under production parameters. Each of its shares is of a 10 + 6 segment on that
+ledger, among 100 nodes of which one is gone. Store and ledger are written in bulk, with fragments of 64 bytes and no manifests,
+and the node has been through its segments once before. `python -m benchmarks large-node` takes 10^5 and 10^6 shares (5 GB of
+disk); `python -m benchmarks.large_node 10000 100000` takes others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple
+
+import psutil
+from msgspec.structs import replace
+
+from benchmarks.rows import Row, print_head, print_rows
+from benchmarks.scale import exponent
+from dds.engines.embedded import EmbeddedEngine
+from dds.engines.replica import Replica
+from dds.ledger import inventory
+from dds.ledger.genesis import Genesis, GenesisNode, GenesisOperator, new_genesis
+from dds.ledger.params import Params
+from dds.ledger.records import SEGMENTS, STANDINGS, Assignment, Holding, Segment, SponsorEntry, Standing, number_key
+from dds.ledger.state import State
+from dds.ledger.tree import BucketTree
+from dds.ledger_host.host import LedgerHost
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import SegmentID, id_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.money import TOKEN
+from dds.primitives.units import MIB
+from dds.protocol.neighbours import Neighbours
+from dds.protocol.neighbours import Row as HolderRow
+from dds.protocol.repair.policy import Urgency
+from dds.protocol.repair.queue import RepairQueue
+from dds.storage.checksum import crc32
+from dds.storage.clock import wall_clock_ms
+from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.holder_files import DIRECTORY, HolderFiles
+from dds.storage.home import NodeConfig, NodeHome, private_directory, write_node_config
+from dds.storage.image import build_image
+from dds.storage.journal import Encoding, Hold
+from dds.storage.keyfile import create_key
+from dds.storage.repair_notes import load_repair_notes
+from dds.storage.writer import Draft
+from dds.wire.ledger import StripeRun
+
+SIZES: Final = (100_000, 1_000_000)
+NODES: Final = 100
+GONE: Final = 1  # its number; the measured node's is 0
+BATCH: Final = 10_000
+RECORD_BYTES: Final = 700  # of a signed encoding record of one stripe
+SETTLE_S: Final = 125.0  # from the start until the scrub has begun too
+IDLE_S: Final = 40.0
+READY_S_MAX: Final = 600.0
+QUEUED: Final = 100_000
+NETWORK: Final = "large-node"
+KEY, HOST_KEY = SigningKey(sha256(b"large node")), SigningKey(sha256(b"its ledger's host"))
+PARAMS: Final = Params()
+
+
+class Cost(NamedTuple):
+    ready_s: float  # until it serves and knows the health of every segment
+    ready_cpu_s: float
+    memory_mb: float  # the most that was resident
+    idle_percent: float  # of a core, with the CPU until it was ready counted once an epoch: each epoch has such a check
+
+
+def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
+    costs = []
+    for shares in sizes:
+        with tempfile.TemporaryDirectory(prefix="dds-large-node-") as directory:
+            costs.append(cost := asyncio.run(_measure(Path(directory), shares)))
+        yield Row(f"large node, {shares:,} shares: ready", cost.ready_s, "s", 60, cost.ready_s / 60, 1.0)
+        yield Row(f"large node, {shares:,} shares: CPU until then", cost.ready_cpu_s, "s")
+        yield Row(f"large node, {shares:,} shares: memory", cost.memory_mb, "MB", 500, cost.memory_mb / 500, 1.0)
+        yield Row(f"large node, {shares:,} shares: idle", cost.idle_percent, "%", 2, cost.idle_percent / 2, 1.0)
+    for name in Cost._fields[1:] if len(sizes) > 1 else ():
+        grows = exponent(sizes, [getattr(cost, name) for cost in costs])
+        yield Row(f"large node: {name} grows like shares to the", grows, "", target=1.0)
+    yield Row(f"large node: the queue's part in a repair, {QUEUED:,} queued", _queue_us(QUEUED), "us", _queue_us(1_000))
+
+
+async def _measure(directory: Path, shares: int) -> Cost:
+    files, genesis = NodeHome(private_directory(directory / "node")), _genesis()
+    segments = sorted(SegmentID(sha256(b"segment %d" % number)) for number in range(shares))
+    replica = Replica.open(directory / "ledger.sqlite", genesis)
+    create_key(files.key_file, KEY.seed)
+    _fill_store(files, segments)
+    _fill_ledger(replica, Neighbours(HolderFiles(files.root / DIRECTORY)), segments)
+    async with AsyncExitStack() as stack:
+        stack.callback(replica.close)
+        port = await LedgerHost(HOST_KEY, EmbeddedEngine(replica), genesis).start(stack)
+        ledger = f"{id_text(HOST_KEY.public)}@127.0.0.1:{port}"
+        write_node_config(files.config_file, NodeConfig("large", NETWORK, capacity_bytes=1 << 42, ledger=ledger))
+        began_s = time.monotonic()
+        process = subprocess.Popen([sys.executable, "-m", "dds.node.daemon", "--home", str(files.root)])
+        stack.push_async_callback(asyncio.to_thread, process.wait)
+        stack.callback(process.terminate)
+        return await _watch(psutil.Process(process.pid), files, shares, began_s)
+
+
+async def _watch(node: psutil.Process, files: NodeHome, shares: int, began_s: float) -> Cost:
+    def cpu_s() -> float:
+        return float(sum(node.cpu_times()[:2]))
+
+    async with asyncio.timeout(READY_S_MAX):
+        while (notes := load_repair_notes(files.repairs_file)) is None or files.read_state() is None:
+            await asyncio.sleep(0.1)
+    ready_s, ready_cpu_s = time.monotonic() - began_s, cpu_s()
+    assert sum(notes.health.values()) == shares and notes.health[Urgency.WAITING.text] > shares // 10, notes.health
+    await asyncio.sleep(max(0.0, SETTLE_S - ready_s))
+    before_s = cpu_s()
+    await asyncio.sleep(IDLE_S)
+    idle = (cpu_s() - before_s) / IDLE_S + ready_cpu_s * 1000 / PARAMS.epoch_ms
+    peak_kib = Path(f"/proc/{node.pid}/status").read_text().partition("VmHWM:")[2].split()[0]
+    return Cost(ready_s, ready_cpu_s, int(peak_kib) * 1024 / 1e6, 100 * idle)
+
+
+def _genesis() -> Genesis:
+    operators = [sha256(b"operator %d" % number) for number in range(NODES)]
+    nodes = tuple(
+        GenesisNode(
+            node_id=sha256(b"node %d" % number) if number else KEY.public,
+            operator=operator,
+            payout=operator,
+            roles=("ssn",),
+            region=f"region {number % 8}",
+            subnet=f"subnet {number}",
+            capacity_bytes=1 << 42,
+            ask_price=PARAMS.price_start,
+            term_epochs_max=10_000,
+            pool=20 * TOKEN,
+        )
+        for number, operator in enumerate(operators)
+    )
+    bonded = tuple(GenesisOperator(operator, 200 * TOKEN, ()) for operator in operators)
+    return new_genesis(NETWORK, replace(PARAMS, genesis_ms=wall_clock_ms()), (), bonded, nodes)
+
+
+def _fill_store(files: NodeHome, segments: Sequence[SegmentID]) -> None:
+    """The journal's operations of a commit, many to a record."""
+    record = bytes(RECORD_BYTES)
+    with FragmentStore(files.store_dir, StoreConfig(1 << 42)) as store:
+        for at in range(0, len(segments), BATCH):
+            draft, batch = Draft(None), segments[at : at + BATCH]
+            images = [build_image(segment * 2) for segment in batch]
+            draft.add_images(images)
+            for segment, image in zip(batch, images, strict=True):
+                draft.operations.append(Encoding(segment, segment, draft.add_blob(record), len(record), crc32(record)))
+                draft.operations.append(Hold(segment, segment, 0, image.root))
+            store.writer.submit(lambda _, draft=draft: draft)  # type: ignore[misc]
+
+
+def _fill_ledger(replica: Replica, neighbours: Neighbours, segments: Sequence[SegmentID]) -> None:
+    """The entries, the node's inventory, and what the node remembers of them."""
+    store, rng, after = replica.store, Random(1), b""
+    tree = BucketTree(store.bucket, store.leaves())
+    state = State(tree)
+    held = [Assignment(number, int(Holding.ACTIVE), MIB, 256, 0, 0, 10**9) for number in range(NODES)]
+    sponsors = (SponsorEntry(sha256(b"contract"), 1, PARAMS.price_start, 0, 8_766, 10**9, 10**8),)
+    like = Segment(b"", bytes(32), bytes(32), PARAMS.price_start, 6, (StripeRun(1, 10, 6, MIB),), 0, (), sponsors, 0)
+    state.put(STANDINGS, number_key(GONE), Standing(missed_in_row=100))
+    for at in range(0, len(segments), BATCH):
+        rows = {each: HolderRow(each, 10, (0, *rng.sample(range(1, NODES), 15))) for each in segments[at : at + BATCH]}
+        for segment, row in rows.items():
+            state.put(SEGMENTS, segment, replace(like, segment_root=segment, assignments=tuple(held[n] for n in row.holders)))
+            inventory.set_leaves(state, 0, segment, 0, 256)
+        neighbours.replace(after, max(rows), rows)
+        after = max(rows)
+    inventory.freeze(state, 0, 0)
+    state.keep()
+    staged, head = tree.stage(state.changes()), store.head()
+    assert head is not None
+    store.commit(dataclasses.replace(head, root=staged.root), staged.changes, staged.leaves(), None, ())
+    replica.start_over()
+
+
+def _queue_us(length: int) -> float:
+    queue, rounds = RepairQueue(), 500
+    for number in range(length):
+        queue.see(SegmentID(sha256(b"%d" % number)), Urgency.DUE, (number % 4, 4), 0)
+    began = time.process_time()
+    for _ in range(rounds):
+        entry = queue.take(0)
+        assert entry is not None
+        queue.done(entry.segment_id)
+        queue.head(64)
+    return (time.process_time() - began) / rounds * 1e6
+
+
+if __name__ == "__main__":
+    print_head()
+    print_rows(run([int(argument) for argument in sys.argv[1:]] or SIZES))
