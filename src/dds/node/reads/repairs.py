@@ -71,7 +71,7 @@ class LedgerHolders:
 
     async def includes(self, node: NodeID, segment: SegmentID) -> bool:
         """False too where the ledger cannot be asked."""
-        row = self._neighbours.get(segment)
+        row = await asyncio.to_thread(self._neighbours.get, segment)
         numbers = [] if row is None else [number for number in row.holders if number != NOBODY]
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
@@ -84,7 +84,7 @@ class LedgerHolders:
         """Whether an index has no holder, or a holder missed its last audit. True too where the ledger cannot be asked."""
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
-                if await self._lacks(self._neighbours.get(segment)):
+                if await self._lacks(await asyncio.to_thread(self._neighbours.get, segment)):
                     return True
                 (entry,) = await self._ledger.find_many([(SEGMENTS, segment)])
                 return await self._lacks(row_of(segment, entry))
