@@ -130,21 +130,23 @@ def test_a_holder_can_lower_its_ask_and_cannot_raise_it() -> None:
 
 
 def test_where_no_node_at_the_markets_price_is_left_a_dearer_one_is_selected() -> None:
-    market = Market(storers=17)
+    market = Market(storers=40)
     holders = {each.node for each in market.stored.assignments}
-    dear, *full = (number for number in market.storing if number not in holders)
-    market.ask(dear, 1_500)
+    dear = [number for number in market.storing if number not in holders][:23]
+    for number in dear:
+        market.ask(number, 1_500)
     market.turn(2)
     assert market.state.chain.lane(SSN).price <= PRICE
-    leaving = market.node_key(market.stored.assignments[0].node)
-    market.ok(leaving, HandOver(market.name, [0]))
-    cheap = market.receive(0)
-    assert cheap != dear
-    for number in {*full, *holders} - {each.node for each in market.stored.assignments}:
-        market.ok(market.node_key(number), SetAsk(number, PRICE, 1 << 34, 0))
-    market.ok(market.node_key(cheap), HandOver(market.name, [0]))
-    assert market.receive(0) == dear
-    assert market.pay_an_epoch(dear) == 1_500
+
+    def hand_over() -> int:
+        market.ok(market.node_key(market.stored.assignments[0].node), HandOver(market.name, [0]))
+        return market.receive(0)
+
+    assert {hand_over() for _ in range(6)}.isdisjoint(dear)
+    for number in set(market.storing).difference(dear):
+        market.ok(market.node_key(number), SetAsk(number, PRICE, 1 << 34, 0))  # takes nothing new
+    assert (new := hand_over()) in dear
+    assert market.pay_an_epoch(new) == 1_500
 
 
 def test_a_gap_beyond_all_reserves_is_paid_in_part_and_the_paid_term_stays() -> None:
@@ -182,7 +184,8 @@ def test_the_common_reserve_makes_up_what_the_own_one_lacks_and_gets_back_what_i
     market.fill_common_reserve(30_000)
     market.raise_asks(2_000)
     new = market.replace_holder(0)
-    (aid,) = market.named("repair-aid")
+    (aid,), (entry,) = market.named("repair-aid"), market.stored.sponsors
+    assert aid.amount + entry.reserve == (2_000 - PRICE) * (entry.end_epoch - market.stored.charged)
     assert market.pay_an_epoch(new) == 2_000
     market.ok(BERT, Settle([market.name]))
     assert market.stored.sponsors[0].aid == aid.amount, "the own reserve pays first"
