@@ -107,6 +107,8 @@ def test_a_node_that_returns_sends_one_heartbeat_and_has_its_place_and_its_seat_
             desk.report()
         found = json.loads(told(desk, capsys, "node", "status", "--json"))["paid"]
         assert ("takes it for offline" in found["standing"]) == (rules == 7)
+        asking = [ask["number"] for ask in json.loads(told(desk, capsys, "market", "asks", "--json"))["asks"]]
+        assert asking == ([0] if rules == 7 else [2, 1, 0])
         assert asyncio.run(checks()) == [rules == 7, False, False]
         if rules == 7:
             assert desk.replica.find(STANDINGS, number_key(1)).silent == desk.replica.find(SEATS, number_key(1)).unheard == 0

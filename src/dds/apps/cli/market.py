@@ -80,7 +80,8 @@ def asks(
 
         chain, params = await desk.chain(), await desk.params()
         keys = [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))]
-        found = [node for node in await desk.find_many(NODES, keys) if node and (every or is_offer(node))]
+        found = [node for node in await desk.find_many(NODES, keys) if node]
+        found = found if every else await offers_among(desk, found)
         found.sort(key=lambda node: (node.ask_price, node.number))
         shown = found[:limit]
         standings = await desk.find_many(STANDINGS, [number_key(node.number) for node in shown])
@@ -171,6 +172,16 @@ def is_offer(node: Node) -> bool:
 
     stores = "ssn" in node.roles or "asn" in node.roles
     return stores and node.status == NodeStatus.ACTIVE and node.promised_bytes < node.capacity_bytes
+
+
+async def offers_among(desk: Desk, nodes: list[Node]) -> list[Node]:
+    """Those that a draw may choose and that are not offline."""
+    from dds.ledger.records import STANDINGS, number_key
+    from dds.ledger.rules.standing import is_offline
+
+    params, offers = await desk.params(), [node for node in nodes if is_offer(node)]
+    standings = await desk.find_many(STANDINGS, [number_key(node.number) for node in offers])
+    return [node for node, found in zip(offers, standings, strict=True) if found is None or not is_offline(found, params)]
 
 
 def estimate(params: Params, chain: Chain, size: int, class_name: str, geometry: Geometry, epochs: int) -> Estimate:

@@ -136,14 +136,14 @@ def _market(session: Session) -> Market | str:
     import asyncio
 
     from dds.apps.cli.ledger_session import Desk, with_ledger
-    from dds.apps.cli.market import is_offer
+    from dds.apps.cli.market import offers_among
     from dds.ledger.records import NODES, number_key
 
     async def work(desk: Desk) -> Market:
         async with asyncio.timeout(PRICE_WAIT_S):
             chain = await desk.chain()
             found = await desk.find_many(NODES, [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))])
-            offers = [node for node in found if node is not None and is_offer(node)]
+            offers = await offers_among(desk, [node for node in found if node is not None])
             return Market(chain, await desk.params(), Counter(role for node in offers for role in node.roles), len(offers))
 
     try:
