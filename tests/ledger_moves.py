@@ -47,6 +47,7 @@ from tests.ledger_moves_money import (
     withdraw,
     withdraw_escrow,
 )
+from tests.ledger_moves_recovery import register_held, report_rollback
 from tests.ledger_moves_storing import (
     add_receipts,
     cancel_reservations,
@@ -103,6 +104,8 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "HandOver": (hand_over, 4),
     "TakeUp": (take_up, 4),
     "SealStripes": (seal_stripes, 2),
+    "ReportRollback": (report_rollback, 4),
+    "RegisterHeld": (register_held, 6),
     "Deposit": (deposit, 2),
     "RequestWithdrawal": (request_withdrawal, 1),
     "Withdraw": (withdraw, 3),
@@ -114,11 +117,18 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "Heartbeat": (heartbeat, 4),
     "AcceptRules": (accept_rules, 2),
 }
-SINCE: Final = {"SealStripes": ON_REQUEST, "Heartbeat": UNATTENDED}  # moves that are not tried under older rules
+SINCE: Final = {  # moves that are not tried under older rules
+    "ReportRollback": UNATTENDED,
+    "RegisterHeld": UNATTENDED,
+    "SealStripes": ON_REQUEST,
+    "Heartbeat": UNATTENDED,
+}
+RECOVERY: Final = ("ReportRollback", "RegisterHeld")
 MAY_BE_REFUSED: Final = {  # the draw is not foreseen, nor what of an escrow came from an endowment
     "Reserve": {"not-enough-nodes"},
     "Redraw": {"not-enough-nodes"},
     "HandOver": {"not-enough-nodes"},
+    "RegisterHeld": {"too-few-holders"},
     "ExtendSegments": {"not-endowed"},
     "WithdrawEscrow": {"endowed"},
 }
@@ -248,13 +258,14 @@ def play(seed: int, steps: int) -> World:
     """A whole history. What was done least is tried more often, so that nothing is left out.
 
     Every other one begins under the newest rules; the others begin under older ones and get them when two thirds are over.
+    Half of them are of a ledger that was rolled back.
     """
     rng, w = Random(seed), World(rules=NEWEST if seed % 2 else 1 + seed // 2 % (NEWEST - 1))
     settle_in(w, rng)
     for at in range(steps):
         if at == 2 * steps // 3:
             accept_all(w)
-        names = [name for name in MOVES if w.state.rules >= SINCE.get(name, 1)]
+        names = [name for name in MOVES if w.state.rules >= SINCE.get(name, 1) and (seed & 4 or name not in RECOVERY)]
         least, weights = min(names, key=lambda name: w.done[name]), [MOVES[name][1] for name in names]
         step(w, rng, least if rng.random() < 0.15 else rng.choices(names, weights)[0])
     w.end_block()

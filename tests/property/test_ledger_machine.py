@@ -26,7 +26,7 @@ from tests.ledger_world import EPOCH_MS, World, root_of
 
 pytestmark = pytest.mark.xdist_group("ledger-lives")  # so that the fixed histories are played once
 
-SEEDS = range(4)
+SEEDS = (0, 1, 2, 3, 15)  # the last one recovers from a rollback
 STEPS = 1_200
 seeds = st.integers(0, 2**32 - 1)
 names = st.sampled_from(sorted(MOVES))

@@ -48,6 +48,8 @@ NAMES: Final[dict[str, str]] = {
     "returned": "returned from a segment to the contract's escrow",
     # segments
     "segment-registered": "the segment was registered",
+    "segment-recovered": "the segment was registered again after a rollback, with the nodes that held it",
+    "holder-left-out": "the node holds the index, but is not registered for it",
     "segment-reencoded": "the segment was stored anew in another encoding, under another contract",
     "segment-ended": "the segment ended",
     "sponsored": "the contract began to sponsor the segment",
@@ -94,6 +96,9 @@ NAMES: Final[dict[str, str]] = {
     # traffic
     "traffic": "paid for a transaction in a crowded epoch",
     "traffic-burned": "paid for a transaction, and burned",
+    # rollbacks
+    "rollback-reported": "the operator reported that the ledger was rolled back or replaced",
+    "recovery-open": "held segments can be registered again",
     # rules
     "rules-accepted": "the operator's programs know rules to come",
     "rules-decided": "new rules were decided on",

@@ -30,6 +30,7 @@ from dds.ledger.rules import (
     operators,
     presence,
     rates,
+    recovery,
     reencoding,
     reservations,
     retrieval,
@@ -65,10 +66,12 @@ from dds.wire.ledger import (
     RedeemVouchers,
     Redraw,
     Reencode,
+    RegisterHeld,
     RegisterNode,
     RegisterSegments,
     ReleaseBond,
     ReportLoss,
+    ReportRollback,
     RequestWithdrawal,
     Reserve,
     RetireNode,
@@ -131,6 +134,8 @@ RULES: Final[dict[type, Rule]] = {
     HandOver: succession.hand_over,
     TakeUp: succession.take_up,
     SealStripes: sealing.seal_stripes,
+    ReportRollback: recovery.report_rollback,
+    RegisterHeld: recovery.register_held,
     Deposit: retrieval.deposit,
     RequestWithdrawal: retrieval.request_withdrawal,
     Withdraw: retrieval.withdraw,
@@ -148,6 +153,8 @@ BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
     TakeUp: MENDED,
     SealStripes: ON_REQUEST,
     Heartbeat: upgrade.UNATTENDED,
+    ReportRollback: upgrade.UNATTENDED,
+    RegisterHeld: upgrade.UNATTENDED,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

@@ -127,6 +127,7 @@ class Params(Message, frozen=True):
     unseat_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # of silence, then a witness is left out of committees
     excused_epochs: Number = 24 * 7  # once in so many an operator's witness may fail without a fine for its secrets
     witness_pay_ppm: Ppm = 500  # of the treasury, for the committee of one judged epoch: half of it in two months
+    recovery_epochs: Number = 24 * 90  # after a reported rollback, in which held segments can be registered again
 
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms

@@ -452,11 +452,13 @@ ROSTERS: Final = Table(b"w", Roster, hot=True)  # storing role; with a page's nu
 SEATS: Final = Table(b"h", Seat, hot=True)  # number_key
 EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the last round whose missing secret was forgiven
 KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its programs know
+ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report; empty -> first epoch without recovery
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     RENT, EARNINGS, TRAFFIC,
+    ROLLBACKS,
     ROSTERS, SEATS, EXCUSED,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
@@ -520,6 +522,11 @@ def contract_id(publisher: bytes, class_name: str) -> bytes:
 def reservation_id(contract: bytes, counter: int) -> bytes:
     """Also what receipts name as their contract, so that a receipt holds for one reservation only."""
     return tagged_hash(b"dds/reservation/v1", contract, counter.to_bytes(8, "big"))
+
+
+def recovery_id(network: str, contract: bytes, epoch: int, segment_id: bytes, encoding_hash: bytes) -> bytes:
+    """Stands for the reservation of a segment that is registered again. `network`: the sealed name, `Chain.network`."""
+    return tagged_hash(b"dds/recovery/v1", contract, epoch.to_bytes(8, "big"), segment_id, encoding_hash, network.encode())
 
 
 def receipt_contract(reservation: bytes, draw: int) -> bytes:

@@ -342,6 +342,19 @@ class SealStripes(Body, frozen=True, tag=53):
     stripes: StripeMap
 
 
+class ReportRollback(Body, frozen=True, tag=54):
+    """The ledger has lost blocks that the sender saw, or replaces another one; by an operator or one of its nodes."""
+
+
+class RegisterHeld(Body, frozen=True, tag=55):
+    """After a rollback: register a segment with the nodes that still hold it, under the sender's contract."""
+
+    contract: ID
+    epoch: Epoch  # that the receipts were signed for
+    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # paid now; renewals go by the contract's term
+    segment: SegmentEntry  # its `reservation` is records.recovery_id
+
+
 # -- retrieval --------------------------------------------------------------------------------------------------------------
 
 
@@ -457,6 +470,8 @@ AnyBody = (
     | HandOver
     | TakeUp
     | SealStripes
+    | ReportRollback
+    | RegisterHeld
     | Deposit
     | RequestWithdrawal
     | Withdraw

@@ -50,14 +50,18 @@ def _register(state: State, tx: Tx, entry: SegmentEntry) -> None:
     reservation = find_reservation(state, entry.reservation)
     contract = own_contract(state, reservation.contract, tx.sender)
     check_entry(state, entry, reservation)
-    old = state.find(SEGMENTS, entry.segment_id)
-    if old is not None:
-        until = "sponsor it instead" if old.sponsors else "it goes with this epoch; register it in the next"
-        raise Refused("segment-exists", f"segment {entry.segment_id.hex()[:16]} is registered already: {until}")
+    require_new(state, entry.segment_id)
     segment = begin_segment(state, entry, reservation, contract)
     total = rent.sponsored_bytes(segment.stripes, segment.sponsors[0].stripes)
     state.emit("segment-registered", contract=reservation.contract, segment=entry.segment_id, detail=f"{total} bytes in all")
     keep(state, entry.segment_id, assign(state, entry, segment, reservation))
+
+
+def require_new(state: State, segment_id: bytes) -> None:
+    old = state.find(SEGMENTS, segment_id)
+    if old is not None:
+        until = "sponsor it instead" if old.sponsors else "it goes with this epoch; register it in the next"
+        raise Refused("segment-exists", f"segment {segment_id.hex()[:16]} is registered already: {until}")
 
 
 def check_entry(state: State, entry: SegmentEntry, reservation: Reservation) -> None:
@@ -86,6 +90,11 @@ def begin_segment(state: State, entry: SegmentEntry, reservation: Reservation, c
         Refused: the escrow does not cover it.
     """
     close_reservation(state, entry.reservation, reservation)
+    return paid_segment(state, entry, reservation, contract)
+
+
+def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract) -> Segment:
+    """`begin_segment` on the terms of a reservation that is not in the state."""
     everything = (1 << rent.stripe_count(entry.stripes)) - 1
     total = rent.sponsored_bytes(entry.stripes, everything)
     paid = pay_rent(state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id)
@@ -123,20 +132,20 @@ def begin_segment(state: State, entry: SegmentEntry, reservation: Reservation, c
 def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Reservation) -> Segment:
     """Receipted indices to their signers; the rest pending with the node drawn, unless that one stands in elsewhere."""
     allowed = {*reservation.chosen, *reservation.spares}
-    receipts = [_open(state, raw) for raw in entry.receipts]
+    receipts = [receipt_of(state, raw) for raw in entry.receipts]
     require_ascending([receipt.index for receipt in receipts], "receipts' indices")
     signers: dict[int, int] = {}
     for receipt in receipts:
         number = _signer(state, receipt)
         require(number in allowed, "foreign-node", f"node {number} was not drawn for this segment")
         require(number not in signers.values(), "node-twice", f"node {number} holds another index of this segment")
-        _check_receipt(segment, entry.segment_id, receipt, entry.reservation)
+        check_receipt(segment, entry.segment_id, receipt, entry.reservation)
         signers[receipt.index] = number
     for index, drawn in enumerate(reservation.chosen):
         signed = signers.get(index)
         if signed is None and drawn in signers.values():
             continue  # freed: to be redrawn
-        pending = _pending(state, segment, index, drawn if signed is None else signed, reservation.expires_epoch)
+        pending = pending_at(state, segment, index, drawn if signed is None else signed, reservation.expires_epoch)
         if signed is None:
             segment = replace(segment, assignments=put_at(segment.assignments, index, pending))
         else:
@@ -144,7 +153,7 @@ def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Res
     return segment
 
 
-def _pending(state: State, segment: Segment, index: int, number: int, expires_epoch: int) -> Assignment:
+def pending_at(state: State, segment: Segment, index: int, number: int, expires_epoch: int) -> Assignment:
     node, size = state.node(number), rent.stripes_bytes(segment.stripes, index)
     room = node.capacity_bytes - node.promised_bytes
     require(room >= size, "no-room", f"node {number} has room for {room} bytes, index {index} has {size}")
@@ -164,7 +173,7 @@ def _pending(state: State, segment: Segment, index: int, number: int, expires_ep
 def add_receipts(state: State, tx: Tx, body: AddReceipts) -> None:
     """Make pending assignments active; each receipt must be of the very node that is pending, for the draw that it came by."""
     segment = touch_living(state, body.segment_id)
-    receipts = [_open(state, raw) for raw in body.receipts]
+    receipts = [receipt_of(state, raw) for raw in body.receipts]
     require_ascending([receipt.index for receipt in receipts], "receipts' indices")
     waiting, before = awaited(segment), segment
     for receipt in receipts:
@@ -176,7 +185,7 @@ def add_receipts(state: State, tx: Tx, body: AddReceipts) -> None:
         require(
             assignment.node == number, "foreign-node", f"index {receipt.index} is node {assignment.node}'s, not node {number}'s"
         )
-        _check_receipt(segment, body.segment_id, receipt, receipt_contract(segment.reservation, assignment.draw))
+        check_receipt(segment, body.segment_id, receipt, receipt_contract(segment.reservation, assignment.draw))
         if segment.assignments[receipt.index].state == Holding.ACTIVE:
             segment = take_over(state, body.segment_id, segment, receipt.index)
         segment = hold(state, body.segment_id, segment, receipt.index, assignment)
@@ -184,7 +193,7 @@ def add_receipts(state: State, tx: Tx, body: AddReceipts) -> None:
     keep(state, body.segment_id, segment)
 
 
-def _open(state: State, raw: bytes) -> Receipt:
+def receipt_of(state: State, raw: bytes) -> Receipt:
     try:
         return open_receipt(raw, plain_name(state.chain.network))
     except DDSError as error:
@@ -200,7 +209,7 @@ def _signer(state: State, receipt: Receipt) -> int:
     return number
 
 
-def _check_receipt(segment: Segment, segment_id: bytes, receipt: Receipt, contract: bytes) -> None:
+def check_receipt(segment: Segment, segment_id: bytes, receipt: Receipt, contract: bytes) -> None:
     """Every field is what the segment implies."""
     due = contract + stripes_hash(segment.stripes)
     require(receipt.contract == due, "bad-receipt", f"receipt {receipt.index} is for another reservation, draw or stripes")

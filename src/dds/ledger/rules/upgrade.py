@@ -42,7 +42,7 @@ def require_known(version: int) -> None:
 
 def accept_rules(state: State, tx: Tx, body: AcceptRules) -> None:
     """By an operator with bond, or by one of its nodes for it."""
-    operator = _operator_of(state, tx.sender)
+    operator = operator_of(state, tx.sender)
     known = state.find(KNOWN_RULES, operator)
     is_new = known is None or known.number != body.version
     require(is_new, "known-already", f"the operator accepts rules {body.version} already")
@@ -51,7 +51,7 @@ def accept_rules(state: State, tx: Tx, body: AcceptRules) -> None:
     decide(state)
 
 
-def _operator_of(state: State, sender: bytes) -> bytes:
+def operator_of(state: State, sender: bytes) -> bytes:
     number = state.node_number(sender)
     operator = sender if number is None else state.node(number).operator
     found = state.find(OPERATORS, operator)

@@ -1,0 +1,133 @@
+"""Registers segments that nodes still hold after the ledger was restored from a backup or replaced.
+
+These holders are not drawn, and whoever picks holders could have an endowment pay its own nodes. So this is possible only for
+`recovery_epochs` after operators with more than a third of the storage bond have reported a rollback, and only within the
+spread rules. Source: docs/spec/ledger.md, "Recovery after a rollback".
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.ledger import rent
+from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.records import NOBODY, OPERATORS, ROLLBACKS, NumberOf, Reservation, Segment, recovery_id
+from dds.ledger.rules.draws import Draws
+from dds.ledger.rules.funding import own_contract, require_price
+from dds.ledger.rules.holding import hold
+from dds.ledger.rules.rates import keep
+from dds.ledger.rules.reservations import INDEX_BYTES_MAX
+from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
+from dds.ledger.rules.upgrade import operator_of
+from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
+from dds.ledger.state import State
+from dds.placement.draw import RULES, Rules
+from dds.placement.explain import TEXTS
+from dds.placement.roles import storage_role
+from dds.primitives.units import N_MAX
+from dds.wire.ledger import RegisterHeld, ReportRollback, SegmentEntry, Tx
+
+REPORTING_PART: Final = 3  # more than one part in so many of the bond must report
+CLOSED: Final = "no-rollback"
+
+
+def report_rollback(state: State, tx: Tx, _body: ReportRollback) -> None:
+    """By an operator, or one of its nodes. Opens recovery, or prolongs it, if enough bond has reported lately."""
+    operator, span = operator_of(state, tx.sender), state.params.recovery_epochs
+    require(state.find(ROLLBACKS, operator) != NumberOf(state.epoch), "known-already", "the operator has just reported it")
+    state.put(ROLLBACKS, operator, NumberOf(state.epoch))
+    state.emit("rollback-reported", account=operator)
+    total = reported = 0
+    for each in bond_needs(state):
+        found, report = state.find(OPERATORS, each), state.find(ROLLBACKS, each)
+        bond = found.bond if found else 0
+        total += bond
+        reported += bond if report is not None and state.epoch < report.number + span else 0
+    if reported * REPORTING_PART > total:
+        state.put(ROLLBACKS, b"", NumberOf(state.epoch + span))
+        state.emit("recovery-open", detail=f"until epoch {state.epoch + span}")
+
+
+def is_open(until: NumberOf | None, epoch: int) -> bool:
+    """Whether RegisterHeld is possible. `until`: the entry of ROLLBACKS without an identifier."""
+    return until is not None and epoch < until.number
+
+
+def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
+    """Pay for a segment and make its holders active. An index without an acceptable holder is free, for repair to fill."""
+    entry, now = body.segment, state.epoch
+    require(is_open(state.find(ROLLBACKS), now), CLOSED, "too few operators have reported a rollback of this ledger lately")
+    contract = own_contract(state, body.contract, tx.sender)
+    require(body.epoch <= now, "too-early", f"the receipts are of epoch {body.epoch}; it is epoch {now}")
+    due = recovery_id(state.chain.network, body.contract, body.epoch, entry.segment_id, entry.encoding_hash)
+    require(entry.reservation == due, "bad-receipt", "the receipts are for another ledger, contract, epoch or encoding")
+    price = state.chain.lane(storage_role(contract.class_name)).price
+    require_price(contract, price)
+    expires, width = body.epoch + state.params.reservation_epochs, rent.width(entry.stripes)
+    require(width <= N_MAX, "bad-geometry", f"the stripes take {width} nodes, the most is {N_MAX}")
+    tolerance = min(run.m for run in entry.stripes)
+    terms = Reservation(body.contract, price, expires, INDEX_BYTES_MAX, (NOBODY,) * width, (), loss_tolerance=tolerance)
+    check_entry(state, entry, terms)
+    require_new(state, entry.segment_id)
+    segment = paid_segment(state, entry, terms, replace(contract, term_epochs=body.term_epochs))
+    keep(state, entry.segment_id, _assign(state, body, segment, _signers(state, entry, segment)))
+
+
+def _signers(state: State, entry: SegmentEntry, segment: Segment) -> dict[int, int]:
+    """Node numbers by index. A node that this ledger does not know is left out."""
+    receipts = [receipt_of(state, raw) for raw in entry.receipts]
+    require_ascending([receipt.index for receipt in receipts], "receipts' indices")
+    require(len({each.node_id for each in receipts}) == len(receipts), "node-twice", "a node has signed for two indices")
+    for receipt in receipts:
+        check_receipt(segment, entry.segment_id, receipt, entry.reservation)
+    return {each.index: number for each in receipts if (number := state.node_number(each.node_id)) is not None}
+
+
+def _assign(state: State, body: RegisterHeld, segment: Segment, signers: Mapping[int, int]) -> Segment:
+    segment_id, taken = body.segment.segment_id, list[int]()
+    limits, bends = _limits(state, segment, len(signers))
+    used: Counter[tuple[str, str]] = Counter()
+    for index, number in signers.items():
+        labels = [(rule, getattr(candidate_of(state.node(number), 1), rule)) for rule in RULES]
+        full = next((rule for rule, label in labels if used[rule, label] >= limits[rule]), None)
+        why = f"its {full} holds {limits[full]} already" if full else _unfit(state, segment, index, number)
+        if why:
+            state.emit("holder-left-out", node=number, segment=segment_id, index=index, detail=why)
+            continue
+        used.update(labels)
+        taken.append(index)
+        segment = hold(state, segment_id, segment, index, pending_at(state, segment, index, number, 0))
+    for run in segment.stripes:
+        count = sum(index < run.k + run.m for index in taken)
+        require(count >= run.k, "too-few-holders", f"{count} holders are registered, fit and spread; a stripe needs {run.k}")
+    detail = "; ".join((f"{len(taken)} of {len(segment.assignments)} holders, not drawn", *bends))
+    state.emit("segment-recovered", contract=body.contract, segment=segment_id, detail=detail)
+    return segment
+
+
+def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int], list[str]]:
+    """The spread rules, relaxed as far as a draw has to relax them today, and in words where that is so."""
+    m, width = segment.loss_tolerance, len(segment.assignments)
+    rules = Rules.for_loss_tolerance(m)
+    limits = {"subnet": rules.per_subnet, "operator": rules.per_operator, "region": rules.per_region}
+    draws = Draws(state, Wanted(segment.role, rent.stripes_bytes(segment.stripes, 0), segment.price, 1))
+    for count in (width, signers):
+        try:
+            bends = draws.draw(count, m, segment.reservation).found.bends
+        except Refused:
+            continue
+        return limits | {bend.rule: bend.worst for bend in bends}, [bend.describe(m) for bend in bends]
+    return limits, []
+
+
+def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
+    """Why a draw would not take this node, or nothing. Its ask does not count: it has signed at the lane's price."""
+    (member,) = state.members_of([number])
+    size = rent.stripes_bytes(segment.stripes, index)
+    wanted = Wanted(segment.role, size, member[0].ask_price, 1)
+    reason = refusal(member, wanted, rent.collateral(state.params, size, segment.price), state.params, state.epoch)
+    return "" if reason is None else TEXTS[reason]
