@@ -35,11 +35,13 @@ from dds.node.keep.service import Receipted
 from dds.primitives.errors import PeerUnreachable
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
+from dds.protocol.rollback import Lineage, compare
 from dds.runtime.metrics import Registry
 from dds.storage.fragment_store import FragmentStore, StoreConfig
 from dds.storage.reader import HoldKey
 from dds.storage.upkeep import Upkeep
 from dds.wire.ledger import AnyBody, stripe_runs
+from dds.wire.ledger_api import Head
 from dds.wire.segment import EncodingRecord
 from tests.store_kit import OWNER, UPLOAD, Clock, content_of, raw_of, segment_of
 
@@ -56,6 +58,7 @@ class Books:
         self.segments: dict[bytes, LedgerSegment] = {}
         self.reservations: dict[bytes, Reservation] = {}
         self.standings: dict[bytes, Standing] = {}
+        self.rollbacks, self.recovery_epochs = 0, Params().recovery_epochs
         self.faulted: set[bytes] = set()
 
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
@@ -63,10 +66,16 @@ class Books:
             raise PeerUnreachable("the ledger is away", peer="host")
         return [self._find(*key) for key in wanted]
 
+    async def head_since(self, earlier: Head | None, /) -> tuple[Head, bool]:
+        """One block an epoch."""
+        genesis = self.genesis_ms.to_bytes(32, "big")
+        head = Head(1, "test", genesis, "embedded", self.epoch, 0, self.epoch, self.epoch_ms, self.genesis_ms, bytes(32))
+        return head, earlier is not None and compare(earlier, head) not in (Lineage.SAME, Lineage.AHEAD)
+
     def _find(self, table: Any, identifier: bytes) -> Any:
         alone: dict[Any, Any] = {
             CHAIN: Chain(epoch=self.epoch),
-            PARAMS: Params(genesis_ms=self.genesis_ms, epoch_ms=self.epoch_ms),
+            PARAMS: Params(genesis_ms=self.genesis_ms, epoch_ms=self.epoch_ms, recovery_epochs=self.recovery_epochs),
             NUMBERS: NumberOf(NUMBER),
         }
         if table is NODES:

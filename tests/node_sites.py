@@ -65,6 +65,7 @@ class Site:
         self.service = NodeService(self.store, self.key, NETWORK)
         self.popularity = PopularityCounter(self.store, directory)
         self.lies: dict[tuple[str, str], Handler] = {}  # (method, path) -> what answers instead
+        self.more_routes: Sequence[Route] = ()  # likewise
         self._pool = ThreadPoolExecutor(1)
         self.exchange = ManifestExchange(self.store, self.service, self._pool, is_paid=False)
         self._server: PeerServer | None = None
@@ -100,6 +101,7 @@ class Site:
         quota = StagingQuota(total_bytes_max=self.staging_bytes_max, ttl_s=3600)
         routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes(), *self.more_routes]
         routes += self.exchange.routes()
+        routes += self.more_routes
         routes += [] if self.meter is None else self.meter.routes()
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
         self.address = format_address("127.0.0.1", await self._server.start())

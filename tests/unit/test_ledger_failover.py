@@ -38,6 +38,7 @@ class Member(EmbeddedEngine):
 
     group: list[Member]
     problem = ""
+    time_ms = 0
     loses_answers = False
     hangs: asyncio.Event | None = None
 
@@ -54,7 +55,7 @@ class Member(EmbeddedEngine):
         if not self.group:  # as a validator answers that has not seen the nonces before
             return [Outcome(0, BAD_NONCE, "too early") for _ in raws]
         for member in self.group:
-            applied = member.replica.apply(member.replica.height + 1, 0, raws)
+            applied = member.replica.apply(member.replica.height + 1, self.time_ms, raws)
             member.replica.commit()
         if self.hangs is not None:
             await self.hangs.wait()
@@ -182,6 +183,24 @@ async def test_a_fork_is_an_alarm_and_only_a_majority_goes_on(cluster: Cluster, 
     of_two = await surveyed(await cluster.client(0, 1))
     with pytest.raises(LedgerFork, match="FORKED"):
         await of_two.submit(ANNA, PAY)
+
+
+async def test_only_a_majority_without_a_seen_block_is_a_rollback(cluster: Cluster) -> None:
+    cluster.isolate(0)
+    cluster.isolate(1)
+    running = await cluster.client(2, 0, 1)
+    for _ in range(3):
+        await running.submit(ANNA, PAY)
+    seen = await running.head()
+    await cluster.running[2].aclose()
+    with pytest.raises(UnavailableError, match="lags"):  # two hosts merely lag
+        await (await cluster.client()).head_since(seen)
+    for place, member in enumerate(cluster.members[:2]):  # each goes on from the old state, as after a restore
+        member.group, member.time_ms = [member], seen.time_ms + 1
+        await (await cluster.client(place)).submit(ANNA, PAY)
+        assert await (await cluster.client()).survey.has_lost(seen) == bool(place)
+    assert (await (await cluster.client()).head_since(seen))[1]
+    assert (await running.head()).height == 1 and running.rollbacks == 1
 
 
 async def test_heads_count_from_any_configured_host_with_the_pinned_genesis(cluster: Cluster) -> None:

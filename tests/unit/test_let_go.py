@@ -13,10 +13,14 @@ from dds.ledger.params import Params
 from dds.ledger.records import Holding, Reservation
 from dds.node.keep.let_go import keep_without_ledger
 from dds.node.keep.service import Receipted
-from dds.primitives.errors import PeerUnreachable, UnavailableError
+from dds.primitives.errors import ConfigError, PeerUnreachable, UnavailableError
+from dds.protocol.letting_go import grace_epochs
+from dds.storage.head_file import HEAD_FILE
 from dds.storage.upkeep import Upkeep
 from tests.let_go_kit import NUMBER, OTHER, RESERVATION, WINDOW_MS, Node, paid_node
 from tests.store_kit import OWNER, UPLOAD, content_of, raw_of
+
+GRACE = grace_epochs(Params()) + 2
 
 
 @pytest.fixture
@@ -114,10 +118,7 @@ async def test_another_ledger_of_the_same_name_takes_nothing_away(node: Node) ->
     node.books.segments.clear()
     node.books.genesis_ms, node.books.epoch = 77, 5000
     node.open()
-    for _ in range(2 * Params().release_epochs):
-        with pytest.raises(UnavailableError, match="another ledger"):
-            await node.pass_epochs(1)
-    assert node.is_held()
+    assert await node.pass_epochs(GRACE) == 0 and node.is_held()
 
 
 async def test_another_ledger_empties_no_trash(node: Node) -> None:
@@ -125,17 +126,14 @@ async def test_another_ledger_empties_no_trash(node: Node) -> None:
     await node.pass_epochs(Params().release_epochs + 1)
     node.clock.now_ms += 10 * WINDOW_MS
     node.books.genesis_ms = 77
-    assert await node.sweep() == 0
-    node.books.genesis_ms = 0
-    assert await node.sweep() == 1
+    assert await node.sweep() == 0 and node.is_held() and node.is_announced()
 
 
-async def test_a_ledger_that_was_set_back_takes_nothing_away_until_it_has_caught_up(node: Node) -> None:
-    """Its host was restored from a copy of before the segment was registered, and the node was started anew."""
-    await node.pass_epochs(1)  # committed, and not registered yet
+async def test_a_ledger_behind_the_epoch_that_an_earlier_release_saw_takes_nothing_away(node: Node) -> None:
     node.books.assign(node.what, NUMBER)
     await node.pass_epochs(40)
     node.job.close()
+    (node.directory / HEAD_FILE).unlink()
     node.books.segments.clear()
     node.books.epoch -= 30
     node.open()
@@ -143,6 +141,42 @@ async def test_a_ledger_that_was_set_back_takes_nothing_away_until_it_has_caught
         with pytest.raises(UnavailableError, match="went back"):
             await node.pass_epochs(1)
     assert node.is_held()
+
+
+@pytest.mark.parametrize(
+    ("case", "kept_epochs"), [("lost", 60), ("ended early", 60), ("registered by another", 60), ("over", 30), ("survived", 0)]
+)
+async def test_protection_lasts_as_long_as_the_lost_payment(node: Node, case: str, kept_epochs: int) -> None:
+    """And at least `recovery_epochs`. What the restored ledger has kept and then ends goes as usual."""
+    books, node.books.epoch_ms, node.books.recovery_epochs = node.books, 24 * Params().epoch_ms, 30
+    books.assign(node.what, NUMBER, ends=20 if case == "over" else 72)
+    await node.pass_epochs(1)
+    entry = books.segments.pop(node.what.segment_id)
+    books.rollbacks += 1
+    if case in ("ended early", "survived"):
+        books.assign(node.what, NUMBER, ends=15 if case == "ended early" else 72)
+    elif case == "registered by another":
+        books.segments[node.what.segment_id] = replace(entry, registered_epoch=books.epoch + 1)
+    await node.pass_epochs(1)
+    books.segments.clear()
+    grace = grace_epochs(Params(epoch_ms=books.epoch_ms))
+    assert await node.pass_epochs(kept_epochs + grace - 1) == 0
+    assert await node.pass_epochs(2) == 1
+
+
+async def test_a_share_whose_entry_was_never_seen_stays_until_the_operator_decides(node: Node) -> None:
+    node.books.recovery_epochs = 1
+    node.books.rollbacks += 1
+    assert await node.pass_epochs(GRACE) == 0
+
+
+async def test_a_damaged_head_file_stops_garbage_collection_and_says_so(node: Node) -> None:
+    node.replace()
+    node.job.close()
+    (node.directory / HEAD_FILE).write_bytes(b"damaged")
+    node.open()
+    with pytest.raises(ConfigError, match="ledger-head cannot be read"):
+        await node.pass_epochs(1)
 
 
 async def test_what_is_in_the_trash_without_a_note_leaves_it(node: Node) -> None:

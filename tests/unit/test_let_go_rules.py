@@ -17,6 +17,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
 from dds.wire.ledger import AddReceipts, AnyBody, Redraw, RegisterSegments, Settle
+from dds.wire.ledger_api import Head
 from tests.ledger_storage import Storage
 from tests.let_go_kit import Said
 from tests.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of
@@ -42,10 +43,14 @@ class Holder:
         self.store.stage(UPLOAD, OWNER, content_of(1))
         self.store.commit(UPLOAD, OWNER, WHAT, raw_of(WHAT), INDEX)
         node_id = NodeID(self.ledger.nodes[self.number].public)
+        self.rollbacks = 0
         self.job = LetGo(node_id, self.store, self, directory, Said(), Registry())
 
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
         return [self.ledger.state.find(table, identifier) for table, identifier in wanted]
+
+    async def head_since(self, _earlier: Head | None, /) -> tuple[Head, bool]:
+        return Head(1, "test", bytes(32), "embedded", 1, 0, 0, 1, 0, bytes(32)), False
 
     async def submit(self, _key: SigningKey, _body: AnyBody, /) -> object:
         raise AssertionError("letting go sends nothing")

@@ -100,6 +100,8 @@ async def test_a_paid_node_forgets_manifests_of_who_does_not_pay(store: Fragment
     books.away = True
     assert [await keeper.look_through(), await keeper.look_through()] == [0, 0]
     books.away = False
+    rolled_back = ManifestKeeper(store, books, lambda: True)
+    assert [await rolled_back.look_through(), await rolled_back.look_through()] == [0, 0]
     assert [await keeper.look_through(), await keeper.look_through()] == [0, 1]
     assert (store.manifests(OTHER.content), store.manifests(OURS.content)) == ([], [OURS.manifest])
 

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from dds.client.pay.care import Seen
     from dds.client.pay.content_removal import RemovalPlan
     from dds.client.pay.home_list import HomeList
+    from dds.client.pay.recovering import RecoveryResult
     from dds.client.pay.renewal import RenewalOffer, RenewalResult
     from dds.client.read.exporting import ExportResult
     from dds.client.repair.results import ExplainedSegment, RepairResult
@@ -432,6 +433,17 @@ class Client:
         """
         self._catalog.check_writable()
         return await self._own_terms().renew(contents, term, confirm, adopt=adopt)
+
+    async def recover(
+        self, contents: Sequence[CID] = (), term: str = "", *, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+    ) -> RecoveryResult:
+        """Register again what a restored or replaced ledger has lost: these contents, anybody's, or all of this home.
+
+        Raises:
+            InputError, RemoteError: as `renew`. UnavailableError: the ledger's nodes have reported no rollback.
+        """
+        self._catalog.check_writable()
+        return await self._own_terms().recover(contents, term, confirm)
 
     async def remove(
         self, contents: Sequence[CID], *, confirm: Callable[[RemovalPlan], bool] = lambda plan: True

@@ -1,4 +1,4 @@
-"""Renewing and removing a home's content. The methods of the same names in client.py document the behaviour."""
+"""Renewing, recovering and removing a home's content. The methods of the same names in client.py document the behaviour."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from dds.client.pay.adopting import Adoption, find_adopted
 from dds.client.pay.content_removal import Removal, RemovalPlan
 from dds.client.pay.content_term import tell_end, tell_unpaid
 from dds.client.pay.home_terms import all_contents, look_at_terms
+from dds.client.pay.recovering import Recovering, RecoveryResult
 from dds.client.pay.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.write.held import give_up, held_here, hint_of, removal_of_held
 from dds.primitives.cid import CID, cid_text
@@ -46,6 +47,17 @@ class OwnTerms:
         result = await one.run()
         await adoption.end(result)
         return result
+
+    async def recover(self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
+        if self._ledger is None:
+            raise InputError("this network has no ledger: there is nothing to register")
+        notes = await asyncio.to_thread(all_contents, self._catalog)
+        if not contents:
+            found = await look_at_terms(self.network, self._catalog, self._ledger, notes)
+            contents = [cid for cid, each in found.terms.items() if each.is_unregistered]
+        known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
+        own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
+        return await Recovering(self.network, self._catalog, self._ledger, term, confirm).run(own, foreign)
 
     async def remove(self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
 

@@ -60,6 +60,7 @@ from dds.node.roles import (
     make_peer_cache,
     make_provider_index,
     make_purse,
+    make_recovery,
     make_rendezvous,
     make_repair,
 )
@@ -75,6 +76,7 @@ from dds.runtime.signals import stop_requests
 from dds.runtime.supervisor import supervise
 from dds.storage.clock import wall_clock_ms
 from dds.storage.fragment_store import FragmentStore
+from dds.storage.head_file import HeadFile
 from dds.storage.home import (
     Home,
     NodeConfig,
@@ -284,6 +286,7 @@ class Node:
             meter,
             popularity,
             let_go,
+            make_recovery(context, audits, let_go, self.refused),
             repair,
             *make_exit(context, repair, self.refused),
             losses,
@@ -298,7 +301,7 @@ class Node:
                 damaged=None if losses is None else losses.damaged,
             ),
             self._manifests,
-            ManifestKeeper(self.store, None if audits is None else audits.ledger),
+            ManifestKeeper(self.store, None if audits is None else audits.ledger, HeadFile(self.files.root).is_alarmed),
             AllHeld(self.store, self.announcer),
         ]
         return [part for part in parts if part is not None]

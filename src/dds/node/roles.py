@@ -290,6 +290,15 @@ def make_manifest_sync(
     return ManifestSync(SyncParts(node.store, service, exchange, node.client, node.questions.learn, holders, published))
 
 
+def make_recovery(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | None, refused: RefusedList) -> Part | None:
+    """Of a node that is paid for what it keeps."""
+    if audits is None or let_go is None:
+        return None
+    from dds.node.keep.recovery import Recovery
+
+    return Recovery(node.key, node.store, audits.ledger, let_go, node.metrics, refused.segments)
+
+
 def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None:
     """Of a node that is paid for reads: without a ledger, or at a price of nothing, it serves for nothing."""
     config = node.config

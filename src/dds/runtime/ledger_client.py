@@ -40,11 +40,12 @@ from dds.ledger.records import (
 from dds.ledger.rules.rates import told_in_epochs
 from dds.ledger.rules.upgrade import NEWEST, require_known
 from dds.ledger.tree import verify_proof
-from dds.primitives.errors import FormatError, LedgerRefused, NotFoundError, PeerRefused, RemoteError
+from dds.primitives.errors import FormatError, LedgerRefused, NotFoundError, PeerRefused, RemoteError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
+from dds.protocol.rollback import Lineage, compare
 from dds.runtime.dates import date_text
 from dds.runtime.ledger_failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink
 from dds.runtime.ledger_heads import LedgerFork, TrustedHeads, broken
@@ -146,6 +147,7 @@ class LedgerClient:
         self._names: tuple[str, ...] = (network,)  # what is signed for
         self._named_epoch: int | None = None  # as of which epoch
         self.numbers = NodeNumbers()
+        self.rollbacks = 0  # noticed so far: what was read before one may be wrong
         self.prefetches: list[Prefetch] = []
         self._senders: dict[bytes, AccountSender] = {}
         self.journal_dir: Path | None = None  # where what is sent is remembered
@@ -369,6 +371,39 @@ class LedgerClient:
         """The last durable block, as its host signed it."""
         return await self._ask(self._head_of, READ_HEDGE_S)
 
+    async def head_since(self, earlier: Head | None) -> tuple[Head, bool]:
+        """The newest head that this client has seen, and whether the ledger has lost `earlier`.
+
+        Raises:
+            UnavailableError: the hosts lag behind it, or disagree without a majority.
+        """
+        newest = self._heads.newest or await self.head()
+        if earlier is None or await self._continues(earlier, newest):
+            return newest, False
+        if not await self.survey.has_lost(earlier):
+            raise UnavailableError(f"the ledger's host lags or has forked: it lacks block {earlier.height:,}, which was seen")
+        self._start_over(earlier)
+        return await self.head(), True
+
+    async def _continues(self, earlier: Head, newest: Head) -> bool:
+        """Also true where the block is pruned, so that nobody can tell."""
+        lineage = compare(earlier, newest)
+        if lineage != Lineage.AHEAD:
+            return lineage == Lineage.SAME
+        try:
+            return self.past_head(await self.head_at(earlier.height)).root == earlier.root
+        except NotFoundError:
+            return (await self.kept()).first_height > earlier.height
+
+    def _start_over(self, lost: Head) -> None:
+        """Forget what was learned from blocks that the ledger has lost."""
+        _told.warning("the ledger was restored or replaced: it no longer has block %s", f"{lost.height:,}")
+        self.rollbacks += 1
+        self._heads.start_over()
+        self._looked_height, self._named_epoch, self.numbers = 0, None, NodeNumbers()
+        for sender in self._senders.values():
+            sender.forget_nonce()
+
     async def events(
         self,
         *,
@@ -471,12 +506,25 @@ class LedgerClient:
     # ---- asking
 
     async def _ask(self, request: Callable[[HostLink], Awaitable[T]], hedge_s: float) -> T:
+        rollbacks = self.rollbacks
         self.survey.start_if_due()
         await self.survey.settle_dispute()
         try:
             return await self._failover.ask(request, self._heads.trusted, hedge_s)
         except LedgerFork:
             await self.survey.settle_dispute()
+            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+        except RemoteError:
+            newest = self._heads.newest
+            if (
+                self._heads.went_back
+                and newest is not None
+                and await self.survey.has_lost(newest)
+                and rollbacks == self.rollbacks
+            ):
+                self._start_over(newest)
+            if rollbacks == self.rollbacks:
+                raise
             return await self._failover.ask(request, self._heads.trusted, hedge_s)
         finally:
             self.survey.answered.set()

@@ -2,7 +2,7 @@
 
 A head is accepted if a configured host signed it, it has the pinned genesis, and it is no older than what the client has
 used. Two hosts that sign different roots for one height have forked: a majority of the configured hosts outvotes the others,
-and without a majority nothing is accepted.
+and without a majority nothing is accepted. After a rollback, which ledger_survey.py confirms, the client starts over.
 
 Source: docs/spec/ledger.md, "Several hosts".
 """
@@ -19,10 +19,15 @@ from dds.primitives.ids import NodeID, id_text
 from dds.wire.ledger_api import Head, StaleHost, open_head
 
 FORK_HINT: Final = "a ledger host is damaged or dishonest: see 'dds ledger status', and tell the hosts' operators"
+OTHER_HINT: Final = "if the ledger was replaced on purpose, set ledger_genesis in the configuration and start again"
 
 
 class LedgerFork(IntegrityError):
     code = "ledger-fork"
+
+
+class OtherLedger(PeerProtocolError):
+    """A host has signed a head with another genesis."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +56,13 @@ class TrustedHeads:
         self.dispute: Dispute | None = None  # not settled yet
         self.outvoted: dict[NodeID, Dispute] = {}
         self._reached = dict.fromkeys(hosts, 0)  # by heads and by outcomes of transactions
+        self.went_back = False  # a host's head was refused as older than what was seen: it lags, or was restored
         self._verified: tuple[bytes, Head, bytes] | None = None  # most answers repeat the last head
+
+    def start_over(self) -> None:
+        """Forget all heads: the ledger has lost some of them."""
+        self.latest, self.dispute, self.outvoted, self.went_back = {}, None, {}, False
+        self._reached = dict.fromkeys(self.hosts, 0)
 
     @property
     def trusted(self) -> list[NodeID]:
@@ -88,7 +99,8 @@ class TrustedHeads:
         if signer not in (self.trusted if any_signer else (host,)):
             raise broken(host, "a head that another key signed")
         if self.genesis not in (None, head.genesis_hash):
-            raise broken(host, "another ledger's head: its genesis differs")
+            message = "the ledger's host sent another ledger's head: its genesis differs"
+            raise OtherLedger(message, peer=id_text(host), hint=OTHER_HINT)
         return head
 
     def accept(self, host: NodeID, raw: bytes, floor: int) -> Head:
@@ -102,10 +114,13 @@ class TrustedHeads:
         self.genesis = head.genesis_hash
         if host in self.outvoted:  # since the request was sent
             raise self.outvoted[host].error()
+        floor = min(floor, self.floor)  # lower if the client has started over since
+        is_other = own is not None and own.height == head.height and own.root != head.root
+        self.went_back |= head.height < floor or is_other
         if head.height < floor and len(self.hosts) > 1:
             message = f"the ledger's host lags: it is at block {head.height:,}, and block {floor:,} was seen"
             raise PeerRefused(message, peer=id_text(host), status=503, remote_code=StaleHost.code)
-        if head.height < floor or (own is not None and own.height == head.height and own.root != head.root):
+        if head.height < floor or is_other:
             raise broken(host, f"a ledger that went back: height {head.height} after {floor}")
         for other, theirs in self.latest.items():
             if theirs.height == head.height and theirs.root != head.root:
@@ -114,6 +129,7 @@ class TrustedHeads:
         if own is None or head.height > own.height:
             self.latest[host] = head
         self.note_height(host, head.height)
+        self.went_back = False
         return head
 
     def settle(self, dispute: Dispute) -> None:

@@ -106,6 +106,9 @@ class AccountSender:
         if self.is_idle and self._unknown is None:
             self._nonce = max(self._nonce or 0, proven)
 
+    def forget_nonce(self) -> None:
+        self._nonce = None
+
     async def send(self, bodies: Sequence[AnyBody]) -> list[Sent]:
         """Returns when all of them are final. Who is cancelled does not learn what becomes of those under way; those that
         still waited are not sent.
@@ -165,7 +168,7 @@ class AccountSender:
             if self._journal is not None:
                 self._journal.note(raws)
             self._unknown = _Unknown([item.body for item in batch], raws, nonce)
-            outcomes = await self._final(raws, nonce)
+            outcomes = await self._final(raws, nonce, is_reached=True)
             self._unknown = None
         except Exception as error:  # whoever waits for it decides
             for item in batch:
@@ -183,7 +186,7 @@ class AccountSender:
         if left is None:
             return
         try:
-            outcomes = await self._final(left.raws, left.first_nonce, again=True)
+            outcomes = await self._final(left.raws, left.first_nonce, again=True, is_reached=True)
         except UnavailableError:  # it takes too long: it must not hold up this program for ever
             self._unknown = None
             raise
@@ -248,8 +251,13 @@ class AccountSender:
             return None  # the ledger was set back to before it: what it did is undone, and nothing leads up to it any more
         return None if outcome.code else (raw, outcome)
 
-    async def _final(self, raws: Sequence[bytes], first_nonce: int, *, again: bool = False) -> list[TxOutcome]:
+    async def _final(
+        self, raws: Sequence[bytes], first_nonce: int, *, again: bool = False, is_reached: bool = False
+    ) -> list[TxOutcome]:
         """Send them, and stay with those whose nonce did not fit until each is done, refused by its rule, or lost for good.
+
+        `is_reached`: this program saw the account reach `first_nonce`. A lower nonce then means that the ledger was restored,
+        and that nothing leads up to these transactions any more.
 
         Raises:
             UnavailableError: that took too long.
@@ -263,6 +271,9 @@ class AccountSender:
                     self._journal.settle()
                 return outcomes
             next_nonce = await self._ask_nonce(self._key.public)  # first: the host is then asked for what may have passed them
+            if is_reached and next_nonce < first_nonce:
+                left.clear()
+                continue
             nonces = sorted(left.union(range(max(first_nonce, next_nonce), max(left))))
             asked = [raws[nonce - first_nonce] if nonce in left else self._blank(nonce) for nonce in nonces]
             answers = await self._submit(asked, again=True)

@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 from dds.primitives.errors import PeerProtocolError, RemoteError
 from dds.primitives.ids import NodeID, id_text
+from dds.protocol.rollback import Lineage, compare
 from dds.runtime.ledger_failover import READ_TIMEOUT_S, Failover, HostLink, is_missing, is_stale
 from dds.runtime.ledger_heads import FORK_HINT, Dispute, LedgerFork, TrustedHeads
 from dds.runtime.logs import TOLD
@@ -22,6 +23,7 @@ from dds.transport.client import PeerClient
 from dds.wire.ledger_api import Head
 
 SURVEY_EVERY_S: Final = 60.0
+UNREPLICATED: Final = "embedded"  # the engine whose only host cannot lag
 CATCH_UP_S: Final = 1.0  # a host that has not reached another's height this much later lags
 
 HostState = Literal["ok", "behind", "unreachable", "invalid", "forked"]
@@ -128,6 +130,24 @@ class Survey:
 
     async def _root_at(self, host: NodeID, height: int) -> bytes:
         return self._heads.open(host, await HostLink(self._peers, host).signed_head(height)).root
+
+    async def has_lost(self, earlier: Head) -> bool:
+        """Whether a majority of the configured hosts has a history without `earlier`. A host that merely lags has not."""
+        floor = max(earlier.height, self._heads.floor)
+
+        async def vote(host: NodeID) -> bool:
+            try:
+                head = self._heads.open(host, await HostLink(self._peers, host).signed_head())
+                if head.height < floor and head.engine == UNREPLICATED and len(self._heads.hosts) == 1:
+                    return True
+                lineage = compare(earlier, head)
+                if lineage == Lineage.AHEAD:
+                    return await self._root_at(host, earlier.height) != earlier.root
+            except RemoteError:
+                return False
+            return lineage in (Lineage.FORKED, Lineage.REPLACED)
+
+        return 2 * sum(await gather_all([vote(host) for host in self._heads.hosts])) > len(self._heads.hosts)
 
     async def settle_dispute(self) -> None:
         """If hosts have forked, raise the alarm and ask all of them for the disputed height.

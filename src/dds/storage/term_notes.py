@@ -4,6 +4,7 @@
     needs    one row a content: the stripes that it lies in, as its manifest said; void when it was put or moved since
     aheads   one row a content that its ledger renews by itself: what was to become of it when `ends` was as it says
     begun    one row a content that is being renewed: for how long, until which epoch, since when
+    unregistered   one row a content that the ledger did not know when last asked, though it was paid for
 
 Part of the catalog (storage/catalog.py), whose file it is in; releases before these tables leave them alone. A memory, never an
 authority: another home or an endowment may have paid for more since. `ends_soon` reads it for whoever only wants to warn: it
@@ -17,6 +18,7 @@ import struct
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
@@ -36,6 +38,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS ends(cid BLOB PRIMARY KEY, since_ms INT, ends_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS needs(cid BLOB PRIMARY KEY, put_ms INT, moved_ms INT, segments BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS aheads(cid BLOB PRIMARY KEY, ends_ms INT, kept_ms INT, state INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS unregistered(cid BLOB PRIMARY KEY) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS begun(cid BLOB PRIMARY KEY, epochs INT, end_epoch INT, began_ms INT) WITHOUT ROWID",
 )
 _MOVED: Final = "coalesce((SELECT moved_ms FROM moves WHERE moves.cid = contents.cid), 0)"
@@ -146,6 +149,21 @@ class TermNotes:
         rows = self._run("looking up what becomes of contents", lambda: self._db.execute(query).fetchall())
         return {CID(cid): Kept(kept_ms, Ahead(state)) for cid, kept_ms, state in rows}
 
+    def unregistered(self) -> set[CID]:
+        rows = self._run("looking up terms", lambda: self._db.execute("SELECT cid FROM unregistered").fetchall())
+        return {CID(cid) for (cid,) in rows}
+
+    def note_unregistered(self, asked: Iterable[CID], unknown: set[CID]) -> None:
+        """The ledger was asked about these contents, and has lost `unknown`."""
+        before = self.unregistered()
+        changes = {
+            "INSERT OR IGNORE INTO unregistered VALUES (?)": unknown - before,
+            "DELETE FROM unregistered WHERE cid = ?": before.intersection(asked) - unknown,
+        }
+        for statement, cids in changes.items():
+            if cids:
+                self._run("noting terms", partial(self._db.executemany, statement, [(cid,) for cid in cids]))
+
     def begin(self, ends: Mapping[CID, int], epochs: int, now_ms: int) -> None:
         """They are about to be paid for until these epochs, `epochs` longer. Who is cut off in it finds that here."""
         rows = [(cid, epochs, end_epoch, now_ms) for cid, end_epoch in ends.items()]
@@ -184,7 +202,7 @@ class TermNotes:
 
     def forget(self, cid: CID) -> None:
         """Inside a transaction of the catalog's."""
-        for table in ("ends", "needs", "aheads", "begun"):
+        for table in ("ends", "needs", "aheads", "begun", "unregistered"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names
 
 

@@ -7,6 +7,8 @@ this node had seen by then. *Ours*: shares of which there is evidence that they 
 ledger's, by a commit for one of its reservations or because it was seen to assign them here; no other is its to take away. A
 lost file costs time and space, never data: all is then seen for the first time.
 
+*Paid*: until when each of ours was paid for when the ledger last showed it, for protecting it after a rollback.
+
 Beside them, *whose word that is*: the ledger that all this was read on, and the latest epoch that it has said. Epochs of
 another ledger, or of one that was set back, are not to be counted on from these. And *how many epochs were seen*: one is
 counted when the ledger first says that it has come. So neither a time in which the node was off counts, nor one in which the
@@ -16,17 +18,19 @@ ledger did not answer or stood still: nobody could act on what it says then.
 from __future__ import annotations
 
 import threading
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from dds.primitives.ids import SegmentID, SegmentRoot
 from dds.protocol.letting_go import Noted
+from dds.protocol.rollback import Paid
 from dds.storage.fileops import disk_errors
 from dds.storage.reader import HoldKey
 from dds.storage.sqlite_file import Durability, open_file
 
 VERSION: Final = 1
+TIME_MS_MAX: Final = (1 << 63) - 1  # the most that SQLite stores
 COMMITS_MAX: Final = 1 << 20  # rows; beyond them the oldest go: their reservations have long expired
 
 _SCHEMA: Final = """
@@ -37,6 +41,8 @@ CREATE TABLE IF NOT EXISTS unassigned(segment BLOB, root BLOB, place INT, since 
   WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS ended(segment BLOB, root BLOB, place INT, seen INT, PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS ours(segment BLOB, root BLOB, place INT, PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS paid(segment BLOB, root BLOB, place INT, history INT, until_ms INT,
+  PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS ledger(one INTEGER PRIMARY KEY CHECK (one = 1), identity BLOB, epoch INT);
 CREATE TABLE IF NOT EXISTS seen(one INTEGER PRIMARY KEY CHECK (one = 1), epochs INT);
 CREATE TABLE IF NOT EXISTS cursor(one INTEGER PRIMARY KEY CHECK (one = 1), segment BLOB);
@@ -63,7 +69,7 @@ class UnassignedLog:
         with self._lock:
             self._db.close()
 
-    def committed(self, hold: HoldKey, reservation: bytes) -> None:
+    def committed(self, hold: HoldKey, reservation: bytes, history: int = 0) -> None:
         """A share became durable for a reservation: whatever was thought of it before no longer holds. It is evidence only once
         the ledger has said which one it is: the node may be given another one before that."""
         with disk_errors("noting a commit"), self._lock, self._db:
@@ -73,6 +79,10 @@ class UnassignedLog:
             )
             self._assigned(hold)
             self._db.execute("INSERT OR IGNORE INTO ours SELECT ?, ?, ? FROM ledger", hold)
+            unknown = (
+                "INSERT INTO paid VALUES (?1, ?2, ?3, ?4, NULL) ON CONFLICT DO UPDATE SET until_ms = NULL WHERE history = ?4"
+            )
+            self._db.execute(unknown, (*hold, history))
             self._db.execute("DELETE FROM commits WHERE at <= (SELECT max(at) FROM commits) - ?", (COMMITS_MAX,))
 
     def reservations(self, segments: Sequence[SegmentID]) -> dict[HoldKey, set[bytes]]:
@@ -132,6 +142,33 @@ class UnassignedLog:
         row = self._db.execute("SELECT epochs FROM seen").fetchone()
         return 0 if row is None else int(row[0])
 
+    def epochs_seen(self) -> int:
+        with disk_errors("counting epochs"), self._lock:
+            return self._epochs_seen()
+
+    def paid(self, holds: Iterable[HoldKey]) -> dict[HoldKey, Paid]:
+        """Of those that are ours."""
+        query = (
+            "SELECT coalesce(history, 0), until_ms FROM ours LEFT JOIN paid USING(segment, root, place) "
+            "WHERE segment = ? AND root = ? AND place = ?"
+        )
+        with disk_errors("looking up payments"), self._lock:
+            return {hold: Paid(*row) for hold in holds for row in self._db.execute(query, hold)}
+
+    def note_paid(self, paid: Mapping[HoldKey, Paid]) -> None:
+        rows = [(*hold, each.history, each.until_ms and min(each.until_ms, TIME_MS_MAX)) for hold, each in paid.items()]
+        with disk_errors("noting payments"), self._lock, self._db:
+            self._db.execute("BEGIN IMMEDIATE")
+            self._db.executemany("INSERT OR REPLACE INTO paid VALUES (?, ?, ?, ?, ?)", rows)
+
+    def start_over(self, identity: bytes, epoch: int) -> None:
+        """The ledger was restored or replaced: epochs are counted on from this one, and every grace begins again."""
+        with disk_errors("noting the ledger"), self._lock, self._db:
+            self._db.execute("BEGIN IMMEDIATE")
+            self._db.execute("INSERT OR REPLACE INTO ledger VALUES (1, ?, ?)", (identity, epoch))
+            self._db.execute("DELETE FROM unassigned")
+            self._db.execute("DELETE FROM ended")
+
     def is_unassigned(self, hold: HoldKey) -> bool:
         """Whether that is what was seen last, and no commit came since."""
         query = "SELECT 1 FROM unassigned WHERE segment = ? AND root = ? AND place = ?"
@@ -154,6 +191,7 @@ class UnassignedLog:
         with disk_errors("noting assignments"), self._lock:
             self._assigned(hold)
             self._db.execute("DELETE FROM commits WHERE segment = ? AND root = ? AND place = ?", hold)
+            self._db.execute("DELETE FROM paid WHERE segment = ? AND root = ? AND place = ?", hold)
             self._db.execute("DELETE FROM ours WHERE segment = ? AND root = ? AND place = ?", hold)
 
     def cursor(self) -> bytes:

@@ -21,12 +21,14 @@ from dds.primitives.errors import DDSError
 from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
+    from dds.storage.catalog import Catalog
     from dds.storage.home import ClientConfig, Home
 
 PYTHON_MIN: Final = (3, 11)
 RELEASED_UNIX_S: Final = 1_735_689_600  # 2025-01-01: a clock before it is wrong
 CLOCK_FAR_UNIX_S: Final = 4_102_444_800  # 2100-01-01
 DISK_FREE_BYTES_MIN: Final = GIB
+LEDGER_TIMEOUT_S: Final = 15.0
 LAN_TIMEOUT_S: Final = 5.0
 LAN_GRACE_S: Final = 1.0  # for others, once a first node has answered
 LAN_SHOWN_MAX: Final = 8
@@ -135,7 +137,7 @@ def check_disk(home: Home) -> Check:
 
 
 def check_contents(home: Home) -> Iterator[Check]:
-    """What this home has noted of what it has stored: asks nobody."""
+    """What this home has noted of what it has stored. Asks only the ledger, whether it still knows that."""
     from dds.client.pay.care import troubles
     from dds.storage.catalog import Catalog
     from dds.storage.clock import wall_clock_ms
@@ -144,6 +146,7 @@ def check_contents(home: Home) -> Iterator[Check]:
         return
     try:
         with Catalog(home.catalog_file) as catalog:
+            run_async(note_lost_contents(home, catalog))
             found = troubles(catalog, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
@@ -152,9 +155,27 @@ def check_contents(home: Home) -> Iterator[Check]:
     if not urgent:
         yield Check("contents", "ok", "nothing that this home has stored needs you, as it was looked at last")
         return
-    first, more = urgent[0], len({each.content for each in urgent}) - 1
+    first = next((each for each in urgent if each.code == "unregistered"), urgent[0])
+    more = len({each.content for each in urgent}) - 1
     others = f"; {more:,} more: dds list" if more else ""
-    yield Check("contents", "warn", f"{printable(first.name)}: {first.says}{others}", first.todo)
+    grade: Grade = "fail" if first.code == "unregistered" else "warn"
+    yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
+
+
+async def note_lost_contents(home: Home, catalog: Catalog) -> None:
+    """Note which contents the ledger has lost. If it does not answer, another check says so."""
+    import asyncio
+    from contextlib import suppress
+
+    from dds.client.pay.home_terms import note_unregistered, read_books
+    from dds.runtime.ledger_client import open_ledger
+
+    config, needs = home.client_config(), catalog.terms.needs()
+    if config.ledger and needs:
+        publisher, segments = home.identity().public, [segment for each in needs.values() for segment in each]
+        with suppress(DDSError, TimeoutError):
+            async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
+                await note_unregistered(ledger, catalog, publisher, needs, await read_books(ledger, publisher, segments))
 
 
 def check_node(session: Session, home: Home) -> Iterator[Check]:

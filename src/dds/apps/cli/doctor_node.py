@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dds.apps.cli.checks import OUTSIDE, PEERS, SERVES, Check, Grade
 from dds.apps.cli.ledger_hosts import check_ledger_hosts
+from dds.apps.cli.node_rollback import check_rollback
 from dds.apps.cli.node_standing import NodeStanding, read_standing
 from dds.apps.cli.requirements import Requirements, requirements_of
 from dds.apps.cli.session import Session, fields, run_async
@@ -85,6 +86,8 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
     yield from check_disk_of(files, config, health)
     yield from check_ports(config, runs=runs)
     yield from ledger
+    if alarm := check_rollback(files.root, health or {}):
+        yield alarm
     yield from check_peers(health or {})
     if runs or must_run:
         yield from check_outside(patient, least, runs=runs)

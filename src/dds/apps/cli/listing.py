@@ -102,6 +102,8 @@ def _until(row: ContentRow) -> str:
     from dds.runtime.dates import date_text
 
     date = "" if row.paid_until_ms is None else date_text(row.paid_until_ms)
+    if row.term == "unregistered":
+        return "NOT ON LEDGER"
     if row.term == "ended":
         return f"ENDED {date}" if date else "not paid for"
     if row.in_grace and not row.renews:
@@ -122,6 +124,7 @@ def _renews(row: ContentRow) -> str:
 def totals(found: HomeList) -> str:
     """One line for people."""
     from dds.apps.cli.ledger_text import about_tokens
+    from dds.client.pay.after_end import RECOVER
     from dds.runtime.dates import date_text
 
     parts = [f"{contents_text(len(found.contents))}, {human_bytes(found.size_bytes)}"]
@@ -137,6 +140,8 @@ def totals(found: HomeList) -> str:
     short = sum(row.renews is False and not row.in_grace for row in found.contents)
     if short:
         parts.append(f"{short:,} will not renew {'itself' if short == 1 else 'themselves'}: dds renew pays longer")
+    if unregistered := sum(row.term == "unregistered" for row in found.contents):
+        parts.append(f"{unregistered:,} paid for, but no longer known to the ledger: {RECOVER}")
     ended = [row for row in found.contents if row.term == "ended"]
     return "; ".join([*parts, *([_ended(ended)] if ended else [])])
 

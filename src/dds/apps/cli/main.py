@@ -40,6 +40,7 @@ COMMANDS: Final = {
     "list": "listing",
     "renew": "renew",
     "repair": "repair",
+    "recover": "recover",
     "audit": "audit",
     "rm": "rm",
     "ls": "ls",

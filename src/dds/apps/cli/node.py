@@ -12,6 +12,7 @@ from dds.apps.cli import (
     node_leave,
     node_lost,
     node_refuse,
+    node_rollback,
     node_run,
     node_set,
     node_status,
@@ -29,6 +30,7 @@ def app() -> typer.Typer:
     command(made, "leave")(node_leave.leave)
     command(made, "lost")(node_lost.lost)
     command(made, "refuse")(node_refuse.refuse)
+    command(made, "rollback")(node_rollback.rollback)
     command(made, "status")(node_status.status)
     command(made, "earnings")(node_earnings.earnings)
     command(made, "set")(node_set.set_node)

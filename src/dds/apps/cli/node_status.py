@@ -9,6 +9,7 @@ import typer
 from dds.apps.cli import exits
 from dds.apps.cli.checks import Check
 from dds.apps.cli.node_home import load
+from dds.apps.cli.node_rollback import check_rollback
 from dds.apps.cli.node_standing import NodeStanding, read_standing, tell_missing
 from dds.apps.cli.session import Session, command_hint, printable, run_async
 from dds.primitives.cid import CID, cid_text
@@ -48,6 +49,9 @@ def status(session: Session) -> None:
     lines = [f"{name:<10} {_text(value)}" for name, value in data.items() if value not in (None, "")]
     lines += [f"{'kept':<10} {why}" for why in _kept(data.get("health", {}))]
     lines += _to_know(data.get("health", {}), session)
+    if alarm := check_rollback(node.root, data.get("health", {})):
+        data["rollback"] = alarm.detail
+        lines.append(f"{'ROLLBACK':<10} {alarm.found}; {alarm.todo}")
     lines += [f"{'job':<10} {_job_text(job)}" for job in jobs]
     paid = _standing(config, key.public) if config.ledger else None
     if paid is not None:

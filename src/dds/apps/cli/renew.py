@@ -58,14 +58,14 @@ def renew(
     if keep is not None:
         _keep(session, chosen, term, keep=keep)
         return
-    confirm = _prompt(session, accept=yes)
+    confirm = quote_prompt(session, "Renew?", accept=yes)
 
     async def work(client: Client) -> RenewalResult:
         return await client.renew(chosen, term, confirm=confirm, adopt=True)
 
     result = with_client(session, work)
     failed = [row for row in result.contents if row.problem is not None]
-    session.result(fields(result), "\n".join(_line(row) for row in result.contents))
+    session.result(fields(result), "\n".join(result_line(row) for row in result.contents))
     session.say(summary(result))
     if any(row.repeated for row in result.contents):
         session.say("this ends what a renewal began that was cut off: it is paid once; the same command again pays for longer")
@@ -98,7 +98,7 @@ def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> 
         session.say(f"the home's daemon does it, and does not run: {command_hint('daemon start', session)}")
 
 
-def _prompt(session: Session, *, accept: bool) -> Callable[[RenewalOffer], bool]:
+def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[RenewalOffer], bool]:
     """Shows the quote on standard error; accepted as a put's is: by --yes, the home's own setting, or at the terminal."""
     import sys
 
@@ -109,7 +109,7 @@ def _prompt(session: Session, *, accept: bool) -> Callable[[RenewalOffer], bool]
             session.say(line)
         if accept:
             return True
-        return not session.json and sys.stdin.isatty() and ask_yes("Renew?")
+        return not session.json and sys.stdin.isatty() and ask_yes(question)
 
     return confirm
 
@@ -129,12 +129,12 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
     ]
 
 
-def _line(row: Renewed) -> str:
+def result_line(row: Renewed, done: str = "renewed") -> str:
     from dds.runtime.dates import date_text
 
     name = printable(row.name)
     if row.problem is not None:
-        return f"{name}: NOT renewed: {row.problem}" + (f" ({row.hint})" if row.hint else "")
+        return f"{name}: NOT {done}: {row.problem}" + (f" ({row.hint})" if row.hint else "")
     assert row.after_ms is not None
     before = "" if row.before_ms is None else f" ({'others' if row.beside else 'before'}: {date_text(row.before_ms)})"
     if row.adopted or row.beside:

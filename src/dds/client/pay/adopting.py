@@ -155,7 +155,7 @@ class Adoption:
             NotEnoughNodes: too few take a manifest.
         """
         for each in self.contents:
-            await _take_over(self.network, self.catalog, each, self.contracts[each.note.cid])
+            await take_over(self.network, self.catalog, each, self.contracts[each.note.cid])
 
     async def end(self, result: RenewalResult) -> None:
         """What could not be paid for is none of this home's, where nothing at all was paid."""
@@ -165,7 +165,7 @@ class Adoption:
                 await asyncio.to_thread(self.catalog.forget_content, each.note.cid)
 
 
-async def _take_over(network: Network, catalog: Catalog, adopted: Adopted, contract: OpenContract) -> None:
+async def take_over(network: Network, catalog: Catalog, adopted: Adopted, contract: OpenContract) -> None:
     note = adopted.note
     if adopted.manifest.publisher != network.key.public:
         note = replace(note, holders=tuple(await _publish(network, adopted, contract.m)))

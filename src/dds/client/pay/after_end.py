@@ -16,6 +16,8 @@ from dds.runtime.dates import date_text
 
 FETCH: Final = "'dds get' it now if you have no other copy"
 RESCUE: Final = f"nodes keep it for a week at most: {FETCH}, then 'dds put' pays for it again"
+UNREGISTERED: Final = "the ledger does not know it any more, though it was paid for: nobody pays its holders or repairs it"
+RECOVER: Final = "if the ledger was restored or replaced, 'dds recover' registers it again without an upload"
 SEE_FIRST: Final = f"'dds get' tells whether it is still there; {PUT_AGAIN}"
 
 

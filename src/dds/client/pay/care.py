@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from dds.client.check.manifests import without_manifest
 from dds.client.find.network import Network
-from dds.client.pay.after_end import RESCUE
+from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
 from dds.client.pay.home_list import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
 from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms, noted_terms
 from dds.primitives.cid import CID
@@ -81,7 +81,7 @@ class Trouble:
 
     content: CID
     name: str
-    code: str  # "silent", "at-risk", "lost", "no-manifest", "ends", "ended", "grace", "unsure", "not-renewed"
+    code: str  # "silent", "at-risk", "lost", "no-manifest", "ends", "ended", "grace", "unsure", "not-renewed", "unregistered"
     says: str
     todo: str = ""
 
@@ -100,6 +100,8 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
     def trouble(code: str, says: str, todo: str = "") -> Trouble:
         return Trouble(row.content, row.name, code, says, todo)
 
+    if row.term == "unregistered":
+        return [trouble("unregistered", UNREGISTERED, RECOVER)]
     if row.term == "ended":
         date = "" if row.paid_until_ms is None else f" on {date_text(row.paid_until_ms)}"
         return [trouble("ended", f"its term ended{date}", PUT_AGAIN if row.health == "lost" else RESCUE)]

@@ -13,8 +13,8 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.resolver import Resolver
-from dds.client.pay.after_end import RESCUE
-from dds.client.pay.home_terms import kept_until_ms, read_books
+from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
+from dds.client.pay.home_terms import kept_until_ms, note_unregistered, read_books
 from dds.client.results import ContentStat
 from dds.ledger.records import UPGRADE, Upgrade
 from dds.ledger.scans import SEALED
@@ -45,6 +45,8 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
         try:
             books = await read_books(ledger, stat.publisher, needs)
             sealed = await _sealed(ledger, books, needs)
+            if await note_unregistered(ledger, catalog, stat.publisher, {stat.content: needs}, books):
+                return replace(stat, term="unregistered")
         except DDSError as error:
             stat = replace(stat, findings=[*stat.findings, f"until when it is paid for is not known: {error.message}"])
         else:
@@ -84,6 +86,8 @@ def term_text(stat: ContentStat, now_ms: int) -> str | None:
     """`paid until DATE`, for people; None where there is no term."""
     if stat.term is None:
         return None
+    if stat.term == "unregistered":
+        return f"{UNREGISTERED}; {RECOVER}"
     date = None if stat.paid_until_ms is None else date_text(stat.paid_until_ms)
     if stat.term == "paid" and stat.kept_until_ms is not None:
         return (

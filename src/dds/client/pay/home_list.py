@@ -32,10 +32,11 @@ from dds.storage.catalog import Catalog, ContentNote
 from dds.storage.term_notes import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
+RECOVER_COMMAND: Final = "dds recover"
 RISK_PART: Final = 3  # at risk: no more than m // 3 further nodes may be lost
 
 Health = Literal["healthy", "at-risk", "lost", "no-manifest", "partial", "unknown"]
-TermState = Literal["paid", "ended", "unknown", "none"]  # none: nobody pays on this network
+TermState = Literal["paid", "ended", "unregistered", "unknown", "none"]  # none: nobody pays on this network
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +92,8 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
     names = Counter(row.name for row in rows)  # a command takes no name that several have
     rows = [
-        replace(row, todo=f"dds renew {cid_text(row.content)}") if row.todo and names[row.name] > 1 else row for row in rows
+        replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
+        for row in rows
     ]
     rows.sort(key=lambda row: (row.paid_until_ms is None, row.paid_until_ms or 0, -row.put_ms, row.name))
     month = sum(rents.values()) if found.books is not None else None
@@ -144,7 +146,7 @@ def _row(
         kept_until=iso_text(term.kept_ms) if is_kept and term.kept_ms is not None else None,
         kept_until_ms=term.kept_ms if is_kept else None,
         in_grace=term.in_grace,
-        todo=renew_command(note.name, note.cid) if term.renews is False else None,
+        todo=RECOVER_COMMAND if term.is_unregistered else renew_command(note.name, note.cid) if term.renews is False else None,
         held_until=None if held_ms is None else iso_text(held_ms),
         held_until_ms=held_ms,
         private=note.cid in found.privates,
@@ -170,6 +172,8 @@ def word_for(name: str, content: CID) -> str:
 
 def _state(term: Term, now_ms: int) -> TermState:
     """A noted date that has passed says nothing of what the ledger may have renewed since."""
+    if term.is_unregistered:
+        return "unregistered"
     if term.has_ended(now_ms):
         return "ended"
     return "unknown" if term.ends_ms is None or (term.is_noted and term.ends_ms <= now_ms) else "paid"

@@ -19,8 +19,9 @@ from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.erasure.geometry import contract_class
 from dds.erasure.savings import rows_of
-from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, PARAMS, SEGMENTS, Table, contract_id
+from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, PARAMS, ROLLBACKS, SEGMENTS, Table, contract_id
 from dds.ledger.rules.rates import is_rated, told_in_epochs
+from dds.ledger.rules.recovery import is_open
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
@@ -216,6 +217,32 @@ def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
     return contract_id(publisher, name)
 
 
+async def note_unregistered(
+    ledger: LedgerClient, catalog: Catalog, publisher: bytes, needs: Mapping[CID, Collection[SegmentID]], books: Books
+) -> set[CID]:
+    """Which of this home's contents lack a segment on the ledger though they were paid for until later, and no cancelled
+    contract explains it. Noted in the catalog. Asks the ledger only if a segment is missing."""
+    missing = [cid for cid, segments in needs.items() if any(books.segments.get(each) is None for each in segments)]
+    unknown = set[CID]()
+    if missing:
+        now_ms, is_recovering = paid_until_ms(books.params, books.epoch), is_open(await ledger.find(ROLLBACKS), books.epoch)
+
+        def payers() -> dict[CID, bytes]:
+            paid = {cid for cid, end in catalog.terms.ends(missing).items() if end.ends_ms > now_ms}
+            if is_recovering:  # what was to renew itself has probably done so
+                paid |= {
+                    cid for cid, each in catalog.terms.kept().items() if each.state != Ahead.ENDED and each.kept_ms > now_ms
+                }
+            notes = [note for cid in missing if cid in paid and (note := catalog.content(cid))]
+            return {note.cid: contract_of(catalog, publisher, note) for note in notes}
+
+        paying = await asyncio.to_thread(payers)
+        contracts = await find_all(ledger, CONTRACTS, list(paying.values()))
+        unknown = {cid for cid, each in zip(paying, contracts, strict=True) if each is None or each.cancelled_epoch < 0}
+    await asyncio.to_thread(catalog.terms.note_unregistered, needs, unknown)
+    return unknown
+
+
 # -- both together ----------------------------------------------------------------------------------------------------------
 
 
@@ -229,6 +256,7 @@ class Term:
     is_noted: bool = False  # as the catalog remembers it: the ledger was not asked, or not about all of it
     kept_ms: int | None = None  # about until when it goes on without anybody's doing; None: its ledger renews nothing by itself
     in_grace: bool = False  # its repair reserve pays until `ends_ms`
+    is_unregistered: bool = False  # it was paid for until `ends_ms`, but the ledger has lost part of it
 
     def has_ended(self, at_ms: int) -> bool:
         """What the ledger renews by itself has ended when the ledger says so, and not when a noted date has passed."""
@@ -274,6 +302,7 @@ async def look_at_terms(
     if ledger is not None:
         segments = [segment for each in needs.values() for segment in each]
         books = await read_books(ledger, network.key.public, segments, network.now_ms)
+        await note_unregistered(ledger, catalog, network.key.public, needs, books)
     return await asyncio.to_thread(_with_terms, catalog, HomeTerms(notes, needs, books), network.now_ms())
 
 
@@ -285,12 +314,15 @@ def noted_terms(catalog: Catalog) -> HomeTerms:
 def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
     found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
     found.partials, found.unfindable = catalog.care.partials(), catalog.care.unfindable()
-    noted, kept = catalog.terms.ends(), catalog.terms.kept()
+    noted, kept, unregistered = catalog.terms.ends(), catalog.terms.kept(), catalog.terms.unregistered()
     ahead = None if found.books is None else looking_ahead(found.books)
     fresh: dict[CID, int] = {}
     for note in found.notes:
         needs, last = found.needs.get(note.cid), noted.get(note.cid)
         ends_ms = None if last is None else last.ends_ms
+        if note.cid in unregistered:
+            found.terms[note.cid] = Term(ends_ms, is_unregistered=True)
+            continue
         if found.books is None or ahead is None or needs is None:
             found.terms[note.cid] = _noted_term(ends_ms, kept.get(note.cid))
             continue

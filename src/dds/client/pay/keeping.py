@@ -17,9 +17,10 @@ from typing import Final
 from dds.client.find.network import Network
 from dds.client.pay.home_list import health_of
 from dds.client.pay.home_terms import HomeTerms, look_at_terms
+from dds.client.pay.recovering import Recovering
 from dds.client.pay.renewal import Renewal
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
@@ -78,6 +79,20 @@ class Keeper:
             except InputError:
                 done += await self._pay_in_turn(cids, term, now_ms)
         return done
+
+    async def recover(self, lost: Sequence[CID]) -> None:
+        """Register again what is to be kept and the ledger has lost. The ledger takes a segment only once."""
+        notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in lost]) if note]
+        if not notes:
+            return
+        try:
+            result = await Recovering(self.network, self.catalog, self.ledger).run(notes)
+        except DDSError as error:
+            await self._note(dict.fromkeys(lost, (error.message, error.hint or "")))
+            return
+        await self._note({row.content: (row.problem or "", row.hint or "") for row in result.contents})
+        if result.segments:
+            event(_log, logging.WARNING, "registered again after a ledger rollback", segments=result.segments)
 
     async def _pay_in_turn(self, cids: Sequence[CID], term: str, now_ms: int) -> list[CID]:
         done: list[CID] = []

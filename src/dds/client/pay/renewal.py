@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace as replace_fields
 
-from dds.client.pay.after_end import RESCUE, over
+from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.pay.contract_desk import FEES
 from dds.client.pay.home_terms import HomeTerms, contract_of, read_books
 from dds.client.pay.put_escrow import NO_ESCROW
@@ -96,6 +96,7 @@ class Renewal:
     clock_ms: Callable[[], int] = wall_clock_ms
     contracts: Mapping[CID, OpenContract] = field(default_factory=dict)
     begin: Callable[[], Awaitable[None]] | None = None
+    until: Mapping[CID, int] = field(default_factory=dict)  # the epoch that these are to end with, instead of `term` later
     _spent: dict[str, int] = field(default_factory=lambda: {"rent": 0, "fee": 0, "repair-reserve": 0})
     _problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # of segments that could not be renewed
     _begun: Mapping[CID, int] = field(default_factory=dict)  # until when equal renewals were to pay that were cut off
@@ -164,11 +165,14 @@ class Renewal:
         term = self.found.terms[note.cid]
         if note.cid not in self.found.needs:
             raise UnavailableError("its manifest cannot be had now", hint=f"try again later; if it is lost, {PUT_AGAIN}")
+        if term.is_unregistered:
+            raise UnavailableError(UNREGISTERED, hint=RECOVER)
         if term.end_epoch is None:
             raise over(books.params, term.ends_ms, self.clock_ms())
         needs, contract = self._needs(note), self._contract_of(note)
         own = own_end(books, needs) or 0
-        end = max(own, self._begun[note.cid]) if note.cid in self._begun else max(own, books.epoch) + epochs
+        fixed = self.until.get(note.cid) or self._begun.get(note.cid)
+        end = max(own, fixed) if fixed else max(own, books.epoch) + epochs
         try:
             for segment_id, stripes in needs.items():
                 plan_segment(books, segment_id, Wish(stripes, end, contract))
@@ -220,14 +224,8 @@ class Renewal:
         Raises:
             InputError: the account has too little.
         """
-        account = await self.ledger.find(ACCOUNTS, self.key.public)
-        balance = 0 if account is None else account.balance
         deposit = sum(_missing(books, steps).values())
-        if balance < deposit:
-            raise InputError(
-                f"the account has {format_tokens(balance)}, and {format_tokens(deposit)} are needed",
-                hint="renew fewer contents or for a shorter --term; or somebody sends it tokens: dds wallet show",
-            )
+        balance = await require_balance(self.ledger, self.key, deposit)
         costs = [step.cost for step in steps]
         return RenewalOffer(
             rows,
@@ -313,6 +311,22 @@ class Renewal:
             name = "fee" if event.name in FEES else event.name
             if name in self._spent:
                 self._spent[name] += event.amount
+
+
+async def require_balance(ledger: LedgerClient, key: SigningKey, deposit: int) -> int:
+    """The account's balance.
+
+    Raises:
+        InputError: it is less than `deposit`.
+    """
+    account = await ledger.find(ACCOUNTS, key.public)
+    balance = 0 if account is None else account.balance
+    if balance < deposit:
+        raise InputError(
+            f"the account has {format_tokens(balance)}, and {format_tokens(deposit)} are needed",
+            hint="renew fewer contents or for a shorter --term; or somebody sends it tokens: dds wallet show",
+        )
+    return balance
 
 
 def _missing(books: Books, steps: Sequence[Step]) -> dict[bytes, int]:

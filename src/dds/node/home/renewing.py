@@ -47,7 +47,8 @@ class Renewing(Part):
         ends = await asyncio.to_thread(catalog.terms.ends, keeps)
         kept = await asyncio.to_thread(catalog.terms.kept)
         due = [cid for cid in keeps if is_due(ends.get(cid), now_ms, kept.get(cid))]
-        if not due:
+        lost = await asyncio.to_thread(catalog.terms.unregistered) & keeps.keys()
+        if not due and not lost:
             return
         looks = await asyncio.to_thread(catalog.care.looks)
         if any(cid not in looks or not 0 <= now_ms - looks[cid].looked_ms < FRESH_MS for cid in due):
@@ -55,7 +56,9 @@ class Renewing(Part):
         network = await self.session.network()
         ledger = self.session.ledger(network)
         if ledger is not None:
-            await Keeper(network, catalog, ledger).renew(due, now_ms)
+            keeper = Keeper(network, catalog, ledger)
+            await keeper.recover(sorted(lost))
+            await keeper.renew([cid for cid in due if cid not in lost], now_ms)
 
     async def pace_ms(self, catalog: Catalog) -> int:
         """How often the shortest term that something is kept by must be looked at. The ledger is asked once how long an epoch

@@ -74,6 +74,7 @@ class Admission:
     def __init__(self, ledger: LedgerClient, node_id: NodeID, now_ms: Callable[[], int]) -> None:
         self._ledger, self._node_id, self._now_ms = ledger, node_id, now_ms
         self._number: int | None = None
+        self._rollbacks = 0  # of the ledger, when the number was asked for
         self._asking = asyncio.Lock()
         self._without: OrderedDict[NodeID, int] = OrderedDict()  # keys that had nothing reserved, and when
         self._used: OrderedDict[bytes, bytes] = OrderedDict()  # reservation -> hash of the share that it was used for
@@ -219,14 +220,14 @@ class Admission:
 
     async def _own_number(self) -> int:
         async with self._asking:
-            if self._number is None:
+            if self._number is None or self._rollbacks != self._ledger.rollbacks:
                 try:
                     found = await self._ledger.find(NUMBERS, self._node_id)
                 except DDSError as error:
                     raise UnavailableError(f"this node cannot reach its ledger: {error.message}") from None
                 if found is None:
                     raise PaymentRequired("this node is not registered on the ledger", hint="dds stake register")
-                self._number = found.number
+                self._number, self._rollbacks = found.number, self._ledger.rollbacks
             return self._number
 
 

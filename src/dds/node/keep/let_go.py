@@ -31,13 +31,14 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dds.ledger.records import Segment
+from dds.node.keep.ledger_history import HistoryPort
 from dds.node.keep.service import Receipted
 from dds.node.keep.share_fates import LOG_FILE, ShareFates, Verdicts
 from dds.node.part import Job, Part
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
 from dds.protocol.letting_go import Fate, grace_epochs
-from dds.runtime.ledger_watch import EpochClock, LedgerPort
+from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.storage.fragment_store import FragmentStore
@@ -69,6 +70,7 @@ class Kept:
 
     bytes: Counter[Fate] = field(default_factory=Counter)
     without_ledger_bytes: int = 0  # there is no evidence that it was ever the ledger's
+    protected_bytes: int = 0  # because of a ledger rollback
     until_ms: int | None = None  # when the first of what has ended is let go, if nothing comes between
 
     def summary(self) -> dict[str, object]:
@@ -87,11 +89,17 @@ class LetGo(Part):
     heard: Heard | None = None
 
     def __init__(
-        self, node_id: NodeID, store: FragmentStore, ledger: LedgerPort, directory: Path, said: Announcements, metrics: Registry
+        self,
+        node_id: NodeID,
+        store: FragmentStore,
+        ledger: HistoryPort,
+        directory: Path,
+        said: Announcements,
+        metrics: Registry,
     ) -> None:
         self._store, self._said = store, said
         self._notes = UnassignedLog(directory / LOG_FILE)
-        self._fates = ShareFates(node_id, store, ledger, self._notes)
+        self.fates = ShareFates(node_id, store, ledger, self._notes, directory)
         self._clock = EpochClock(ledger)
         self._turn = threading.Lock()  # between a commit's note and a release, each of which looks before it acts
         self.kept: Kept | None = None  # when all had been looked at last
@@ -136,9 +144,10 @@ class LetGo(Part):
         """A share is durable, and its receipt about to leave. Blocks on the disk."""
         share = HoldKey(done.encoding.segment_id, done.encoding.root(), done.index)
         with self._turn:
-            self._notes.committed(share, reservation)
+            self._notes.committed(share, reservation, self.fates.history.current())
             if share not in self._store.holds([share.segment]):  # released after the commit and before this note of it
                 self._store.restore(share)
+        self.fates.history.wake()
 
     async def run(self) -> None:
         """
@@ -159,7 +168,7 @@ class LetGo(Part):
         Raises:
             DDSError: the ledger cannot be asked. What was looked at before counts.
         """
-        await self._fates.meet()  # known before anything is committed for it
+        await self.fates.meet()  # known before anything is committed for it
         released, kept = 0, Kept()
         after = first = await asyncio.to_thread(self._notes.cursor)
         while True:
@@ -189,10 +198,11 @@ class LetGo(Part):
 
     async def _step(self, held: Sequence[HoldKey], trashed: Sequence[HoldKey], kept: Kept, after: bytes, last: bytes) -> int:
         """How many of the held went into the trash. `kept` is told of the others."""
-        said = await self._fates.ask([*held, *trashed])
+        said = await self.fates.ask([*held, *trashed])
         if self.heard is not None:
             self.heard(after, last, {hold.segment: said.entries[hold.segment] for hold in held})
         being_unlinked = {hold for hold in trashed if hold not in said.noted and said.fates[hold] != Fate.ASSIGNED}
+        being_unlinked -= said.protected
         await self._restore([hold for hold in trashed if hold not in being_unlinked and said.is_due_here(hold)])
         gone = [hold for hold in held if said.may_go(hold) and await self._release(hold)]
         await asyncio.to_thread(self._count, [hold for hold in held if hold not in gone], said, kept)
@@ -200,6 +210,8 @@ class LetGo(Part):
 
     def _count(self, holds: Sequence[HoldKey], said: Verdicts, kept: Kept) -> None:
         unassigned = [hold for hold in holds if said.fates[hold] != Fate.ASSIGNED]
+        kept.protected_bytes += self._store.share_bytes([hold for hold in unassigned if hold in said.protected])
+        unassigned = [hold for hold in unassigned if hold not in said.protected]
         kept.without_ledger_bytes += self._store.share_bytes([hold for hold in unassigned if hold not in said.noted])
         for hold in unassigned:
             if hold in said.noted:
@@ -234,7 +246,7 @@ class LetGo(Part):
         """Which of these shares may be unlinked now. One that is needed here again, or was never seen to be this ledger's,
         leaves the trash; one whose replacement has yet to prove itself lies there for another window; in doubt all stay."""
         try:
-            said = await self._fates.ask(due)
+            said = await self.fates.ask(due)
         except DDSError as error:
             event(_log, logging.WARNING, "the trash is kept: the ledger does not say what may go", error=error)
             return ()

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from dds.ledger.records import CONTRACTS, SEGMENTS, Contract, Segment
@@ -45,10 +45,10 @@ _log: Final = logging.getLogger("dds.manifests")
 
 
 class ManifestKeeper(Part):
-    """One node's; `ledger` is that of a node that is paid."""
+    """One node's; `ledger` is that of a node that is paid. `is_rolled_back`: the ledger may have lost who pays."""
 
-    def __init__(self, store: FragmentStore, ledger: LedgerPort | None) -> None:
-        self._store, self._ledger = store, ledger
+    def __init__(self, store: FragmentStore, ledger: LedgerPort | None, is_rolled_back: Callable[[], bool] = bool) -> None:
+        self._store, self._ledger, self._is_rolled_back = store, ledger, is_rolled_back
         self._suspects: set[bytes] = set()  # hashes of manifests that were found superfluous in the last round
         self._seed = b""  # of a content with many manifests each round looks at others
 
@@ -111,7 +111,7 @@ class ManifestKeeper(Part):
 
     async def _payers(self, held: Sequence[SegmentID]) -> set[bytes] | None:
         """Who pays for these segments; None where the ledger does not say it of each of them."""
-        if self._ledger is None or len(held) > SEGMENTS_ASKED_MAX:
+        if self._ledger is None or len(held) > SEGMENTS_ASKED_MAX or self._is_rolled_back():
             return None
         try:
             entries: list[Segment | None] = await self._ledger.find_many([(SEGMENTS, segment) for segment in held])

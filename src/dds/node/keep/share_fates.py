@@ -1,8 +1,7 @@
 """What the ledger says of shares that a node keeps, and since when: asked, believed if it is the right ledger, and noted.
 
-Decides whose word counts: a ledger that does not answer, whose answer is not proven, that is another one than before, or that
-went back behind an epoch which it has said (a host that was restored from an old copy), says nothing. Does not decide what the
-answer means for a share (protocol/letting_go.py), nor does anything about it (let_go.py).
+A ledger that does not answer, lags, or gives no proof says nothing. After a rollback (ledger_history.py) protected shares are
+exempt from what it says. Does not decide what the answer means (protocol/letting_go.py), nor acts on it (let_go.py).
 """
 
 from __future__ import annotations
@@ -10,7 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 from dds.ledger.facts import Key
 from dds.ledger.params import Params
@@ -27,18 +27,19 @@ from dds.ledger.records import (
     Segment,
     number_key,
 )
+from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
 from dds.primitives.errors import UnavailableError
-from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.letting_go import Fate, Holder, Noted, asked_about, fate_of, is_due_here, may_go
-from dds.runtime.ledger_watch import LedgerPort
+from dds.protocol.rollback import Protection
+from dds.runtime.ledger_heads import OtherLedger
 from dds.storage.fragment_store import FragmentStore
 from dds.storage.reader import HoldKey
 from dds.storage.unassigned import UnassignedLog
 from dds.storage.upkeep import is_short
-from dds.wire.seal import plain_name
 
 LOG_FILE: Final = "unassigned.sqlite"
+READ_ATTEMPTS_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +52,7 @@ class Verdicts:
     fates: Mapping[HoldKey, Fate]
     noted: Mapping[HoldKey, Noted]  # of the unassigned ones that were this ledger's: no other is its to take away
     entries: Mapping[SegmentID, Segment | None]  # the ledger's, of their segments
+    protected: frozenset[HoldKey] = frozenset()  # because of a rollback; none of them is in `noted`
 
     def may_go(self, hold: HoldKey) -> bool:
         noted = self.noted.get(hold)
@@ -65,25 +67,29 @@ class Verdicts:
 class ShareFates:
     """Of one node."""
 
-    def __init__(self, node_id: NodeID, store: FragmentStore, ledger: LedgerPort, notes: UnassignedLog) -> None:
+    def __init__(self, node_id: NodeID, store: FragmentStore, ledger: HistoryPort, notes: UnassignedLog, root: Path) -> None:
         self._node_id, self._store, self._ledger, self._notes = node_id, store, ledger, notes
-        self._number: int | None = None
+        self.history = LedgerHistory(ledger, root, notes)
+        self._number: tuple[int, int] | None = None  # history, number
 
-    async def meet(self) -> None:
-        """Learn which ledger it is, and that its present epoch was seen.
+    async def meet(self) -> Protection:
+        """Check the ledger's history.
 
         Raises:
-            DDSError: it cannot be asked, or it is not the one that counts.
+            DDSError: it cannot be asked, or lags.
         """
-        chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
-        await asyncio.to_thread(self._check_ledger, chain, params)
+        try:
+            chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
+        except OtherLedger:
+            await self.history.refused_other_ledger()
+            raise
+        return await self.history.check(chain, params)
 
     async def ask(self, holds: Sequence[HoldKey]) -> Verdicts:
         """
         Raises:
             DDSError: no proven answer.
         """
-        number = await self._own_number()
         segments = list(dict.fromkeys(hold.segment for hold in holds))
         waiting = await asyncio.to_thread(self._notes.reservations, segments)
         reservations = sorted({each for ids in waiting.values() for each in ids})
@@ -93,8 +99,8 @@ class ShareFates:
             *((RESERVATIONS, each) for each in reservations),
             *((SEGMENTS, each) for each in segments),
         ]
-        chain, params, *found = await self._ledger.find_many(keys)
-        await asyncio.to_thread(self._check_ledger, chain, params)
+        now, chain, params, found = await self._read(keys)
+        number = await self._own_number()
         open_ones = {
             identifier
             for identifier, made in zip(reservations, found[: len(reservations)], strict=True)
@@ -109,7 +115,27 @@ class ShareFates:
             else fate_of(entries[hold.segment], hold.root, hold.place, number, chain.epoch, params, holders)
             for hold in holds
         }
-        return await asyncio.to_thread(self._note, chain.epoch, params, fates, entries)
+        before = await asyncio.to_thread(self._notes.paid, fates)
+        paid = {
+            hold: now.updated(before.get(hold), entries[hold.segment], is_assigned=fate == Fate.ASSIGNED)
+            for hold, fate in fates.items()
+            if fate == Fate.ASSIGNED or hold in before
+        }
+        if news := {hold: each for hold, each in paid.items() if each != before.get(hold)}:
+            await self.history.save()  # a rollback that loses this news is noticed after a restart too
+            await asyncio.to_thread(self._notes.note_paid, news)
+        protected = frozenset(hold for hold, each in paid.items() if now.covers(each))
+        return await asyncio.to_thread(self._note, now, fates, entries, protected)
+
+    async def _read(self, keys: Sequence[Key]) -> tuple[Protection, Chain, Params, list[Any]]:
+        """Entries of the history that the node follows: if a rollback is noticed meanwhile, they may be of the lost one."""
+        for _ in range(READ_ATTEMPTS_MAX):
+            history = self.history.current()
+            chain, params, *found = await self._ledger.find_many(keys)
+            now = await self.history.check(chain, params)
+            if history == self.history.current():
+                return now, chain, params, found
+        raise UnavailableError("the ledger's history keeps changing")
 
     async def _holders(
         self, entries: Mapping[SegmentID, Segment | None], holds: Sequence[HoldKey], number: int
@@ -121,42 +147,27 @@ class ShareFates:
         return {each: Holder(*said) for each, *said in zip(asked, found[: len(asked)], found[len(asked) :], strict=True)}
 
     def _note(
-        self, epoch: int, params: Params, fates: Mapping[HoldKey, Fate], entries: Mapping[SegmentID, Segment | None]
+        self,
+        now: Protection,
+        fates: Mapping[HoldKey, Fate],
+        entries: Mapping[SegmentID, Segment | None],
+        protected: frozenset[HoldKey],
     ) -> Verdicts:
-        assigned = [hold for hold, fate in fates.items() if fate == Fate.ASSIGNED]
+        assigned = {hold for hold, fate in fates.items() if fate == Fate.ASSIGNED}
         ended = {hold for hold, fate in fates.items() if fate == Fate.ENDED}
-        noted = self._notes.seen(assigned, fates.keys() - set(assigned), ended, epoch)
-        return Verdicts(epoch, params, bool(ended) and is_short(self._store), fates, noted, entries)
-
-    def _check_ledger(self, chain: Chain | None, params: Params | None) -> None:
-        """
-        Raises:
-            UnavailableError: the shares here were stored under another ledger, or under a later state of this one.
-        """
-        if chain is None or params is None:
-            raise UnavailableError("the ledger has no genesis")
-        known, latest = self._notes.meet(_identity(chain, params), chain.epoch)
-        if known != _identity(chain, params):
-            raise UnavailableError(
-                "this is another ledger than the one that the shares here were stored under: all of them stay",
-                hint=f"if the node has moved to it for good, stop the node and remove {LOG_FILE}",
-            )
-        if chain.epoch < latest:
-            raise UnavailableError(f"the ledger went back to epoch {chain.epoch} after {latest}: nothing is let go on its word")
+        staying = assigned | protected  # no grace runs for these
+        noted = self._notes.seen(staying, fates.keys() - staying, ended, now.epoch)
+        return Verdicts(now.epoch, now.params, bool(ended) and is_short(self._store), fates, noted, entries, protected)
 
     async def _own_number(self) -> int:
-        if self._number is None:
+        """It may be another one after a rollback."""
+        history = self.history.current()
+        if self._number is None or self._number[0] != history:
             (found,) = await self._ledger.find_many([(NUMBERS, self._node_id)])
             if found is None:
                 raise UnavailableError("this node is not registered on the ledger")
-            self._number = int(found.number)
-        return self._number
-
-
-def _identity(chain: Chain, params: Params) -> bytes:
-    """What no ledger of the same name shares with another: when it began, and with how much money."""
-    began = params.genesis_ms.to_bytes(16, "big") + chain.genesis_supply.to_bytes(16, "big")
-    return tagged_hash(b"dds/ledger-identity/v1", began, plain_name(chain.network).encode())
+            self._number = history, int(found.number)
+        return self._number[1]
 
 
 def _is_open(reservation: Reservation | None, epoch: int) -> bool:

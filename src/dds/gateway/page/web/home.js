@@ -65,6 +65,7 @@ function drawSignIn(place) {
 function termText(row) {
   if (row.term === "none") return "no end";
   const date = row.paid_until_ms ? dateText(row.paid_until_ms) : "not known";
+  if (row.term === "unregistered") return [marked("bad", "not on the ledger"), el("div", { class: "q" }, "to keep it: ", el("code", null, row.todo))];
   if (row.term === "ended") return marked("bad", `ended: ${date}`);
   if (row.renews) return [date, el("div", { class: "q" }, "renews itself")];
   return [row.in_grace ? marked("warn", `in grace until ${date}`) : date, row.todo && el("div", { class: "q" }, "to keep it: ", el("code", null, row.todo))];
@@ -89,7 +90,7 @@ function contentRow(row, shared) {
 async function drawMine(place) {
   if (!token()) return drawSignIn(place);
   const list = el("div"), shared = el("div");
-  const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.in_grace;
+  const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace;
   try {
     await keepDrawn(list, CONTENTS_MS, async () => {
       const { contents, size_bytes, rent_month, notes } = await askHome("contents");

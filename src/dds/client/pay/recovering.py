@@ -1,0 +1,222 @@
+"""Registers content again that a restored or replaced ledger has lost, with the nodes that still hold it. Nothing is uploaded.
+
+Each object is paid for until the end that this home has noted, or for the term asked for. Segments of it that the ledger still
+has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is not paid again.
+Source: docs/spec/ledger.md, "Recovery after a rollback".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from msgspec.structs import replace as replace_fields
+
+from dds.client.find.network import Network
+from dds.client.pay.adopting import PRICE_HEADROOM, Adopted, find_foreign, take_over
+from dds.client.pay.after_end import FETCH
+from dds.client.pay.contract_desk import FEES
+from dds.client.pay.held_receipts import HeldReceipts
+from dds.client.pay.home_terms import find_all, look_at_terms, read_books
+from dds.client.pay.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
+from dds.erasure.geometry import CLASSES, contract_class
+from dds.ledger import rent
+from dds.ledger.records import CONTRACTS, ROLLBACKS, UPGRADE, Upgrade, contract_id
+from dds.ledger.rules.recovery import is_open
+from dds.ledger.rules.upgrade import UNATTENDED
+from dds.placement.roles import storage_role
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.primitives.money import share_ppm
+from dds.protocol.quote import parse_term
+from dds.protocol.terms import PRICE_SLACK_PPM, Books, paid_until_ms
+from dds.runtime.ledger_client import LedgerClient
+from dds.storage.catalog import Catalog, ContentNote
+from dds.storage.term_notes import Need
+from dds.wire.ledger import OpenContract, RegisterHeld, TopUp
+
+INSTEAD: Final = f"{FETCH}, then 'dds put' stores it again"
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryResult(RenewalResult):
+    """`contents`: only those of which the ledger lacked a segment. `notes`: what is spread less well than it should be."""
+
+    segments: int = 0
+    notes: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Lost:
+    """An object with segments that the ledger does not know."""
+
+    note: ContentNote
+    missing: Mapping[SegmentID, Need]
+    contract: OpenContract  # that pays for it; opened if there is none
+    end_epoch: int
+    adopted: Adopted | None  # of another publisher's
+
+
+@dataclass(slots=True)
+class Recovering:
+    """Use `run`, once."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+    term: str = ""
+    confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+    _problems: dict[CID, DDSError] = field(default_factory=dict)
+    _spent: Counter[str] = field(default_factory=Counter)  # by the name of the event
+    _notes: Counter[str] = field(default_factory=Counter)  # how many segments each is about
+    _registered: int = 0
+
+    async def run(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryResult:
+        """
+        Raises:
+            InputError: no such term, too little money, or the quote was declined.
+            UnavailableError: the ledger does not allow it now. RemoteError: it does not answer.
+        """
+        found = await look_at_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
+        others = {cid: await find_foreign(self.network, self.catalog, cid) for cid in foreign}
+        needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
+        segments = [segment for each in needs.values() for segment in each]
+        books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        notes = [*own, *(each.note for each in others.values())]
+        wanted = await asyncio.to_thread(lambda: [self._lost(n, needs.get(n.cid, {}), books, others.get(n.cid)) for n in notes])
+        lost = [each for each in wanted if each.missing]
+        unread = UnavailableError("its manifest cannot be had now", hint="try again later")
+        self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
+        if lost:
+            await self._require_open(books)
+            await self._recover(books, lost)
+        return await self._result(notes, [each for each in lost if each.note.cid not in self._problems])
+
+    def _lost(self, note: ContentNote, needs: Mapping[SegmentID, Need], books: Books, adopted: Adopted | None) -> _Lost:
+        params, noted, tier = books.params, self.catalog.terms.end(note.cid), self.catalog.tier(note.cid)
+        end = 0 if noted is None or self.term else params.epoch_of(noted.ends_ms - 1) + 1
+        if end <= books.epoch:
+            end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
+        k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
+        k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
+        name = contract_class(note.class_name, k, m)
+        limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
+        missing = {segment: need for segment, need in needs.items() if books.segments.get(segment) is None}
+        return _Lost(note, missing, OpenContract(name, k, m, parse_term(TERM, params.epoch_ms), limit, 0), end, adopted)
+
+    async def _require_open(self, books: Books) -> None:
+        upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
+        if (version := (upgrade or Upgrade()).version) < UNATTENDED:
+            message = f"the ledger follows rules {version}; content can be registered again from rules {UNATTENDED} on"
+            raise UnavailableError(message, hint=INSTEAD)
+        if not is_open(until, books.epoch):
+            hint = f"they do so within ten minutes of a restore: try again. If there was none lately, {INSTEAD}"
+            raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
+
+    async def _recover(self, books: Books, lost: Sequence[_Lost]) -> None:
+        bodies = await self._bodies(books, lost)
+        for each in lost:
+            if count := len(each.missing.keys() - bodies.keys()):
+                message = f"too few nodes offer {count:,} of its segments: they are offline, or keep it no longer"
+                self._problems[each.note.cid] = UnavailableError(message, hint=f"try again later; {INSTEAD}")
+        lost = [each for each in lost if each.note.cid not in self._problems]
+        if not lost:
+            return
+        bodies = {segment: bodies[segment] for each in lost for segment in each.missing}
+        funding = await self._agree(books, lost, list(bodies.values()))
+        for each in lost:
+            if each.adopted is not None:
+                await take_over(self.network, self.catalog, each.adopted, each.contract)
+        for body in funding:
+            await self.ledger.submit(self.network.key, body)
+        refusals = await self._register(bodies)
+        for each in lost:
+            if refusal := next((refusals[segment] for segment in each.missing if segment in refusals), None):
+                self._problems[each.note.cid] = refusal
+
+    def _contract_id(self, body: OpenContract) -> bytes:
+        return contract_id(self.network.key.public, body.class_name)
+
+    async def _bodies(self, books: Books, lost: Sequence[_Lost]) -> dict[SegmentID, RegisterHeld]:
+        """A segment that several objects need is paid by the contract of the one that ends last."""
+        payers = {segment: each for each in sorted(lost, key=lambda each: each.end_epoch) for segment in each.missing}
+        needs: dict[bytes, dict[SegmentID, Need]] = {}
+        for segment, each in payers.items():
+            needs.setdefault(self._contract_id(each.contract), {})[segment] = each.missing[segment]
+        bodies, epoch = {}, books.epoch
+        for contract, wanted in needs.items():
+            entries = await HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch).collect(wanted)
+            for segment, entry in entries.items():
+                bodies[segment] = RegisterHeld(contract, epoch, max(1, payers[segment].end_epoch - epoch - 1), entry)
+        return bodies
+
+    async def _agree(self, books: Books, lost: Sequence[_Lost], bodies: Sequence[RegisterHeld]) -> list[OpenContract | TopUp]:
+        """Have the quote accepted; returns the transactions that fill the escrows."""
+        contracts = {self._contract_id(each.contract): each.contract for each in lost}
+        contracts = {body.contract: contracts[body.contract] for body in bodies}
+        costs = [_cost(books, contracts[body.contract], body) for body in bodies]
+        funding: list[OpenContract | TopUp] = []
+        deposit = 0
+        for identifier, there in zip(contracts, await find_all(self.ledger, CONTRACTS, list(contracts)), strict=True):
+            lacking = sum(cost.total for body, cost in zip(bodies, costs, strict=True) if body.contract == identifier)
+            if there is None or there.cancelled_epoch >= 0:
+                funding.append(replace_fields(contracts[identifier], deposit=lacking))
+            elif (lacking := lacking - there.escrow + there.reserved) > 0:
+                funding.append(TopUp(identifier, lacking))
+            deposit += max(0, lacking)
+        balance = await require_balance(self.ledger, self.network.key, deposit)
+        rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
+        term_ms = (max(each.end_epoch for each in lost) - books.epoch) * books.params.epoch_ms
+        rent_due, fee, reserve = (sum(each) for each in zip(*((c.rent, c.fee, c.reserve) for c in costs), strict=True))
+        if not self.confirm(RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance)):
+            raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
+        return funding
+
+    async def _register(self, bodies: Mapping[SegmentID, RegisterHeld]) -> dict[SegmentID, LedgerRefused]:
+        refusals = {}
+        for segment, done in zip(bodies, await self.ledger.submit_many(self.network.key, list(bodies.values())), strict=True):
+            if isinstance(done, LedgerRefused):
+                refusals[segment] = done
+                continue
+            self._registered += 1
+            for event in done.events:
+                self._spent["fee" if event.name in FEES else event.name] += event.amount
+                if event.name == "segment-recovered":
+                    self._notes.update(event.detail.split("; ", 1)[1:])
+            if sum(event.name == "locked" for event in done.events) < rent.width(bodies[segment].segment.stripes):
+                self._notes["some holders are missing or were left out: nodes repair that, or 'dds repair' at once"] += 1
+        return refusals
+
+    async def _result(self, notes: Sequence[ContentNote], done: Sequence[_Lost]) -> RecoveryResult:
+        """After renewing those segments of the recovered objects that the ledger had kept."""
+        renewed = RenewalResult([], 0, 0, 0)
+        if done:
+            ends = {each.note.cid: each.end_epoch for each in done}
+            found = await look_at_terms(self.network, self.catalog, self.ledger, [each.note for each in done], wanted=ends)
+            renewal = Renewal(self.ledger, self.network.key, self.catalog, found, "", self.confirm, self.network.now_ms)
+            renewal.until = ends
+            renewed = await renewal.run()
+        failed = [
+            Renewed(note.cid, note.name, None, None, error.message, error.hint)
+            for note in notes
+            if (error := self._problems.get(note.cid))
+        ]
+        return RecoveryResult(
+            [*(replace(row, before_ms=None) for row in renewed.contents), *failed],
+            self._spent["rent"] + renewed.rent,
+            self._spent["fee"] + renewed.fee,
+            self._spent["repair-reserve"] + renewed.reserve,
+            self._registered,
+            [f"{count:,} of {self._registered:,} segments: {note}" for note, count in self._notes.items()],
+        )
+
+
+def _cost(books: Books, contract: OpenContract, body: RegisterHeld) -> rent.Quote:
+    """At most, also if the price rises a little meanwhile."""
+    price, stripes = books.chain.lane(storage_role(contract.class_name)).price, body.segment.stripes
+    size = rent.sponsored_bytes(stripes, (1 << rent.stripe_count(stripes)) - 1)
+    return rent.quote(books.params, [size], price + share_ppm(price, PRICE_SLACK_PPM), body.term_epochs)

@@ -1,0 +1,180 @@
+"""A storage node's part in recovering from a ledger rollback: it polls for one, shows the alarm, reports it to the ledger, and
+signs receipts for the shares that it protects.
+
+Source: docs/spec/tiering.md, "After a ledger rollback".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from dds.ledger import rent
+from dds.ledger.records import CHAIN, NODES, NUMBERS, ROLLBACKS, UPGRADE, number_key, recovery_id
+from dds.ledger.rules.upgrade import UNATTENDED
+from dds.node.keep.let_go import LetGo
+from dds.node.part import Job, Part
+from dds.primitives.errors import ConfigError, CorruptError, DDSError, InputError, LedgerRefused
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import SegmentID
+from dds.primitives.keys import SigningKey
+from dds.protocol.rollback import Rollback
+from dds.runtime.ledger_watch import LedgerPort
+from dds.runtime.logs import event
+from dds.runtime.metrics import Registry
+from dds.storage.fragment_store import FragmentStore
+from dds.storage.reader import HoldKey
+from dds.transport.routes import Request, Route, rpc_route
+from dds.wire.codec import decode
+from dds.wire.ledger import ReportRollback, StripeRun, stripe_runs, stripes_hash
+from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
+from dds.wire.recovery import (
+    RECOVERY_PATH,
+    REPLY_BYTES_MAX,
+    REQUEST_BYTES_MAX,
+    SHARES_MAX,
+    HeldShare,
+    RecoveryReply,
+    RecoveryRequest,
+)
+from dds.wire.seal import plain_name
+from dds.wire.segment import decode_encoding
+from dds.wire.signed import Signed
+
+POLL_S: Final = 300.0
+AFTER_COMMIT_S: Final = 5.0  # by then the segment is usually registered, and the remembered head covers that
+
+_log: Final = logging.getLogger("dds.rollback")
+
+
+class Recovery(Part):
+    """`denied`: the segments on the operator's denylist."""
+
+    def __init__(
+        self,
+        key: SigningKey,
+        store: FragmentStore,
+        ledger: LedgerPort,
+        let_go: LetGo,
+        metrics: Registry,
+        denied: Callable[[], frozenset[SegmentID]] = frozenset,
+    ) -> None:
+        self._key, self._store, self._ledger, self._let_go, self._denied = key, store, ledger, let_go, denied
+        self._fates, self._history = let_go.fates, let_go.fates.history
+        self._reported: Rollback | None = None
+        self._signing = asyncio.Lock()  # strangers cause one ledger request at a time
+        alarm = "1 from a ledger rollback until the operator accepts it."
+        metrics.gauge("dds_ledger_rollback", alarm, lambda: float(self._history.file.is_alarmed()))
+        protected = "Bytes that the ledger does not assign here, and that are kept because of a rollback."
+        metrics.gauge("dds_protected_bytes", protected, self._protected_bytes)
+
+    def _alarm(self) -> Rollback | None:
+        with suppress(ConfigError):  # the log and the doctor report a damaged file
+            return self._history.file.alarm()
+        return None
+
+    def _protected_bytes(self) -> int | None:
+        return None if self._let_go.kept is None else self._let_go.kept.protected_bytes
+
+    def health(self) -> Mapping[str, object]:
+        alarm = self._alarm()
+        return {} if alarm is None else {"rollback": {"kind": alarm.kind, "protected_bytes": self._protected_bytes()}}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"rollback": self._run}
+
+    async def _run(self) -> None:
+        loop, due = asyncio.get_running_loop(), asyncio.Event()
+        self._history.wake = lambda: loop.call_soon_threadsafe(due.set)
+        while True:
+            pause_s = POLL_S
+            try:
+                pause_s = await self.poll()
+            except DDSError as error:
+                event(_log, logging.INFO, "the ledger's history could not be checked", error=error)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(due.wait(), pause_s)
+                await asyncio.sleep(AFTER_COMMIT_S)
+            due.clear()
+
+    async def poll(self) -> float:
+        """Check the ledger's history and report a recent rollback. Returns the seconds until the next poll.
+
+        Raises:
+            DDSError: the ledger cannot be asked.
+        """
+        now = await self._fates.meet()
+        await self._history.save()
+        rollback = now.rollback
+        if rollback is None or rollback == self._reported or now.epoch >= rollback.epoch + now.params.recovery_epochs:
+            return POLL_S
+        if not await self._report(rollback):
+            return min(POLL_S, now.params.epoch_ms / 1000)
+        self._reported = rollback
+        return POLL_S
+
+    async def _report(self, rollback: Rollback) -> bool:
+        """Whether the ledger has the report of this node's operator now."""
+        upgrade, number = await self._ledger.find_many([(UPGRADE, b""), (NUMBERS, self._key.public)])
+        if upgrade is None or upgrade.version < UNATTENDED or number is None:
+            return False
+        (node,) = await self._ledger.find_many([(NODES, number_key(number.number))])
+        (report,) = await self._ledger.find_many([(ROLLBACKS, node.operator)])
+        if report is None or report.number < rollback.epoch:
+            try:
+                await self._ledger.submit(self._key, ReportRollback())
+            except LedgerRefused as refusal:  # the operator has no bond, or another of its nodes was faster
+                event(_log, logging.INFO, "the rollback was not reported", error=refusal)
+                return False
+        return True
+
+    # -- receipts ---------------------------------------------------------------------------------------------------------
+
+    def routes(self) -> Sequence[Route]:
+        limits = {"max_body_bytes": REQUEST_BYTES_MAX, "max_reply_bytes": REPLY_BYTES_MAX}
+        return [rpc_route(RECOVERY_PATH, RecoveryRequest, self._receipts, peer_required=True, **limits)]
+
+    async def _receipts(self, _request: Request, message: RecoveryRequest) -> RecoveryReply:
+        """Only for protected shares: no other is sure to be here still when the receipt is used."""
+        if self._alarm() is None:
+            return RecoveryReply([])
+        async with self._signing:
+            held = await asyncio.to_thread(self._held, {SegmentID(each) for each in message.segments} - self._denied())
+            said = await self._fates.ask(list(held))
+            (chain,) = await self._ledger.find_many([(CHAIN, b"")])
+        if message.epoch > said.epoch + 1:
+            raise InputError(f"epoch {message.epoch} is in the future: it is epoch {said.epoch}")
+        lost = [hold for hold in held if hold in said.protected and said.entries[hold.segment] is None]
+        return RecoveryReply([self._signed(chain.network, message, hold, *held[hold]) for hold in lost[:SHARES_MAX]])
+
+    def _held(self, segments: set[SegmentID]) -> dict[HoldKey, tuple[bytes, list[StripeRun]]]:
+        """The shares of these segments, each with its encoding's hash and stripes."""
+        held: dict[HoldKey, tuple[bytes, list[StripeRun]]] = {}
+        for segment in segments:
+            with suppress(CorruptError):  # the scrub reports it
+                for raw, indices in self._store.segment(segment):
+                    payload = decode(raw, Signed, max_bytes=len(raw)).payload
+                    record = decode_encoding(payload)
+                    encoding = sha256(payload), stripe_runs(record.stripes)
+                    held |= {HoldKey(segment, record.root(), index): encoding for index in indices}
+        return held
+
+    def _signed(
+        self, network: str, asked: RecoveryRequest, hold: HoldKey, encoding_hash: bytes, stripes: list[StripeRun]
+    ) -> HeldShare:
+        receipt = Receipt(
+            version=RECEIPT_VERSION,
+            network=plain_name(network),
+            contract=recovery_id(network, asked.contract, asked.epoch, hold.segment, encoding_hash) + stripes_hash(stripes),
+            segment_id=hold.segment,
+            segment_root=hold.root,
+            index=hold.place,
+            node_id=self._key.public,
+            fragment_bytes=rent.stripes_bytes(stripes, hold.place),
+            leaf_count=rent.leaf_count(stripes, hold.place),
+            expires_ms=0,
+        )
+        return HeldShare(encoding_hash, stripes, sign_receipt(self._key, receipt))
