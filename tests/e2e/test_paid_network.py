@@ -47,11 +47,14 @@ def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
         assert shell.wait(HANG_S) == 0, output.read_text()
         yield [Program(directory / f"node-{number}") for number in range(1, 5)]
     finally:
-        left = [each for each in psutil.process_iter(["cwd"]) if each.info["cwd"] == str(directory.resolve())]
+        left = [
+            each for each in psutil.process_iter(["cwd"]) if Path(each.info["cwd"] or "/").is_relative_to(directory.resolve())
+        ]
         for process in left:
             with suppress(psutil.NoSuchProcess):
                 process.kill()  # a clean stop waits for requests that wait for the ledger
         psutil.wait_procs(left, HANG_S)
+    assert len(left) >= 5  # the ledger and the nodes were found
 
 
 def paid(node: Program) -> dict[str, Any]:
