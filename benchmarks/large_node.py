@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import gc
 import subprocess
 import sys
 import tempfile
@@ -96,8 +97,10 @@ async def _measure(directory: Path, shares: int) -> Cost:
     segments = sorted(SegmentID(sha256(b"segment %d" % number)) for number in range(shares))
     replica = Replica.open(directory / "ledger.sqlite", genesis)
     create_key(files.key_file, KEY.seed)
+    gc.disable()  # it would walk millions of entries again and again
     _fill_store(files, segments)
     _fill_ledger(replica, Neighbours(HolderFiles(files.root / DIRECTORY)), segments)
+    gc.enable()
     async with AsyncExitStack() as stack:
         stack.callback(replica.close)
         port = await LedgerHost(HOST_KEY, EmbeddedEngine(replica), genesis).start(stack)
