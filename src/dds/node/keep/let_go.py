@@ -47,7 +47,7 @@ from dds.storage.unassigned import UnassignedLog
 from dds.storage.upkeep import begin_window_anew
 
 SEGMENTS_PER_STEP: Final = 32
-STEP_PAUSE_S: Final = 0.5  # so at most two requests a second
+STEP_PAUSE_S: Final = 0.75  # a million segments in 7 hours, for about 1 % of a core
 
 _log: Final = logging.getLogger("dds.letgo")
 
