@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from dds.client.check.manifests import without_manifest
 from dds.client.find.network import Network
+from dds.client.find.own_manifests import without_manifest
 from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
 from dds.client.pay.home_list import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
 from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms, noted_terms
