@@ -30,6 +30,7 @@ def test_founding_and_joining_can_be_repeated_and_money_moves_once(tmp_path: Pat
         assert joined == [7 * TOKEN, 7 * TOKEN, 0]
         assert founder.json("wallet", "show")["balance"] == balance - 7 * TOKEN
         assert bob.text("network", "invite") == founded["invitation"]
+        assert b"a put needs 3 nodes" in bob.run("doctor").stdout
 
         install = "service", "install", "--dir", tmp_path / "units"
         units = founder.json(*install, "--system")["units"]

@@ -144,7 +144,8 @@ def test_an_unconnected_home_says_how_to_connect_it_and_is_not_created(
 ) -> None:
     for argv in (["get", HELLO], ["ls", HELLO], ["stat", HELLO], ["put", str(tmp_path)], ["devnet", "status"]):
         assert run(["--home", str(tmp_path / "h"), *argv]) == exits.BAD_INPUT
-        assert "dds devnet up" in capsys.readouterr().err
+        told = capsys.readouterr().err
+        assert "dds devnet up" in told and "dds network join" in told
     assert not (tmp_path / "h").exists()
 
 

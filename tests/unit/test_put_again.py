@@ -29,6 +29,13 @@ async def test_a_put_of_what_is_paid_for_longer_says_until_when_that_is(tmp_path
     assert again.payment.until_ms >= first.payment.until_ms == BEGAN_MS + 5000 * EPOCH_MS
 
 
+async def test_a_new_put_and_its_repetition_name_the_same_end(tmp_path: Path) -> None:
+    (tmp_path / "post").write_bytes(b"Hello")
+    async with paid_network(tmp_path, 4) as paid:
+        first, again = [(await paid.put(tmp_path / "post", options(12))).payment for _ in range(2)]
+    assert first is not None and again is not None and first.until_ms == again.until_ms
+
+
 async def test_what_has_ended_is_paid_for_again_without_a_byte_and_what_has_changed_is_sent(tmp_path: Path) -> None:
     """Small enough to ride in the commits; of two stripes; and of two stripes, the second of which is another one then."""
     sizes = {"small": 5_000, "large": 5_000_000, "changed": 5_000_000}

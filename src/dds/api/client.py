@@ -43,7 +43,7 @@ from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.money import format_tokens, parse_tokens
 from dds.storage.home import Home, home_path
 
-CONNECT_HINT: Final = "start a local network with 'dds devnet up', or give the home of one: Client(home) or DDS_HOME"
+CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
 
 
 class Options(TypedDict, total=False):

@@ -59,6 +59,10 @@ from dds.storage.fileops import write_atomic as write_atomic
 if TYPE_CHECKING:
     from dds.primitives.keys import SigningKey
 
+CONNECT_HINT: Final = (
+    "join one with 'dds network join INVITATION', found one with 'dds network create NAME', try one on this machine with "
+    "'dds devnet up', or name another home with --home or DDS_HOME"
+)
 HOME_VARIABLE: Final = "DDS_HOME"
 PORTS_NAME: Final = "ports.json"
 PRIVATE_DIRECTORY_MODE: Final = 0o700
@@ -367,10 +371,7 @@ class Home:
             ConfigError: no config.toml, or one that does not hold.
         """
         if not self.config_file.exists():
-            raise ConfigError(
-                f"{self.root} is not connected to a network: it has no config.toml",
-                hint="start a local one with 'dds devnet up', or give the home of one with --home or DDS_HOME",
-            )
+            raise ConfigError(f"{self.root} is not connected to a network: it has no config.toml", hint=CONNECT_HINT)
         return load_client_config(self.config_file)
 
     def identity(self) -> SigningKey:

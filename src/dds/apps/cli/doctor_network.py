@@ -10,6 +10,7 @@ from dds.apps.cli.checks import Check
 from dds.apps.cli.witness_health import read_witness_health
 from dds.client.find.network import Network, open_network
 from dds.ledger.records import CHAIN, PARAMS
+from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.protocol.connectivity import knows_too_few
@@ -50,6 +51,9 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
     found = f"{count} of {len(registered)} registered nodes are known"
     if knows_too_few(count, len(registered)):
         return Check("nodes", "fail", found, "the others are down, or the bootstrap nodes are cut off: run dds doctor there")
+    if len(registered) < NODES_MIN:
+        todo = f"a put needs {NODES_MIN} nodes; invite more: dds network invite --gift 200"
+        return Check("nodes", "warn", found, todo)
     return Check("nodes", "ok", found)
 
 
@@ -73,4 +77,6 @@ async def check_dht(network: Network) -> Check:
     if dht is not None and await dht.put(os.urandom(KEY_BYTES), b"dds doctor", ValueType.NODE, timeout_s=DHT_TIMEOUT_S):
         return Check("dht", "ok", f"a value was taken after {time.monotonic() - started_s:.2f} s")
     todo = "allow UDP in the firewall; until then put and get work, but lookups are slower and puts deduplicate less"
+    if not network.answered:
+        todo = "no node answers over TCP either: check this machine's connection"
     return Check("dht", "fail", "no node took a value over UDP", todo)

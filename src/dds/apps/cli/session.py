@@ -46,8 +46,6 @@ RateOption = Annotated[
 ]
 T = TypeVar("T")
 
-CONNECT_HINT = "start a local one with 'dds devnet up', or give the home of one with --home or DDS_HOME"
-
 
 @dataclass(frozen=True, slots=True)
 class Session:
@@ -66,7 +64,7 @@ class Session:
         Raises:
             ConfigError: not to be used, or not there and not to be created.
         """
-        from dds.storage.home import Home, home_path
+        from dds.storage.home import CONNECT_HINT, Home, home_path
 
         path = home_path(self.home)
         if not create and not path.exists():

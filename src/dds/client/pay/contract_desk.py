@@ -287,10 +287,11 @@ class ContractDesk:
             await self._cancel([reserved.id])
             await self.reuse(record.segment_id, record, everything)
             return False
-        self._ends.add(self.terms.end_epoch)
         agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
         if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter: its own, or by a put at the same time
             await self._pay_share(record.segment_id, record, everything)
+        else:
+            self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
         await self._seal(record.segment_id, everything)
         return True
 
