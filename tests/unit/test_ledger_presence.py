@@ -18,7 +18,7 @@ from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.rules.witnesses import beacon_commitment
 from dds.placement.explain import Reason
 from dds.placement.roles import SSN
-from dds.wire.ledger import AcceptRules, Heartbeat, LossFound, RetireNode, Tx, WitnessReport
+from dds.wire.ledger import AcceptRules, Heartbeat, LossFound, Redraw, RetireNode, Tx, WitnessReport
 from tests.ledger_arena import BOND, Arena, key_of
 
 ANNA = key_of("publisher 0")
@@ -161,6 +161,26 @@ def test_a_minority_that_alone_reaches_the_ledger_for_six_days_slashes_and_evict
         event for event in arena.events if event.name in ("slash", "slash-bond", "unseated", "node-offline", "withheld")
     ]
     assert not any(arena.state.find(SEATS, number_key(number)) for number in range(9))
+
+
+@pytest.mark.parametrize(("rules", "deaf", "is_replaced"), [(6, 7, True), (7, 7, False), (7, 10, False), (7, 11, True)])
+def test_witnesses_that_hear_no_node_have_none_replaced_unless_they_are_a_majority(
+    rules: int, deaf: int, is_replaced: bool
+) -> None:
+    arena = network(20, rules=rules)
+    arena.open(ANNA, term=720)
+    (name,) = arena.store(ANNA)
+    holders = [each.node for each in arena.segment(name).assignments]
+    for _ in range(DAY + 4):
+        for number in arena.seats():
+            arena.ok(arena.node_key(number), WitnessReport(arena.epoch, b"" if number < deaf else arena.passed(), [], b"", b""))
+        for number in set(arena.storing).difference(holders) if rules == 7 else ():
+            arena.ok(arena.node_key(number), Heartbeat())
+        arena.tick()
+    assert arena.do(ANNA, Redraw(name, [0])).ok == bool(arena.named("slash")) == is_replaced
+    assert is_replaced or selectable(arena) == set(arena.storing)
+    assert not any(standing_of(arena.state, number).passed for number in holders), "pay still takes a quorum"
+    arena.assert_sound()
 
 
 @pytest.mark.parametrize(("reports", "seats", "epochs"), [(2, 5, 160), (1, 3, 720)])

@@ -91,6 +91,11 @@ def test_status_and_doctor_raise_an_alarm_while_the_witnesses_have_no_quorum(
         judge(desk, 1)
         assert "yes: it holds 1 share" in told(desk, capsys, "node", "status")
 
+        for _ in range(5):
+            desk.send(NODES[1], WitnessReport(desk.replica.params.epoch_of(desk.now_ms[0]), b"\x07", [], b"", b""))
+            desk.report()
+        assert ("no: the witnesses disagreed" if rules == 7 else "missed the last") in told(desk, capsys, "node", "status")
+
 
 @pytest.mark.parametrize("rules", [6, 7])
 def test_a_node_that_returns_sends_one_heartbeat_and_has_its_place_and_its_seat_again(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.checks import Check
 from dds.apps.cli.session import Session, command_hint
-from dds.apps.cli.witness_health import read_witness_health
+from dds.apps.cli.witness_health import dispute_alarm, read_witness_health
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.units import human_bytes
 
@@ -116,7 +116,8 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
     if is_leaving(node) and not node.assignments:
         return NodeStanding(params, node, standing, checks)
     witnesses = await read_witness_health(ledger, params, epoch)
-    checks.append(witnesses.alarm(params) or check_witnesses(node, witnesses.seats))
+    alarm = witnesses.alarm(params) or await dispute_alarm(ledger, node.number, standing, params, epoch)
+    checks.append(alarm or check_witnesses(node, witnesses.seats))
     checks += [*seat_checks(node, seat, params, epoch), *check_offer(node, config)]
     return NodeStanding(params, node, standing, checks)
 

@@ -13,6 +13,7 @@ from dds.apps.cli.ledger_text import span_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
+    from dds.ledger.records import Standing
     from dds.runtime.ledger_client import LedgerClient
 
 STALLED_EPOCHS: Final = 3  # closed without a quorum, in a row: a restart of all witnesses costs fewer
@@ -39,6 +40,38 @@ class WitnessHealth:
         return Check("witnesses", "fail", found, todo)
 
 
+async def dispute_alarm(
+    ledger: LedgerClient, number: int, standing: Standing | None, params: Params, epoch: int
+) -> Check | None:
+    """Of a node that was audited in the last closed epochs, all of them judged, and neither passed nor missed one.
+
+    Raises:
+        DDSError: the ledger cannot be asked.
+    """
+    from dds.ledger.facts import was_audited
+    from dds.ledger.records import EPOCHS, Standing, number_key
+    from dds.ledger.rules.standing import passes_in
+    from dds.ledger.rules.witnesses import quorum
+
+    closed, found = _last_closed(epoch), standing or Standing()
+    if closed.start <= 0 or found.missed_in_row or passes_in(found, closed.start, closed.stop)[0]:
+        return None
+    for record in await ledger.find_many([(EPOCHS, number_key(each)) for each in closed]):
+        if (
+            record is None
+            or not was_audited(record, number)
+            or record.reported.bit_count() < quorum(params, len(record.committee))
+        ):
+            return None
+    text = f"the witnesses disagreed on its last {STALLED_EPOCHS} audits, so it was not paid for them"
+    return Check("witnesses", "fail", text, "see in node.log which witnesses do not take its answers")
+
+
+def _last_closed(epoch: int) -> range:
+    """The present epoch and the one before are still open for reports."""
+    return range(epoch - 1 - STALLED_EPOCHS, epoch - 1)
+
+
 async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) -> WitnessHealth:
     """As of `epoch`, the present one.
 
@@ -48,9 +81,9 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     from dds.ledger.records import EPOCHS, UPGRADE, number_key
     from dds.ledger.rules.seats import EPOCH_STEPS, steps_of
     from dds.ledger.rules.upgrade import UNATTENDED
-    from dds.ledger.rules.witnesses import REVEAL_DELAY, quorum
+    from dds.ledger.rules.witnesses import quorum
 
-    first = epoch - REVEAL_DELAY - STALLED_EPOCHS + 1  # the two newest epochs are still open for reports
+    first = _last_closed(epoch).start
     epochs = range(epoch, max(0, first - 1), -1)
     upgrade, *records = await ledger.find_many([(UPGRADE, b""), *((EPOCHS, number_key(each)) for each in epochs)])
     seats = len(records[0].committee) if records and records[0] is not None else 0

@@ -313,12 +313,29 @@ def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
         if had_leaves and node.status != NodeStatus.FAULTED:
             (passes if votes >= needed and node.number not in lost else missed).append(node.number)
     record_passes(state, passes, epoch, scale_ppm)
+    disputed = _disputed(state, record, [number for number in missed if number not in lost], needed)
     for number in missed:
-        record_miss(state, number, epoch)
+        if number in disputed:
+            detail = f"audit of epoch {epoch} disputed: {record.passes[number]} of {len(record.committee)} witnesses passed it"
+            state.emit("withheld", node=number, detail=detail)
+        else:
+            record_miss(state, number, epoch)
     if state.rules >= UNATTENDED:
         reporters = reporters_of(record)
-        count_silence(state, {*passes, *(each for each in reporters if not was_audited(record, each))}, record.node_count)
+        heard = {*passes, *disputed, *(each for each in reporters if not was_audited(record, each))}
+        count_silence(state, heard, record.node_count)
         pay(state, epoch, reporters, len(record.committee))
+
+
+def _disputed(state: State, record: EpochRecord, numbers: list[int], needed: int) -> set[int]:
+    """Rules 7: those of these nodes that no majority of the committee has failed. They are neither paid nor punished.
+
+    Otherwise a third of the witnesses, cut off from the nodes, would have every node replaced and slashed.
+    """
+    if state.rules < UNATTENDED:
+        return set()
+    reports, majority = record.reported.bit_count(), min(needed, len(record.committee) // 2 + 1)
+    return {number for number in numbers if reports - record.passes[number] < majority}
 
 
 def open_epoch(state: State, ending: int, beginning: int) -> None:
