@@ -18,7 +18,7 @@ from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.rules.witnesses import beacon_commitment
 from dds.placement.explain import Reason
 from dds.placement.roles import SSN
-from dds.wire.ledger import AcceptRules, Heartbeat, LossFound, Redraw, RetireNode, Tx, WitnessReport
+from dds.wire.ledger import AcceptRules, Heartbeat, LossFound, Redraw, ReportRollback, RetireNode, Tx, WitnessReport
 from tests.ledger_arena import BOND, Arena, key_of
 
 ANNA = key_of("publisher 0")
@@ -118,6 +118,15 @@ def test_the_bonds_of_nodes_that_are_gone_do_not_block_new_rules() -> None:
     assert arena.state.find(UPGRADE).next_version == 0
     arena.turn(2)
     assert arena.state.find(UPGRADE).next_version == 8
+
+
+def test_the_bonds_of_nodes_that_are_gone_do_not_block_a_recovery() -> None:
+    arena = network(1, 3, gone_epochs=30)
+    arena.down = {2, 3}
+    for is_opened in (False, True):
+        arena.turn(DAY)
+        arena.ok(arena.node_key(1), ReportRollback())
+        assert bool(arena.named("recovery-open")) == is_opened
 
 
 # -- witnesses ----------------------------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from dds.ledger.records import SEATS, STANDINGS, number_key
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.primitives.money import TOKEN
 from dds.runtime.ledger_client import open_ledger
+from dds.runtime.registered_nodes import registered_nodes
 from dds.storage.keyfile import create_key
 from dds.wire.ledger import OpenContract, WitnessReport
 from tests.ledger_desk import CREATOR, NETWORK, NODES, STRANGER, LedgerDesk, genesis, ledger_desk
@@ -103,6 +104,7 @@ def test_a_node_that_returns_sends_one_heartbeat_and_has_its_place_and_its_seat_
 ) -> None:
     async def checks() -> list[bool]:
         async with open_ledger(desk.home.client_config().ledger, network=NETWORK) as ledger:
+            assert len(await registered_nodes(ledger)) == (1 if rules == 7 else 3)
             return [await HeartbeatSender(key, ledger).check(desk.replica.epoch) for key in (NODES[1], NODES[1], CREATOR)]
 
     with ledger_desk(tmp_path, began=two_witnesses(rules, offline_epochs=2, unseat_epochs=2)) as desk:

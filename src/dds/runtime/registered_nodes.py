@@ -6,7 +6,8 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from dds.ledger.records import CHAIN, NODES, SEGMENTS, Holding, NodeStatus, number_key
+from dds.ledger.records import CHAIN, NODES, PARAMS, SEGMENTS, STANDINGS, Holding, NodeStatus, number_key
+from dds.ledger.rules.standing import is_offline
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.ledger_client import LedgerClient
 
@@ -14,15 +15,20 @@ SAMPLE_MAX: Final = 64
 
 
 async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
-    """All of them, or a random sample in a large network.
+    """All that are not offline, or a random sample in a large network.
 
     Raises:
         DDSError: the ledger cannot be read.
     """
-    chain = await ledger.find(CHAIN)
+    chain, params = await ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
     count = 0 if chain is None else chain.nodes
-    nodes = await ledger.find_many([(NODES, number_key(each)) for each in random.sample(range(count), min(count, SAMPLE_MAX))])
-    return [NodeID(node.node_id) for node in nodes if node is not None and node.status == NodeStatus.ACTIVE]
+    keys = [number_key(each) for each in random.sample(range(count), min(count, SAMPLE_MAX))]
+    found = await ledger.find_many([(table, key) for key in keys for table in (NODES, STANDINGS)])
+    return [
+        NodeID(node.node_id)
+        for node, standing in zip(found[::2], found[1::2], strict=True)
+        if node is not None and node.status == NodeStatus.ACTIVE and not (standing and is_offline(standing, params))
+    ]
 
 
 async def assigned_holders(ledger: LedgerClient, segment_id: SegmentID) -> list[tuple[int, NodeID]]:

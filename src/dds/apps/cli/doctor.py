@@ -49,8 +49,10 @@ def doctor(
 
     Ends with 1 when a check fails, with 4 when all that fails is that the node cannot be reached.
     """
-    checks = []
+    checks: list[Check] = []
     for check in examine(session) if node is None else examine_one(session, node):
+        if check.name == "witnesses" and check in checks:  # the node's checks and the network's both raise this alarm
+            continue
         checks.append(check)
         if not session.json:
             session.line(f"{check.grade:<5} {check.name:<10} {check.found}")

@@ -4,7 +4,7 @@ A node that holds something shows itself by passing audits, a witness by reporti
 counted only in epochs that a quorum judged, so an outage of the ledger counts against nobody. It costs no money and no score:
 
     `offline_epochs`   the node is not selected and its ask does not count, until its next sign of life
-    `gone_epochs`      its operator's bond no longer counts when new rules are decided
+    `gone_epochs`      its operator's bond no longer counts for new rules or a recovery
 
 Seats in the committee are seats.py's. Source: docs/spec/ledger.md, "Signs of life".
 """

@@ -22,6 +22,7 @@ from dds.ledger.rules.holding import hold
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
 from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
+from dds.ledger.rules.standing import is_gone
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
 from dds.ledger.state import State
@@ -42,7 +43,8 @@ def report_rollback(state: State, tx: Tx, _body: ReportRollback) -> None:
     state.put(ROLLBACKS, operator, NumberOf(state.epoch))
     state.emit("rollback-reported", account=operator)
     total = reported = 0
-    for each in bond_needs(state):
+    living = {node.operator for node, _, standing in state.members() if not is_gone(standing, state.params)}
+    for each in living.intersection(bond_needs(state)):
         found, report = state.find(OPERATORS, each), state.find(ROLLBACKS, each)
         bond = found.bond if found else 0
         total += bond

@@ -65,6 +65,11 @@ def is_offline(standing: Standing, params: Params) -> bool:
     return standing.silent >= params.offline_epochs
 
 
+def is_gone(standing: Standing, params: Params) -> bool:
+    """Rules 7: whether it has been silent for so long that its operator's bond has no say any more."""
+    return standing.silent >= max(1, params.gone_epochs)
+
+
 def windows_seen(standing: Standing, params: Params, epoch: int) -> tuple[int, int]:
     """How many of the finished windows that are remembered had a pass, and how many a verdict, as seen from `epoch`."""
     _, passed, judged = _turned(standing, params, epoch)

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
 from dds.ledger.records import KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade
+from dds.ledger.rules.standing import is_gone
 from dds.ledger.state import State
 from dds.primitives.errors import UnsupportedVersion
 from dds.primitives.money import MILLION
@@ -78,7 +79,7 @@ def _accepted(state: State, present: int) -> int:
     """
     bonds: dict[bytes, int] = {}
     for node, operator, standing in state.members():
-        if standing.silent < max(1, state.params.gone_epochs):
+        if not is_gone(standing, state.params):
             bonds[node.operator] = operator.bond if operator else 0
     versions = {operator: known.number for operator in bonds if (known := state.find(KNOWN_RULES, operator)) is not None}
     total = sum(bonds.values())
