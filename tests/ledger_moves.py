@@ -16,6 +16,7 @@ from dds.ledger.machine import TxResult
 from dds.ledger.records import (
     SEGMENTS,
     Holding,
+    NodeStatus,
 )
 from dds.ledger.rules.upgrade import NEWEST, UNATTENDED
 from dds.ledger.seals import ON_REQUEST
@@ -30,6 +31,7 @@ from tests.ledger_moves_money import (
     drain_pool,
     endow,
     fund_pool,
+    nodes_of,
     open_contract,
     redeem_vouchers,
     register_node,
@@ -124,6 +126,7 @@ SINCE: Final = {  # moves that are not tried under older rules
     "Heartbeat": UNATTENDED,
 }
 RECOVERY: Final = ("ReportRollback", "RegisterHeld")
+SWING_STEPS: Final = 60
 MAY_BE_REFUSED: Final = {  # the draw is not foreseen, nor what of an escrow came from an endowment
     "Reserve": {"not-enough-nodes"},
     "Redraw": {"not-enough-nodes"},
@@ -268,6 +271,25 @@ def play(seed: int, steps: int) -> World:
         names = [name for name in MOVES if w.state.rules >= SINCE.get(name, 1) and (seed & 4 or name not in RECOVERY)]
         least, weights = min(names, key=lambda name: w.done[name]), [MOVES[name][1] for name in names]
         step(w, rng, least if rng.random() < 0.15 else rng.choices(names, weights)[0])
+    w.end_block()
+    return w
+
+
+def play_price_swings(seed: int, steps: int) -> World:
+    """A history under the newest rules in which asks jump up and down while holders are replaced."""
+    rng, w = Random(seed), World(rules=NEWEST)
+    settle_in(w, rng)
+    names = [name for name in MOVES if name not in RECOVERY]
+    for at in range(steps):
+        if at % SWING_STEPS == 0:
+            level = rng.choice((20_000, 60_000, 120_000))
+            for node in nodes_of(w, NodeStatus.ACTIVE):
+                ask = wire.SetAsk(node.number, level + rng.randrange(9_000), node.capacity_bytes, node.term_epochs_max)
+                w.send(w.keys[node.operator], ask)
+            next_epoch(w, rng)
+        for name in rng.choice((["ReportLoss", "Redraw", "AddReceipts"], ["HandOver", "AddReceipts"])) if at % 12 == 0 else ():
+            act(w, rng, name)
+        step(w, rng, rng.choices(names, [MOVES[name][1] for name in names])[0])
     w.end_block()
     return w
 

@@ -21,7 +21,7 @@ from dds.ledger.machine import RULES
 from dds.ledger.params import Params
 from dds.ledger.rules import emission, holding, losses, rates, renewal, retrieval, settlement, sponsors, succession, witnesses
 from dds.ledger.rules.funding import Paid
-from tests.ledger_moves import MOVES, act, audit_round, next_epoch, pause, play, settle_in, spoil
+from tests.ledger_moves import MOVES, act, audit_round, next_epoch, pause, play, play_price_swings, settle_in, spoil
 from tests.ledger_world import EPOCH_MS, World, root_of
 
 pytestmark = pytest.mark.xdist_group("ledger-lives")  # so that the fixed histories are played once
@@ -68,10 +68,15 @@ def test_everything_that_moves_money_happened(worlds: dict[int, World]) -> None:
     rare = {
         "node-faulted", "node-back", "slash", "slash-bond", "slash-share", "slash-to-repair", "jailed", "epoch-unknown", "pay",
         "subsidy", "withheld", "returned", "refund", "redrawn", "segment-ended", "retrieval", "endowment", "bond-released",
-        "handing-over", "successor-ended", "taken-up", "slash-returned", "repair-pay",
+        "handing-over", "successor-ended", "taken-up", "slash-returned", "repair-pay", "witness-pay",
     }  # fmt: skip
     assert {name: happened[name] for name in rare if happened[name] < 10} == {}
     assert min(world.watch.least_scale for world in worlds.values()) < 500_000, "emission never fell short"
+
+
+def test_money_is_conserved_while_prices_swing_and_new_holders_are_paid_the_gap() -> None:
+    happened = play_price_swings(5, 900).watch.happened
+    assert min(happened[name] for name in ("repair-aid", "node-offline", "node-online")) >= 5
 
 
 # -- where one block ends and the next begins -------------------------------------------------------------------------------

@@ -2,6 +2,8 @@
 
     python -m tests.vectors.recorded_blocks SEED tests/vectors/blocks/NAME.msgpack.xz
 
+A NAME that ends with `-swings` is a history in which prices swing.
+
 A file is never made anew under the same name: new rules get one more.
 """
 
@@ -51,9 +53,9 @@ def applied(raw_genesis: bytes, blocks: Iterable[tuple[int, list[bytes]]]) -> It
 
 
 def record(seed: int, path: Path) -> None:
-    from tests.ledger_moves import play
+    from tests.ledger_moves import play, play_price_swings
 
-    world = play(seed, STEPS)
+    world = (play_price_swings if "-swings." in path.name else play)(seed, STEPS)
     genesis = genesis_bytes(world.genesis)
     blocks = list(applied(genesis, world.blocks))
     assert blocks[-1].root == world.root
