@@ -96,9 +96,8 @@ def total_assignments(reader: Reader, number: int) -> int:
 
 
 def all_leaves(state: State) -> list[int]:
-    """The same of every node, by number."""
-    heads = state.find_all(HEADS, map(number_key, range(state.chain.nodes)))
-    return [int.from_bytes(head.data[:8], "big") if head else 0 for head in heads]
+    """The same of every node, by number, right after `freeze`: then a node without assignments has no inventory."""
+    return [total_leaves(state, node.number) if node.assignments else 0 for node in state.nodes()]
 
 
 def inventory_root(reader: Reader, number: int) -> bytes:

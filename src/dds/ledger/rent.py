@@ -106,7 +106,12 @@ def width(stripes: Sequence[StripeRun]) -> int:
 
 def stripes_bytes(stripes: Sequence[StripeRun], index: int, released: int = 0) -> int:
     """Bytes that the holder of `index` keeps: its fragment of every stripe that has one, `released` ones (bit s) left out."""
-    return sum(run.slot_bytes for _, run in _held(stripes, index, released))
+    total = 0
+    for run in stripes:  # by run, not by stripe: every change of a segment asks this for each index, several times
+        if index < run.k + run.m:
+            total += run.slot_bytes * (~released & (1 << run.count) - 1).bit_count()
+        released >>= run.count
+    return total
 
 
 def sponsored_bytes(stripes: Sequence[StripeRun], sponsored: int) -> int:

@@ -17,7 +17,6 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.ledger.facts import was_audited
 from dds.ledger.params import Params
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
 from dds.ledger.rules.witnesses import quorum
@@ -54,7 +53,7 @@ class Absences:
             self._deaf_epochs, self._passed = self._deaf_epochs + 1, set()
             self._wants_all |= self._deaf_epochs % max(1, params.down_epochs) == 0
             return
-        audited = {number for number in range(record.node_count) if was_audited(record, number)}
+        audited = {8 * at + bit for at, byte in enumerate(record.audited) if byte for bit in range(8) if byte >> bit & 1}
         passed = {number for number, votes in enumerate(record.passes) if votes >= needed} & audited
         self._wants_all, self._deaf_epochs = False, 0
         self._suspects = set(range(record.node_count)) - passed
