@@ -218,6 +218,7 @@ def test_a_production_devnet_scales_only_the_clock(devnet: Devnet) -> None:
     devnet.up(Shape(3, 3, 3, epoch_ms=2_000, ecn=1, production=True))
     assert {(each.scope, each.name): each.value for each in devnet.parameters()} == {
         ("ledger", "epoch_ms"): 2_000,
+        ("ledger", "grace_ms"): 168 * 2_000,
         ("node", "trash_window_s"): 168 * 2,  # a week of epochs
         ("node", "edge_ttl_s"): 168 * 2,
         ("node", "scrub_period_s"): 720 * 2,

@@ -68,6 +68,7 @@ def test_a_reencoded_segment_is_kept_as_it_was() -> None:
 def test_prices_and_parameters_are_kept_as_they_were() -> None:
     """These bytes are every ledger's genesis; a later parameter has a place only where it is set."""
     first = {"reservation_epochs": 60, "down_epochs": 24, "gone_epochs": 720}  # as the first devnets have them
+    first |= {"unseat_epochs": Params().unseat_epochs, "grace_ms": Params().grace_ms}  # which they did not have
     devnet = replace(devnet_params(1_700_000_000_000), **first)
     for record, name in ((CHAIN, "Chain"), (Params(), "Params"), (devnet, "devnet Params")):
         raw = encoded(record)

@@ -1,7 +1,7 @@
 """How a devnet differs from a production network: by the parameters set here, and by nothing else.
 
 The default preset shortens waits so that payment and repair can be watched. The production preset keeps every default and
-scales only the clock: the epoch, and each duration in node.toml by the same factor. `differences` compares what is on disk with
+scales only the clock: the epoch, and each configured duration by the same factor. `differences` compares what is on disk with
 the defaults, so it also lists settings that were edited later. Source: docs/manual/devnet.md, "Parameters".
 """
 
@@ -48,13 +48,15 @@ class Difference:
 
 
 def ledger_params(genesis_ms: int, epoch_ms: int, *, production: bool) -> Params:
-    return Params(genesis_ms=genesis_ms, epoch_ms=epoch_ms) if production else devnet_params(genesis_ms, epoch_ms)
+    if production:
+        return Params(genesis_ms=genesis_ms, epoch_ms=epoch_ms, grace_ms=_scaled(Params().grace_ms, epoch_ms))
+    return devnet_params(genesis_ms, epoch_ms)
 
 
 def node_config(shape: Shape, defaults: NodeConfig) -> NodeConfig:
     """`defaults` with the shape's preset applied."""
     if shape.production:
-        durations: dict[str, Any] = {name: _scaled(getattr(defaults, name), shape) for name in SCALED}
+        durations: dict[str, Any] = {name: _scaled(getattr(defaults, name), shape.epoch_ms) for name in SCALED}
         return replace(defaults, **durations)
     config = replace(
         defaults,
@@ -74,9 +76,9 @@ def home_config(shape: Shape, defaults: ClientConfig) -> ClientConfig:
     return replace(defaults, accept_quotes=True, archive=ARCHIVE, reading_deposit=READING_DEPOSIT if defaults.ledger else 0)
 
 
-def _scaled(seconds: int, shape: Shape) -> int:
-    """A duration that lasts as many of the shape's epochs as `seconds` lasts in production."""
-    return -(-seconds * shape.epoch_ms // Params().epoch_ms)
+def _scaled(duration: int, epoch_ms: int) -> int:
+    """A duration, in the same unit, that lasts as many epochs of `epoch_ms` as `duration` lasts in production."""
+    return -(-duration * epoch_ms // Params().epoch_ms)
 
 
 def differences(params: Params | None, nodes: Mapping[str, NodeConfig], home: ClientConfig | None) -> list[Difference]:

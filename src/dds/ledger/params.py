@@ -26,6 +26,8 @@ DEVNET_RESERVED_EPOCHS_MIN: Final = 4
 DEVNET_OFFLINE_MS: Final = 100_000  # at least: a busy machine is late with heartbeats
 DEVNET_UNSEAT_MS: Final = 30_000
 DEVNET_UNSEAT_EPOCHS_MIN: Final = 6
+GRACE_MS: Final = 7 * 24 * HOUR_MS
+DEVNET_GRACE_MS: Final = HOUR_MS
 SHARES: Final = 10**12  # the emission's rate is a share of what may still be minted
 
 Ppm = Annotated[int, Meta(ge=0, le=MILLION)]
@@ -128,6 +130,7 @@ class Params(Message, frozen=True):
     excused_epochs: Number = 24 * 7  # once in so many an operator's witness may fail without a fine for its secrets
     witness_pay_ppm: Ppm = 500  # of the treasury, for the committee of one judged epoch: half of it in two months
     recovery_epochs: Number = 24 * 90  # after a reported rollback, in which held segments can be registered again
+    grace_ms: Number = GRACE_MS  # that nodes keep ended content, so that it can be paid for again unsent; no rule sees it
 
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms
@@ -146,6 +149,7 @@ def devnet_params(genesis_ms: int, epoch_ms: int = 5_000) -> Params:
         reservation_epochs=max(DEVNET_RESERVED_EPOCHS_MIN, -(-DEVNET_RESERVED_MS // epoch_ms)),  # a dead node may be drawn
         offline_epochs=max(Params().offline_epochs, -(-DEVNET_OFFLINE_MS // epoch_ms)),
         unseat_epochs=max(DEVNET_UNSEAT_EPOCHS_MIN, -(-DEVNET_UNSEAT_MS // epoch_ms)),
+        grace_ms=DEVNET_GRACE_MS,
         withdrawal_epochs=4,
         vetted_epochs=10,
         vetted_audits=10,

@@ -23,13 +23,12 @@ from enum import Enum
 from typing import Final
 
 from dds.ledger import rent
-from dds.ledger.params import Params
+from dds.ledger.params import DEVNET_GRACE_MS, Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, Standing
 from dds.ledger.rules.standing import passes_in
 
-GRACE_MS: Final = 7 * 24 * 3_600_000  # that a node keeps content after its end, so that it can be paid for again unsent
-TRIAL_GRACE_MS: Final = 3_600_000  # the same on a network that is there to be tried out
-TRIAL_EPOCH_MS_MAX: Final = 60_000  # shorter epochs than this are such a network's
+GRACE_MS: Final = Params().grace_ms
+TRIAL_GRACE_MS: Final = DEVNET_GRACE_MS
 
 
 class Fate(Enum):
@@ -134,7 +133,7 @@ def grace_epochs(params: Params) -> int:
 
 def grace_ms(params: Params) -> int:
     """How long a node with room keeps content after its end."""
-    return TRIAL_GRACE_MS if params.epoch_ms < TRIAL_EPOCH_MS_MAX else GRACE_MS
+    return params.grace_ms
 
 
 def may_go(fate: Fate, noted: Noted, epoch: int, params: Params, *, is_short: bool) -> bool:
