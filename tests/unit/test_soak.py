@@ -1,20 +1,21 @@
 """What a soak decides without a network: which faults happen, what may be lost, how repairs are timed."""
 
 import asyncio
+from dataclasses import replace
 from random import Random
 
 import pytest
 
 from dds.apps.soak.__main__ import keep_logs
 from dds.apps.soak.health import Health, Held
-from dds.apps.soak.plan import AT_FAULT_MAX, CABLED_MAX, ever_cut, plan, under_way
+from dds.apps.soak.plan import AT_FAULT_MAX, CABLED_MAX, ever_cut, leaver, plan, under_way
 from dds.apps.soak.record import Record, quantile
 from dds.devnet.cable import Cable
 from dds.devnet.devnet import Devnet
 from dds.devnet.faults import Kind, flip_bit
-from dds.devnet.losses import choose_losses, witnesses_to_spare
 from dds.devnet.shape import Member, Shape, places
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
+from dds.protocol.repair.policy import Policy
 from dds.storage.home import Home, parse_host_port
 from dds.storage.repair_notes import Outcome
 from tests.node_sites import reader, sites
@@ -37,18 +38,25 @@ def test_never_more_nodes_are_at_fault_than_a_segment_may_lose(seed: int) -> Non
         assert fault.at_s + fault.lasts_s <= 600
         together = [each.node for each in under_way(faults, fault.at_s)]
         assert len(set(together)) == len(together) <= AT_FAULT_MAX
-        assert len(JUDGING.intersection(together)) <= witnesses_to_spare(MEMBERS) == 4
 
 
 def test_a_seed_plans_the_same_faults_again_and_another_others() -> None:
     assert plan(7, 600, MEMBERS) == plan(7, 600, MEMBERS) != plan(8, 600, MEMBERS)
 
 
-def test_those_who_are_killed_together_leave_a_quorum_of_witnesses() -> None:
-    for seed in range(50):
-        chosen = choose_losses(MEMBERS, HOLDERS, 6, Random(seed), first=["node-03"])
-        assert len(set(chosen)) == 6 and "node-03" in chosen
-        assert len(JUDGING.intersection(chosen)) <= 4
+def test_victims_are_chosen_whatever_their_roles() -> None:
+    plain = [replace(member, roles=("ssn",)) for member in MEMBERS]
+    most = 0
+    for seed in range(10):
+        faults = plan(seed, 600, MEMBERS)
+        assert (faults, leaver(seed, MEMBERS)) == (plan(seed, 600, plain), leaver(seed, plain))
+        most = max(most, *(sum(each.node in JUDGING for each in under_way(faults, fault.at_s)) for fault in faults))
+    assert most > len(JUDGING) // 3  # the quorum is lost at times
+
+
+def test_long_faults_outlast_the_ledgers_wait_for_a_node() -> None:
+    lengths = [fault.lasts_s for fault in plan(1, 3_600, MEMBERS, down_s=120) if fault.at_s < 3_000]
+    assert max(lengths) > 120 and not any(20 < each <= 120 for each in lengths)
 
 
 def test_a_segment_may_lose_six_holders_and_no_seventh() -> None:
@@ -63,6 +71,12 @@ def test_a_segment_may_lose_six_holders_and_no_seventh() -> None:
     health.see({b"s": Held(1, HOLDERS[:7])}, {}, 0)  # copies
     assert health.may_lose("node-06", HOLDERS[:5])
     assert not health.may_lose("node-06", HOLDERS[:6])
+
+
+def test_with_the_production_policy_a_segment_may_lack_one_holder_at_the_end() -> None:
+    health = Health(Record(1), Policy())
+    health.see({bytes([lost]): Held(10, (*[None] * lost, *HOLDERS[lost:])) for lost in (0, 1, 2, 7)}, {}, 0)
+    assert health.lacking() == {b"\x02": "14 of 16 holders", b"\x07": "9 of 16 holders"}
 
 
 def test_a_node_that_leaves_has_to_hand_everything_over() -> None:

@@ -16,7 +16,6 @@ from dds.apps.demo_files import compare
 from dds.apps.demo_stage import PATIENCE_S, Scene, claim, with_client
 from dds.client.client import Client, open_client
 from dds.client.results import ContentStat
-from dds.devnet.losses import choose_losses
 from dds.ledger.records import SEGMENTS, Holding
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
@@ -33,13 +32,13 @@ BAR_CELLS: Final = 32
 
 
 def kill_six(scene: Scene, stat: ContentStat, liar: str) -> list[str]:
-    """Six of those that hold the content, drawn anew each time, and the liar is one of them.
+    """Six of those that hold the content, chosen at random whatever their roles, and the liar is one of them.
 
     Returns:
         their names.
     """
-    held = asyncio.run(holders(scene, stat))
-    chosen = choose_losses(scene.devnet.members(), held, KILLED, random.SystemRandom(), first=[liar])
+    others = [name for name in asyncio.run(holders(scene, stat)) if name != liar]
+    chosen = sorted([liar, *random.SystemRandom().sample(others, min(KILLED - 1, len(others)))])
     scene.stage.step(f"Kill {len(chosen)} of its holders (SIGKILL): the liar and any {len(chosen) - 1} others")
     _kill(scene, chosen)
     return chosen
@@ -48,7 +47,8 @@ def kill_six(scene: Scene, stat: ContentStat, liar: str) -> list[str]:
 def _kill(scene: Scene, names: Sequence[str]) -> None:
     rows = scene.devnet.kill(names)
     claim(all(row.state == "stopped" for row in rows), "a killed node still runs")
-    scene.stage.fact("killed", ", ".join(names))
+    witnesses = sum("witness" in row.roles for row in rows)
+    scene.stage.fact("killed", f"{', '.join(names)}; witnesses among them: {witnesses}")
 
 
 async def holders(scene: Scene, stat: ContentStat) -> list[str]:

@@ -1,4 +1,4 @@
-"""`make soak MINUTES=10 [SEED=n]`, or `python -m dds.apps.soak --minutes 10 --seed 1 [--json] [--logs DIR]`.
+"""`make soak MINUTES=10 [SEED=n]`, or `python -m dds.apps.soak --minutes 10 --seed 1 [--production] [--json] [--logs DIR]`.
 
 Ends with 1 if anything was lost or wrong, or is not whole at the end. Whatever stops it, Ctrl-C and SIGKILL included, the
 network that it started is taken down. Source: docs/manual/devnet.md, "A soak".
@@ -15,6 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,7 @@ from dds.apps.soak.run import Soak
 from dds.apps.soak.work import Work
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
+from dds.devnet.parameters import ledger_params
 from dds.devnet.shape import Shape
 from dds.primitives.errors import DDSError
 from dds.primitives.units import GIB
@@ -45,6 +47,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="make soak", description="A network with faults, and all that it keeps checked.")
     parser.add_argument("--minutes", type=float, default=10.0, help="how long faults happen [10]")
     parser.add_argument("--seed", type=int, default=1, help="the same seed plans the same faults [1]")
+    parser.add_argument("--production", action="store_true", help="keep every production parameter; scale only the clock")
     parser.add_argument("--json", action="store_true", help="print the result as one JSON object; progress goes to stderr")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="where a failed soak leaves its logs [the temporary folder]")
     arguments = parser.parse_args(argv)
@@ -57,7 +60,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     record = Record(arguments.seed)
     try:
         with tempfile.TemporaryDirectory(prefix="dds-soak-") as work, guard(Path(work) / "home", Path(work)):
-            soak(Path(work), record, 60 * arguments.minutes, arguments.logs)
+            soak(Path(work), record, 60 * arguments.minutes, arguments.logs, production=arguments.production)
     except KeyboardInterrupt:
         print("interrupted; everything was taken down", file=sys.stderr)
         return exits.INTERRUPTED
@@ -67,7 +70,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     return exits.FAILED if record.problems else exits.OK
 
 
-def soak(work: Path, record: Record, seconds: float, logs: Path | None = None) -> None:
+def soak(work: Path, record: Record, seconds: float, logs: Path | None = None, *, production: bool = False) -> None:
     """Where it fails, the logs are kept in a new folder in `logs`.
 
     Raises:
@@ -76,12 +79,14 @@ def soak(work: Path, record: Record, seconds: float, logs: Path | None = None) -
     home, reader = Home.open(work / "home"), Home.open(work / "reader")
     devnet, tell = Devnet(home), progress()
     has_failed = False
-    tell(f"starting {SHAPE.described()}")
+    shape, params = replace(SHAPE, production=production), ledger_params(0, SHAPE.epoch_ms, production=production)
+    capacity_bytes = max(CAPACITY_BYTES, params.capacity_bytes_min)
+    tell(f"starting {shape.described()}")
     try:
-        devnet.up(SHAPE, capacity_bytes=CAPACITY_BYTES)
+        devnet.up(shape, capacity_bytes=capacity_bytes)
         write_client_config(reader.config_file, home.client_config())
-        faults = plan(record.seed, seconds, devnet.members())
-        run = Soak(devnet, Work(home, reader, record), record, CAPACITY_BYTES, tell)
+        faults = plan(record.seed, seconds, devnet.members(), params.down_epochs * params.epoch_ms / 1000)
+        run = Soak(devnet, Work(home, reader, record), record, capacity_bytes, tell)
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(run.run(faults, seconds))
     except Exception:

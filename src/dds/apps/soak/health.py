@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from dds.apps.soak.record import Record
+from dds.protocol.repair.policy import Policy, Urgency, urgency
 from dds.storage.repair_notes import Outcome
 
 
@@ -37,6 +38,7 @@ class Health:
     """Use: `heard` for what nodes noted, then `see`, again and again."""
 
     record: Record
+    policy: Policy = field(default_factory=lambda: Policy(after_losses=1))  # the nodes'
     segments: Mapping[bytes, Held] = field(default_factory=dict)
     _hurt: dict[bytes, _Hurt] = field(default_factory=dict)
     _seen: set[tuple[str, int, bytes]] = field(default_factory=set)
@@ -71,10 +73,18 @@ class Health:
             if hurt is not None:
                 record.repaired.append(max(0.0, outcome.at_ms / 1000 - hurt.since_s))
 
+    def needs_repair(self, k: int, width: int, there: int) -> bool:
+        """With production parameters a standard segment rightly waits for its second loss."""
+        found = urgency(k, width - k, there)
+        return found == Urgency.HOPELESS or self.policy.is_due(found, width - there, silent_ppm=0)
+
     def lacking(self) -> dict[bytes, str]:
-        """Segments that the ledger has no holder for at some index, and how many they have, in words."""
-        counts = {segment: (held.left(()), len(held.holders)) for segment, held in self.segments.items()}
-        return {segment: f"{there} of {width} holders" for segment, (there, width) in counts.items() if there < width}
+        """Segments that have too few holders on the ledger, and how many they have, in words."""
+        return {
+            segment: f"{held.left(())} of {len(held.holders)} holders"
+            for segment, held in self.segments.items()
+            if self.needs_repair(held.k, len(held.holders), held.left(()))
+        }
 
     def shares_of(self, node: str) -> int:
         return sum(node in held.holders for held in self.segments.values())

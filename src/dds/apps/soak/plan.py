@@ -1,8 +1,8 @@
 """Which faults happen in a soak, when, to whom and for how long: all of it follows from a seed.
 
-Never more nodes are at fault at a time than a segment of class standard may lose, and of those never so many witnesses that the
-others could not judge. Decides that from names and roles. Does not decide whether a fault is left out at its time because some
-segment has lost too much already (health.py), nor how a fault is done (devnet/faults.py).
+Never more nodes are at fault at a time than a segment of class standard may lose. Victims are chosen whatever their roles, so
+the witnesses may lose their quorum. Does not decide whether a fault is left out at its time because some segment has lost too
+much already (health.py), nor how a fault is done (devnet/faults.py).
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from random import Random
 from typing import Final, NamedTuple
 
 from dds.devnet.faults import Kind
-from dds.devnet.losses import WITNESS, witnesses_to_spare
 from dds.devnet.shape import Member
+from dds.ledger.params import DEVNET_AWAY_MS
 
 AT_FAULT_MAX: Final = 6  # nodes: what a segment of 10+6 may lose
 CABLED_MAX: Final = 4  # nodes whose links are ever cut: all that they are asked passes through the soak's own process
@@ -27,9 +27,10 @@ class Length(NamedTuple):
 
     least: float
     most: float
+    is_replaced: bool = False  # it lasts so much longer than the ledger waits before others may take the node's place
 
 
-SHORT, LONG = Length(1, 12), Length(45, 90)  # the ledger lets others take the place of who is away for 20 s
+SHORT, LONG = Length(1, 12), Length(25, 70, is_replaced=True)
 FAULTS: Final[tuple[tuple[int, Kind, Length], ...]] = (  # how often, among all
     (3, Kind.KILL, SHORT),
     (4, Kind.KILL, LONG),
@@ -57,16 +58,14 @@ class Fault:
         return self.at_s + self.lasts_s + RECOVERY_S
 
 
-def plan(seed: int, seconds: float, members: Sequence[Member]) -> list[Fault]:
-    """In the order of their beginnings; all of them end within `seconds`."""
+def plan(seed: int, seconds: float, members: Sequence[Member], down_s: float = DEVNET_AWAY_MS / 1000) -> list[Fault]:
+    """In the order of their beginnings; all of them end within `seconds`. `down_s`: the ledger's `down_epochs`."""
     chance, made, at_s = Random(seed), list[Fault](), 0.0  # noqa: S311 - no secret
-    judging, spare = {member.name for member in members if WITNESS in member.roles}, witnesses_to_spare(members)
     while (at_s := at_s + chance.uniform(*GAP_S)) < seconds:
         kind, length = chance.choices([each[1:] for each in FAULTS], [each[0] for each in FAULTS])[0]
-        lasts_s = min(chance.uniform(*length), seconds - at_s)
+        lasts_s = min(chance.uniform(length.least, length.most) + down_s * length.is_replaced, seconds - at_s)
         busy = {fault.node for fault in under_way(made, at_s)}
-        full = len(judging & busy) >= spare
-        free = [member.name for member in members if member.name not in busy and not (full and member.name in judging)]
+        free = [member.name for member in members if member.name not in busy]
         if kind == Kind.CUT and len(cabled := ever_cut(made)) == CABLED_MAX:
             free = [name for name in free if name in cabled]
         if free and len(busy) < AT_FAULT_MAX:
@@ -79,8 +78,8 @@ def ever_cut(faults: Iterable[Fault]) -> list[str]:
 
 
 def leaver(seed: int, members: Sequence[Member]) -> str:
-    """Who leaves half-way, and has its faults all the same. No witness: the plan counts on those."""
-    return Random(f"{seed}/leaver").choice([each.name for each in members if WITNESS not in each.roles])  # noqa: S311 - a seed
+    """Who leaves half-way, and has its faults all the same."""
+    return Random(f"{seed}/leaver").choice([each.name for each in members])  # noqa: S311 - a seed
 
 
 def under_way(faults: Iterable[Fault], at_s: float) -> list[Fault]:

@@ -2,7 +2,7 @@
 
     while it lasts   faults begin and end at their times; one that would cost a segment more than it may lose is left out
     half-way         one node is told to leave
-    then             every fault is undone, and the network has HEALTHY_WITHIN_S to make everything whole by itself
+    then             every fault is undone, and the network has HEALTHY_WITHIN_S to repair all that is due by itself
     at the end       every holder is asked, and every content is read by somebody new
 
 Decides when that is over and what counts as unhealthy. Does not decide which faults there are (plan.py), what is put and read
@@ -29,9 +29,11 @@ from dds.devnet.faults import Flip, Kind, begin, end, flip_bit
 from dds.ledger.records import SEGMENTS, Assignment, Holding
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
+from dds.protocol.repair.policy import Policy
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.processes import last_line
 from dds.runtime.tasks import finished, gather_all
+from dds.storage.home import load_node_config
 from dds.storage.leaving_notes import LeavingFiles
 from dds.storage.repair_notes import load_repair_notes
 
@@ -61,7 +63,8 @@ class Soak:
     _phase: str = ""
 
     def __post_init__(self) -> None:
-        self._health = Health(self.record)
+        config = load_node_config(self.devnet.node_home(self.devnet.members()[0].name).config_file)
+        self._health = Health(self.record, Policy(config.repair_after_losses, config.repair_brake_periods))
 
     async def run(self, faults: Sequence[Fault], seconds: float) -> None:
         """
@@ -208,7 +211,7 @@ class Soak:
                 await self.work.read(client, stored)
 
     async def _unhealthy(self, client: Client) -> list[str]:
-        """In words, what is not as it should be. Holders are asked when the ledger has one for every fragment, and not before:
+        """In words, what is not as it should be. Holders are asked when the ledger has enough of them, and not before:
         asking all of them again and again would keep a small machine from repairing."""
         found = [f"a flipped bit on {flip.node} that was not put right" for flip in self._flips if self._is_to_mend(flip)]
         found += [f"segment {id_text(SegmentID(each))} has {why}" for each, why in self._health.lacking().items()]
@@ -222,5 +225,8 @@ class Soak:
         return [
             f"segment {id_text(row.segment)} has {row.live} of {row.fragments} fragments: {row.why}"
             for row in rows
-            if row.live is None or row.live != row.fragments
+            if row.live is None
+            or row.needed is None
+            or row.fragments is None
+            or self._health.needs_repair(row.needed, row.fragments, row.live)
         ]
