@@ -9,6 +9,7 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-dep
 SEED ?= 1
 RUNS ?=
 MINUTES ?= 10
+YEARS ?= 10
 COMETBFT := v0.38.25
 COMETBFT_STAMP := .tools/cometbft-$(COMETBFT)
 TAHOE_STAMP := .tools/tahoe/.ready
@@ -19,7 +20,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak test test-fast mutants lint lint-style lint-types lint-layers bench compare tahoe kubo cometbft abci-proto sim lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast mutants lint lint-style lint-types lint-layers bench compare tahoe kubo cometbft abci-proto sim lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -48,7 +49,10 @@ outages: $(RUNTIME) ## every region, then every operator of a network of 42 node
 	$(BIN)/python -m dds.apps.outages
 
 soak: $(RUNTIME) ## real nodes are killed, paused, filled and damaged for MINUTES=10, by SEED=1, while contents are put, read and repaired
-	$(BIN)/python -m dds.apps.soak --minutes $(MINUTES) --seed $(SEED)
+	$(BIN)/python -m dds.apps.soak --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+
+decade: $(RUNTIME) ## simulate YEARS=10 unattended years with default parameters, by SEED=1 (ARGS="--plot FILE.svg")
+	$(BIN)/python -m dds.apps.decade --years $(YEARS) --seed $(SEED) $(ARGS)
 
 lint: $(STAMP) ## ruff on everything, mypy --strict and import layers on the source
 	@$(MAKE) --no-print-directory -j 3 lint-style lint-types lint-layers

@@ -6,6 +6,7 @@ must be named: a mistake that is found by another promise is found by luck.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -13,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from dds.ledger.records import Course, Holding, NodeStatus
+from dds.ledger.records import Course, NodeStatus
 from dds.ledger.rules.standing import standing_of
 from dds.placement.draw import Rules
 from dds.protocol.letting_go import Fate
@@ -22,6 +23,7 @@ from dds.sim.life.life import play
 
 SEEDS_MAX: Final = 10
 RULES: Final = "dds.ledger.rules"
+REPAIR: Final = "dds.protocol.repair"
 LIFE: Final = "dds.sim.life"
 
 Wrong = Callable[[Any], Any]  # from the right function to the wrong one
@@ -29,7 +31,7 @@ Wrong = Callable[[Any], Any]  # from the right function to the wrong one
 
 class Mistake(NamedTuple):
     name: str
-    found: str  # part of what the broken promise says
+    found: str  # a pattern for what the broken promise says
     patches: Mapping[str, Wrong]  # by where it is looked up
 
 
@@ -78,9 +80,7 @@ MISTAKES: Final = (
         "the ledger's sums",
         {
             f"{RULES}.reservations.require": but("index-held"),
-            f"{LIFE}.mending.Mender._may_be_drawn": lambda right: (
-                lambda self, segment, index: segment.assignments[index].state == Holding.PENDING or right(self, segment, index)
-            ),
+            f"{REPAIR}.assigned.Assigned.to_draw": lambda right: lambda self, answers: {*right(self, answers), *self.pending},
         },
     ),
     Mistake(
@@ -124,7 +124,12 @@ MISTAKES: Final = (
     Mistake(
         "nodes that are silent for some hours are written off",
         "as if it were away for long",
-        {f"{RULES}.holding.is_away": always(is_away_at_once), f"{LIFE}.books.is_away": always(is_away_at_once)},
+        {
+            f"{RULES}.holding.is_away": always(is_away_at_once),
+            "dds.sim.repair.assigned_of": lambda right: (
+                lambda name, entry, epoch, params, *more: right(name, entry, epoch, replace(params, down_epochs=1), *more)
+            ),
+        },
     ),
     Mistake(
         "a term ends, and nothing renews it",
@@ -154,7 +159,7 @@ MISTAKES: Final = (
         "all that lacks something is moved while a region is silent",
         "that is in no danger",
         {
-            f"{LIFE}.mending.is_worth_it": always(
+            f"{REPAIR}.policy.is_worth_it": always(
                 lambda found, silent, eager=False: eager or Urgency.DUE <= found < Urgency.HOPELESS
             )
         },
@@ -190,9 +195,17 @@ MISTAKES: Final = (
         {f"{RULES}.losses.end_loss": lambda right: lambda *given: right(*given) and right(*given)},
     ),
     Mistake(
-        "who is away for good is never replaced",
+        "the checker never finds that it is a node's turn",
         "fragments are missing still",
-        {f"{RULES}.holding.is_away": always(lambda *_: False), f"{LIFE}.books.is_away": always(lambda *_: False)},
+        {
+            f"{REPAIR}.checker.Checker._own_task": always(lambda *_: None),
+            f"{LIFE}.mending.publisher_repairs": always(lambda *_: False),
+        },
+    ),
+    Mistake(
+        "who is away for good is never replaced",
+        "fragments are missing still|not readable",
+        {f"{RULES}.holding.is_away": always(lambda *_: False)},
     ),
 )
 
@@ -202,7 +215,7 @@ def test_a_planted_mistake_is_found_by_the_promise_that_it_breaks(mistake: Mista
     for place, wrong in mistake.patches.items():
         monkeypatch.setattr(place, wrong(_looked_up(place)))
     said = next((report.broken for report in map(play, range(SEEDS_MAX)) if report.broken), "")
-    assert said and mistake.found in said
+    assert said and re.search(mistake.found, said)
 
 
 def _looked_up(place: str) -> Any:

@@ -71,6 +71,7 @@ class Content:
     payers: set[str] = field(default_factory=set)  # who wants to keep it, and whose escrow always has enough
     removed: bool = False  # its first publisher has ended it
     registered: bool = False
+    is_forgotten: bool = False  # a restore of the ledger undid its put, and it is not registered again yet
     moved_epoch: int = 0
     reads: int = 0  # since then
     read_epoch: int = 0

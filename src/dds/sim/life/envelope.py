@@ -26,6 +26,7 @@ class Envelope:
     leaving_max: int = 2  # operators that leave in an orderly way, in a life
     region_epochs: int = 6  # how long a whole region may be silent; nothing else is wrong then
     ledger_epochs: int = 3  # how long the ledger may be silent
+    price_factor: int = 4  # how far asks may rise or fall from the first price
     loss: float = 0.03  # of all messages; half of them were done, and only the answer is lost
     crash: float = 0.03  # chance that whoever puts, moves or repairs is killed at a step
 
@@ -38,7 +39,9 @@ class Envelope:
             f"at most {self.gone_max} nodes never come back, and {self.liars_max} lies for good; {self.leaving_max} more leave",
             f"or one whole region is silent for up to {self.region_epochs * 6} hours, which has no more of any segment than "
             "the draw allows, and nothing else is wrong",
-            f"one of five witnesses is away or lies; the ledger is silent for up to {self.ledger_epochs * 6} hours",
+            f"one witness is away or lies; the ledger is silent for up to {self.ledger_epochs * 6} hours",
+            f"asks jump to {self.price_factor} times the first price and to 1/{self.price_factor} of it; a publisher is gone",
+            "once: half the witnesses are gone, or a region is, or the ledger is restored from yesterday's backup",
             f"{self.loss:.0%} of all messages are lost, and {self.crash:.0%} of all steps of a put, a move or a repair "
             "are its last",
         ]

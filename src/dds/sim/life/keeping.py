@@ -10,21 +10,16 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from dds.ledger.facts import was_audited
 from dds.ledger.records import (
     EPOCHS,
     NODES,
     RESERVATIONS,
-    SEATS,
     SEGMENTS,
     STANDINGS,
     Holding,
     NodeStatus,
     number_key,
 )
-from dds.ledger.rules.presence import is_heartbeat_due
-from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
-from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
 from dds.protocol.letting_go import Fate, Holder, Noted, asked_about, fate_of, is_due_here, may_go
 from dds.sim.life.contents import Share
@@ -33,6 +28,7 @@ from dds.sim.life.own_places import OwnPlaces
 from dds.sim.life.promises import Promises
 from dds.sim.life.sites import Lie, Site
 from dds.sim.life.world import Steps, World
+from dds.sim.rollback import Guard
 from dds.wire.ledger import CollectPay, Heartbeat, Loss, LossFound, ReportLoss, SetAsk, WitnessReport
 
 TRASH_EPOCHS: Final = 4
@@ -55,30 +51,21 @@ class Witnesses:
         record = books.find(EPOCHS, number_key(epoch))
         if record is None or not self.world.ledger_is_up:
             return
-        for number, key in self.keys.items():
-            if number != self.away and is_heartbeat_due(None, books.find(SEATS, number_key(number)), is_audited=False):
-                self.world.submit(key, Heartbeat())
         passed, losses = self._look(epoch)
-        self.promises.audited(epoch, int.from_bytes(record.audited, "little"), {loss.node for loss in losses})
-        for number in record.committee:
-            if number != self.away:
-                lies = number == self.liar
-                self._send(number, epoch, b"\x00" if lies else passed, [] if lies else losses)
+        self.promises.audited(epoch, books.audited(), {loss.node for loss in losses})
+        present = {number: key for number, key in self.keys.items() if number != self.away}
+        for number, key in present.items():
+            if number not in record.committee and books.is_heartbeat_due(number, books.audited()):
+                self.world.submit(key, Heartbeat())
+            for _, report in books.reports(epoch, {number: key}, *((0, []) if number == self.liar else (passed, losses))):
+                self._send(key, report)
 
-    def _send(self, number: int, epoch: int, passed: bytes, losses: list[LossFound]) -> None:
-        key = self.keys[number]
-        commit = beacon_commitment(key.public, self._secret(key, epoch))
-        due = self.world.books.find(EPOCHS, number_key(epoch - REVEAL_DELAY)) if epoch >= REVEAL_DELAY else None
-        is_due = due is not None and number in due.committee and due.commits and due.commits[due.committee.index(number)]
-        secret = self._secret(key, epoch - REVEAL_DELAY) if is_due else b""
+    def _send(self, key: SigningKey, report: WitnessReport) -> None:
         for _ in range(SENDS_MAX):
-            if self.world.submit(key, WitnessReport(epoch, passed, losses, commit, secret)) is not None:
+            if self.world.submit(key, report) is not None:
                 break
 
-    def _secret(self, key: SigningKey, epoch: int) -> bytes:
-        return tagged_hash(b"dds/simulated-secret/v1", key.public, number_key(epoch))
-
-    def _look(self, epoch: int) -> tuple[bytes, list[LossFound]]:
+    def _look(self, epoch: int) -> tuple[int, list[LossFound]]:
         """Who proves everything that it holds since the epoch began, and what those who answer have lost."""
         world = self.world
         failed, losses = set[int](), list[LossFound]()
@@ -99,14 +86,12 @@ class Witnesses:
         fit = [number for number in proven if number not in failed]
         for number in fit:
             self.promises.proven(number, proven[number])
-        fit += [number for number in self._relieved(epoch) if number not in proven and number not in failed]
-        bits = sum(1 << number for number in fit)
-        return bits.to_bytes(max(1, (bits.bit_length() + 7) // 8), "little"), sorted(losses, key=_by_place)[:64]
+        fit += [number for number in self._relieved() if number not in proven and number not in failed]
+        return sum(1 << number for number in fit), sorted(losses, key=_by_place)[:64]
 
-    def _relieved(self, epoch: int) -> Iterator[int]:
+    def _relieved(self) -> Iterator[int]:
         """Who lost its last share to others in this epoch: it is asked for what it had when that began."""
-        record = self.world.books.find(EPOCHS, number_key(epoch))
-        audited = int.from_bytes(b"" if record is None else record.audited, "little")
+        audited = self.world.books.audited()
         for number, site in self.world.sites.items():
             if audited >> number & 1 and site.is_reached() and site.lie is Lie.NONE:
                 yield number
@@ -121,7 +106,7 @@ class Keepers:
 
     def __init__(self, world: World, promises: Promises, done: Counter[str]) -> None:
         self.world, self.promises = world, promises
-        self.places = OwnPlaces(world, promises, done)
+        self.places, self.guard = OwnPlaces(world, promises, done), Guard(world.books)
 
     def live(self) -> Steps:
         while True:
@@ -141,7 +126,10 @@ class Keepers:
         if node.status == NodeStatus.FAULTED and not node.assignments:
             ask = SetAsk(site.number, node.ask_price, node.capacity_bytes, node.term_epochs_max)
             world.submit(site.key, ask)  # it comes back after it was taken for gone
-        self._heartbeat(site)
+        if world.books.is_heartbeat_time() and world.books.is_heartbeat_due(site.number, world.books.audited()):
+            world.submit(site.key, Heartbeat())
+        if node.ask_price != world.ask_price and not site.is_leaving:
+            world.submit(site.key, SetAsk(site.number, world.ask_price, node.capacity_bytes, node.term_epochs_max))
         if rng.random() < 0.04:
             world.submit(site.key, CollectPay(site.number))
         if site.lie is Lie.NONE and not (site.blameless or site.is_unsure) and rng.random() < 0.3:
@@ -154,12 +142,14 @@ class Keepers:
                 self._let_go(site)
                 self._let_manifests_go(site)
 
-    def _heartbeat(self, site: Site) -> None:
-        books, key = self.world.books, number_key(site.number)
-        record = books.find(EPOCHS, number_key(books.epoch))
-        is_audited = record is not None and was_audited(record, site.number)
-        if is_heartbeat_due(books.find(STANDINGS, key), books.find(SEATS, key), is_audited=is_audited):
-            self.world.submit(site.key, Heartbeat())
+    def notice_restore(self) -> None:
+        """Nodes protect all that they have, and take out of the trash what the ledger counts on again."""
+        sites = self.world.sites.values()
+        self.guard.notice_restore(
+            self.world.now_ms, [(site.number, share) for site in sites for share in (*site.shares, *site.trash)]
+        )
+        for site in sites:
+            self._let_go(site)
 
     def _own_up(self, site: Site) -> None:
         """A scrub has found what is not as it was: the node says so, which costs less than being found out."""
@@ -183,7 +173,8 @@ class Keepers:
         params, epoch = self.world.books.params, self.world.books.epoch
         for share in [*site.shares, *site.trash]:
             fate = self._fate(site, share)
-            if fate == Fate.ASSIGNED:
+            entry, is_assigned = self.world.books.told(share.segment), fate == Fate.ASSIGNED
+            if self.guard.protects((site.number, share), entry, is_assigned=is_assigned) or is_assigned:
                 site.noted.pop(share, None)
                 site.ended_at.pop(share, None)
                 self._restore(site, share)
@@ -201,6 +192,7 @@ class Keepers:
                 self.promises.lets_go(site, share, fate)
                 del site.trash[share]
                 site.forget(share)
+                self.guard.forget((site.number, share))
 
     def _let_manifests_go(self, site: Site) -> None:
         """Those that name nothing any more that lies here, not even in the trash."""

@@ -19,11 +19,12 @@ from msgspec.structs import replace
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params, devnet_params
 from dds.ledger.records import Holding
-from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
+from dds.sim.ledger import key_of
 from dds.sim.life.books import Books
 from dds.sim.life.contents import Content, block_of
+from dds.sim.life.disasters import Disasters
 from dds.sim.life.envelope import EPOCH_S, Envelope
 from dds.sim.life.keeping import Keepers, Witnesses, epochs_turn
 from dds.sim.life.mending import Menders
@@ -37,7 +38,7 @@ from dds.sim.upload_run import Violation
 
 STORING: Final = 30
 ARCHIVING: Final = 18
-WITNESSES: Final = 5
+WITNESSES: Final = 6
 REGIONS: Final = 5
 PRICE: Final = 1_000_000
 BOND: Final = 1_000 * TOKEN
@@ -64,8 +65,8 @@ class Life:
         self.seed, self.done = seed, Counter[str]()
         rng = Random(seed)  # noqa: S311 - replayable
         sites = {number: _site(number) for number in range(STORING + ARCHIVING)}
-        witnesses = {number: _key(f"node {number}") for number in range(len(sites), len(sites) + WITNESSES)}
-        homes = {name: _key(name) for name in ("anna", "bert", "carl")}
+        witnesses = {number: key_of(f"node {number}") for number in range(len(sites), len(sites) + WITNESSES)}
+        homes = {name: key_of(name) for name in ("anna", "bert", "carl")}
         self.world = world = World(rng, envelope, Books(_genesis(sites, witnesses, homes)), sites)
         self.promises = Promises(world)
         world.listeners.append(self.promises.events)
@@ -76,6 +77,7 @@ class Life:
         self.weather = Weather(world, self.witnesses)
         terms = {"anna": 0, "bert": 0, "carl": 3}  # carl pays for a while
         self.publishers = [Publisher(world, name, key, terms[name]) for name, key in homes.items()]
+        self.disasters = Disasters(self.weather, self.keepers, (self.promises, self.repair_pay), self.done)
         self._is_over = False
 
     def run(self) -> Report:
@@ -83,6 +85,7 @@ class Life:
         world.spawn(epochs_turn(world, self.witnesses, self.promises))
         world.spawn(self.keepers.live())
         world.spawn(self.menders.live())
+        self.disasters.begin(Random(f"{self.seed}/disasters"), self.publishers)  # noqa: S311 - replayable
         world.spawn(self.weather.live())
         world.spawn(self._read_now_and_then())
         world.spawn(self._end_well())
@@ -141,6 +144,9 @@ class Life:
         world, envelope = self.world, self.world.envelope
         while not world.is_calm:
             yield EPOCH_S
+        for content in world.contents.values():
+            if content.is_forgotten and content.publisher not in world.gone_publishers:
+                raise Broken("it was not registered again after the restore", content.name)
         yield from self._until(lambda m: m // 3 - 1, envelope.calm_epochs, asked=False)
         yield from self._until(lambda m: 0, ASKED_EPOCHS_MAX, asked=True)
         yield from self._until_left()
@@ -171,7 +177,7 @@ class Life:
             if world.epoch - since >= epochs:
                 raise Broken(f"fragments are missing still, {epochs * 6} hours after faults stopped", worse[0].name)
             for content in worse if asked else ():
-                yield from self.menders.homes[content.publisher].mend(content, is_asked=True)
+                yield from self.menders.homes[content.publisher].mend(content)
             yield EPOCH_S
 
     def _lacks(self, content: Content, lacking_max: Callable[[int], int]) -> bool:
@@ -187,13 +193,9 @@ class Life:
 # -- who there is -----------------------------------------------------------------------------------------------------------
 
 
-def _key(name: str) -> SigningKey:
-    return SigningKey(sha256(name.encode()))
-
-
 def _site(number: int) -> Site:
     role = "ssn" if number < STORING else "asn"
-    return Site(number, _key(f"node {number}"), f"region-{number % REGIONS}", _operator(number), role)
+    return Site(number, key_of(f"node {number}"), f"region-{number % REGIONS}", _operator(number), role)
 
 
 def _operator(number: int) -> str:
@@ -209,6 +211,9 @@ def _params() -> Params:
         reservation_epochs=4,
         down_epochs=4,
         gone_epochs=60,
+        unseat_epochs=4,
+        grace_ms=Params().grace_ms,
+        reference_step_ppm=120_000,  # six hours of the default
         downtime_window_epochs=2,
         downtime_suspend_ppm=600_000,
     )
@@ -216,7 +221,7 @@ def _params() -> Params:
 
 def _genesis(sites: dict[int, Site], witnesses: dict[int, SigningKey], homes: dict[str, SigningKey]) -> Genesis:
     keys = {number: site.key for number, site in sites.items()} | witnesses
-    operators = {_key(_operator(number)).public: None for number in keys}
+    operators = {key_of(_operator(number)).public: None for number in keys}
     return new_genesis(
         "life",
         _params(),
@@ -227,7 +232,7 @@ def _genesis(sites: dict[int, Site], witnesses: dict[int, SigningKey], homes: di
 
 
 def _node(number: int, key: SigningKey, site: Site | None) -> GenesisNode:
-    operator = _key(_operator(number)).public
+    operator = key_of(_operator(number)).public
     return GenesisNode(
         node_id=key.public,
         operator=operator,

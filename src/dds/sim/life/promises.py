@@ -7,7 +7,7 @@ no machine's code. A broken promise raises `Broken`, which names the content tha
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import takewhile
 from typing import Final, NamedTuple
 
@@ -113,6 +113,15 @@ class Promises:
             number = int.from_bytes(key, "big")
             if self._bond(key) < bond and number not in world.excused:
                 raise Broken(f"the honest operator of node {number} lost {bond - self._bond(key)} of its bond")
+
+    def back_up(self) -> Callable[[], None]:
+        """A restored ledger knows nothing of the audits since its backup."""
+        audits, proven = dict(self._audits), set(self._proven)
+
+        def restore() -> None:
+            self._audits, self._proven = audits, self._proven | proven
+
+        return restore
 
     def _bond(self, node: bytes) -> int:
         found = self.world.books.find(NODES, node)
@@ -224,6 +233,8 @@ class Promises:
         world = self.world
         content = world.contents[share.segment]
         segment = world.segment(content)
+        if content.is_forgotten:
+            raise Broken(f"node {site.number} deletes a share that only a restore took off the ledger", content.name)
         if segment is None or not segment.sponsors:
             since = self._ended.get(content.name)
             if content.registered and not site.is_full and since is not None and world.books.epoch - since < GRACE_EPOCHS - 1:

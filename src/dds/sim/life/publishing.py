@@ -22,6 +22,7 @@ from dds.sim.life.envelope import EPOCH_S, HOUR_S
 from dds.sim.life.promises import Broken
 from dds.sim.life.sites import Site
 from dds.sim.life.world import Steps, World
+from dds.sim.rollback import register_held
 from dds.wire.ledger import (
     AddReceipts,
     CancelReservations,
@@ -57,7 +58,7 @@ class Publisher:
         """Everything that it ever does."""
         rng = self.world.rng
         yield rng.random() * EPOCH_S
-        while not self.world.is_calm:
+        while not self.world.is_calm and self.key.public not in self.world.gone_publishers:
             if len(self.contents) < count:
                 network = plain_name(self.world.books.chain.network)
                 content = new_content(rng, f"{self.name}/{len(self.contents)}", self.key, network)
@@ -71,6 +72,8 @@ class Publisher:
     def _see_to_contents(self) -> Steps:
         world = self.world
         for content in self.contents:
+            if content.is_forgotten:
+                yield from self.register_again(content)
             encoding = world.encoding(content)
             if encoding is None or content.removed:
                 continue
@@ -161,6 +164,21 @@ class Publisher:
             else:
                 world.submit(self.key, CancelReservations([reserved[0]]))
             yield 60.0
+
+    def register_again(self, content: Content) -> Steps:
+        """After a restore of the ledger: with those who hold it, and without an upload."""
+        world, encoding = self.world, next(iter(content.encodings.values()))
+        yield from self._pay(encoding.class_name)
+        sites = (site for site in world.sites.values() if site.is_reached())
+        places = {site.key: share.place for site in sites for share in site.shares if share.root == encoding.root}
+        holders = {index: key for key, index in places.items()}
+        contract = self._contract(encoding.class_name)
+        world.submit(self.key, register_held(world.books, contract, content.segment_id, encoding.root, encoding.runs, holders))
+        if world.segment(content) is not None:
+            content.is_forgotten, content.moved_epoch = False, world.books.epoch
+            if not self.terms:
+                content.payers.add(self.name)
+            world.tell("is registered again", content)
 
     def _upload(self, encoding: Encoding, name: bytes, reservation: Reservation) -> SegmentEntry:
         """Bring it to the nodes drawn, or to their spares; the entry with everybody's receipt that came."""

@@ -7,7 +7,7 @@ account is ever overdrawn, and at the end each has just what the ledger withhold
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from dds.ledger.events import Event
@@ -50,6 +50,14 @@ class RepairPay:
             raise Broken(f"node {event.node} is paid for what its own operator lost", name)
         self._left[place] -= amount
         self.done[SPENT[event.name]] += amount
+
+    def back_up(self) -> Callable[[], None]:
+        left, loser = self._left.copy(), dict(self._loser)
+
+        def restore() -> None:
+            self._left, self._loser = left, loser
+
+        return restore
 
     def check_balance(self) -> None:
         entries = self.world.books.all(SEGMENTS)

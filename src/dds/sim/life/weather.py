@@ -51,6 +51,15 @@ class Weather:
         self.world, self.witnesses = world, witnesses
         self.troubles: list[Trouble] = []
         self.gone = self.liars = self.leaving = 0
+        self._quiet_until_s = 0.0
+
+    def hold_off(self, epochs: float) -> None:
+        """No new fault begins for so long."""
+        self._quiet_until_s = max(self._quiet_until_s, self.world.clock.now + epochs * EPOCH_S)
+
+    def keep_all_nodes(self) -> None:
+        """From now on no node leaves or dies for good: the rest are all needed when a region is lost."""
+        self.gone, self.leaving = self.world.envelope.gone_max, self.world.envelope.leaving_max
 
     def live(self) -> Steps:
         rng, envelope = self.world.rng, self.world.envelope
@@ -58,7 +67,7 @@ class Weather:
         end_s = envelope.epochs * EPOCH_S
         if rng.random() < REGION_FIRST:
             yield (2.0 + 8.0 * rng.random()) * EPOCH_S
-            self._strike_region()
+            self._strike("region")
         while self.world.clock.now < end_s:
             yield min(rng.expovariate(1.0) * 0.7 * EPOCH_S, end_s - self.world.clock.now)
             self._strike(rng.choices(names, weights)[0])
@@ -80,6 +89,8 @@ class Weather:
     def _strike(self, what: str) -> None:
         rng, envelope = self.world.rng, self.world.envelope
         counted = sum(trouble.nodes for trouble in self.troubles if trouble.until_s > self.world.clock.now)
+        if self.world.clock.now < self._quiet_until_s:
+            return
         if what == "witness":
             self._strike_witness()
         elif what == "ledger":
@@ -163,15 +174,20 @@ class Weather:
         fit = [site for site in world.sites.values() if site.is_reached() and site.lie is Lie.NONE and not site.is_leaving]
         if self.leaving < world.envelope.leaving_max:
             site = world.rng.choice(fit)
-            node = world.books.find(NODES, number_key(site.number))
-            assert node is not None
-            room = max(node.promised_bytes, capacity_least(world.books.params, node.roles))
-            world.submit(site.key, SetAsk(site.number, node.ask_price, room, 0))  # as node/exit/paid.py does
+            world.submit(site.key, self.exit_ask(site))
             node = world.books.find(NODES, number_key(site.number))  # it counts even where the answer was lost
             if node is not None and not node.term_epochs_max:
                 self.leaving += 1
                 site.is_leaving = True
                 world.tell(f"the operator of node {site.number} wants to leave")
+
+    def exit_ask(self, site: Site) -> SetAsk:
+        """What begins a graceful exit, as in node/exit/paid.py."""
+        node = self.world.books.find(NODES, number_key(site.number))
+        assert node is not None
+        return SetAsk(
+            site.number, node.ask_price, max(node.promised_bytes, capacity_least(self.world.books.params, node.roles)), 0
+        )
 
     def _strike_witness(self) -> None:
         rng, witnesses = self.world.rng, self.witnesses

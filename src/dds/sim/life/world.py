@@ -12,7 +12,6 @@ from random import Random
 from typing import Final
 
 from dds.erasure.fragment_tree import matches_record
-from dds.ledger import rent
 from dds.ledger.events import Event
 from dds.ledger.machine import TxResult
 from dds.ledger.records import SEGMENTS, Segment
@@ -28,8 +27,7 @@ from dds.sim.life.sites import Site, as_reader_finds, as_sender_finds
 from dds.sim.life.trace import Trace
 from dds.sim.nodes import SimNode
 from dds.sim.upload_run import UploadPlan, UploadRun
-from dds.wire.ledger import AnyBody, stripes_hash
-from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
+from dds.wire.ledger import AnyBody
 from dds.wire.seal import plain_name
 
 Steps = Generator[float, None, None]  # what somebody does, step by step: yields how many seconds pass before the next
@@ -47,6 +45,8 @@ class World:
         self.is_calm = False  # nothing goes wrong any more
         self.listeners: list[Callable[[Iterable[Event]], None]] = []  # of what transactions and epochs' ends did
         self.excused: set[int] = set()  # witnesses that were away or lied
+        self.ask_price = books.params.price_start * 9 // 10  # that nodes follow
+        self.gone_publishers: set[bytes] = set()
         self.changes = 0  # of what can be read; for whoever looks only when something changed
 
     # -- time ---------------------------------------------------------------------------------------------------------------
@@ -173,10 +173,6 @@ class World:
         return encoding.share(index) in site.shares or site.says_it_has(encoding.share(index))
 
     def receipt(self, encoding: Encoding, index: int, number: int, contract: bytes) -> bytes:
-        node, runs = self.sites[number].key, encoding.runs
-        size, leaves = rent.stripes_bytes(runs, index), rent.leaf_count(runs, index)
-        network = plain_name(self.books.chain.network)
-        about = contract + stripes_hash(runs)
-        segment = encoding.record.segment_id
-        said = Receipt(RECEIPT_VERSION, network, about, segment, encoding.root, index, node.public, size, leaves, 0)
-        return sign_receipt(node, said)
+        return self.books.receipt(
+            self.sites[number].key, contract, encoding.record.segment_id, encoding.root, encoding.runs, index
+        )

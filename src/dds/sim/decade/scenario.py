@@ -1,0 +1,73 @@
+"""What happens to the network in a decade, and when.
+
+Events are placed at fractions of the run, so a shorter run has all of them. Rates of failure are per real year, whatever the
+length of the run. Times are epochs of one hour.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
+
+from dds.ledger.params import EPOCHS_PER_YEAR, Params
+from dds.ledger.rules.upgrade import NEWEST
+
+DAY_EPOCHS: Final = 24
+WEEK_EPOCHS: Final = 7 * DAY_EPOCHS
+MONTH_EPOCHS: Final = 30 * DAY_EPOCHS
+
+NODES_PER_OPERATOR: Final = 4
+REGIONS: Final = 6
+WITNESSES: Final = 12  # operators whose first node is a witness too
+LIFE_EPOCHS: Final = EPOCHS_PER_YEAR  # of a node, on average; it dies without notice
+REPLACED_EPOCHS_MAX: Final = 2 * WEEK_EPOCHS  # until its operator brings a new one
+OUTAGE_EVERY_EPOCHS: Final = MONTH_EPOCHS  # of a node, on average
+OUTAGE_EPOCHS: Final = 3  # on average
+LONG_OUTAGE_CHANCE: Final = 0.03  # that an outage lasts days instead
+LONG_OUTAGE_EPOCHS_MAX: Final = 5 * DAY_EPOCHS
+BACKUP_AGE_EPOCHS: Final = DAY_EPOCHS
+ASK_SPREAD: Final = 0.05  # each ask is within so much of the market's level
+
+# (fraction of the run, log2 of the market's level); straight lines in between
+LEVELS: Final = ((0.0, 0), (0.1, 0), (0.25, 2), (0.35, 2), (0.5, 0), (0.65, -2), (0.75, -2), (0.9, 0), (1.0, 0))
+PUBLISHERS_GONE: Final = "publishers gone"
+REGION_LOST: Final = "region lost"
+WITNESSES_LOST: Final = "half the witnesses lost"
+LEDGER_RESTORED: Final = "ledger restored"
+EVENTS: Final = {PUBLISHERS_GONE: 0.05, REGION_LOST: 0.28, WITNESSES_LOST: 0.47, LEDGER_RESTORED: 0.7}
+ROUNDS_MIN: Final = 40  # of asks, puts and samples in a run; they are weekly where that gives more
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    years: float = 10.0
+    operators: int = 27
+    segments: int = 48  # funded for the whole run: half by an escrow, half by an endowment
+    rules: int = NEWEST
+
+    @property
+    def nodes(self) -> int:
+        return self.operators * NODES_PER_OPERATOR
+
+    @property
+    def epochs(self) -> int:
+        return round(self.years * EPOCHS_PER_YEAR)
+
+    @property
+    def round_epochs(self) -> int:
+        return max(1, min(WEEK_EPOCHS, self.epochs // ROUNDS_MIN))
+
+    @property
+    def term_epochs(self) -> int:
+        """The default of `dds put`, unless the run is too short for several renewals."""
+        return min(MONTH_EPOCHS, self.epochs // 8)
+
+    def epoch_of(self, event: str) -> int:
+        return round(EVENTS[event] * self.epochs)
+
+    def market_level(self, epoch: int) -> float:
+        """What operators ask in `epoch`, in base units per MiB-epoch."""
+        at = min(1.0, epoch / self.epochs)
+        (begin, low), (end, high) = next(pair for pair in pairwise(LEVELS) if at <= pair[1][0])
+        return float(Params().price_start * 2 ** (low + (high - low) * (at - begin) / (end - begin)))

@@ -1,0 +1,35 @@
+"""A short decade with every event in it: it passes under the present rules, and fails where the product is wrong."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from dds.apps import decade
+from dds.apps.cli import exits
+from dds.sim.decade.decade import play
+from dds.sim.decade.scenario import EVENTS, Scenario
+
+
+def test_a_short_decade_loses_nothing_and_is_plotted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert decade.main(["--years", "0.1", "--plot", str(tmp_path / "plot.svg")]) == exits.OK
+    said = capsys.readouterr().out
+    assert "108 nodes" in said and "shares repaired" in said and "segments registered again" in said
+    assert "seed 1: nothing funded was lost or unfindable" in said
+    assert set(EVENTS) <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
+
+
+def test_rules_6_lose_funded_content_in_the_years_that_rules_7_survive() -> None:
+    small = Scenario(years=0.1, operators=12, segments=2)
+    assert "is lost" in play(1, replace(small, rules=6)).broken
+    assert not play(1, small).broken
+
+
+@pytest.mark.parametrize("wrong", [["--years", "0"], ["--years", "nan"], ["--rules", "99"], ["--plot", "/no/such/plot.svg"]])
+def test_bad_options_are_refused_before_the_run(wrong: list[str]) -> None:
+    with pytest.raises(SystemExit) as ended:
+        decade.main(wrong)
+    assert ended.value.code == exits.BAD_INPUT
