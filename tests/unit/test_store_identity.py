@@ -9,9 +9,11 @@ import pytest
 
 from dds.apps.cli.doctor_node import check_store_of
 from dds.apps.cli.main import run
+from dds.devnet import hostile
 from dds.node.keep.own_store import open_own_store, serve_until
 from dds.node.node import open_node
 from dds.primitives.errors import ConfigError, CorruptError, StorageError
+from dds.storage.fragment_store import FragmentStore
 from dds.storage.home import Home, NodeConfig, NodeHome, write_node_config
 from dds.storage.lost_word import LostWord, say_lost
 from dds.storage.store_identity import FILE_NAME
@@ -99,3 +101,11 @@ async def test_a_running_node_stops_and_neither_writes_nor_claims_a_loss(files: 
     assert contents(files.store_dir) == before
     with open_store(disk) as store:
         assert store.read(root) == bytes(200_000)
+
+
+async def test_the_devnets_tampering_node_opens_a_store_that_lies(files: NodeHome, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dds.node.keep.own_store.FragmentStore", FragmentStore)  # undone afterwards
+    monkeypatch.setattr("dds.node.daemon.main", int)
+    hostile.main()
+    async with open_node(CONFIG, files) as node:
+        assert isinstance(node.store, hostile.LyingStore)

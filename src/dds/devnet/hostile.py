@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import sys
 
-from dds.node import daemon, node
+from dds.node import daemon
+from dds.node.keep import own_store
 from dds.primitives.ids import FragmentRoot
 from dds.storage.fragment_store import FragmentStore
 
@@ -33,7 +34,7 @@ def altered(data: bytes) -> bytes:
 
 
 def main() -> int:
-    vars(node)["FragmentStore"] = LyingStore  # the daemon opens this one now
+    vars(own_store)["FragmentStore"] = LyingStore  # the daemon opens this one now
     return daemon.main()
 
 
