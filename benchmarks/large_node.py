@@ -63,6 +63,7 @@ BATCH: Final = 10_000
 RECORD_BYTES: Final = 700  # of a signed encoding record of one stripe
 SETTLE_S: Final = 125.0  # from the start until the scrub has begun too
 IDLE_S: Final = 40.0
+DAY_S: Final = 86_400
 READY_S_MAX: Final = 600.0
 QUEUED: Final = 100_000
 NETWORK: Final = "large-node"
@@ -74,7 +75,8 @@ class Cost(NamedTuple):
     ready_s: float  # until it serves and knows the health of every segment
     ready_cpu_s: float
     memory_mb: float  # the most that was resident
-    idle_percent: float  # of a core, with the CPU until it was ready counted once an epoch: each epoch has such a check
+    settled_cpu_s: float  # until it has also compared the ledger's inventory with its store
+    idle_percent: float  # of a core; `ready_cpu_s` counts once an epoch and `settled_cpu_s` once a day, as those checks recur
 
 
 def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
@@ -84,6 +86,7 @@ def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
             costs.append(cost := asyncio.run(_measure(Path(directory), shares)))
         yield Row(f"large node, {shares:,} shares: ready", cost.ready_s, "s", 60, cost.ready_s / 60, 1.0)
         yield Row(f"large node, {shares:,} shares: CPU until then", cost.ready_cpu_s, "s")
+        yield Row(f"large node, {shares:,} shares: CPU until inventory checked", cost.settled_cpu_s, "s")
         yield Row(f"large node, {shares:,} shares: memory", cost.memory_mb, "MB", 500, cost.memory_mb / 500, 1.0)
         yield Row(f"large node, {shares:,} shares: idle", cost.idle_percent, "%", 2, cost.idle_percent / 2, 1.0)
     for name in Cost._fields[1:] if len(sizes) > 1 else ():
@@ -122,12 +125,16 @@ async def _watch(node: psutil.Process, files: NodeHome, shares: int, began_s: fl
             await asyncio.sleep(0.1)
     ready_s, ready_cpu_s = time.monotonic() - began_s, cpu_s()
     assert sum(notes.health.values()) == shares and notes.health[Urgency.WAITING.text] > shares // 10, notes.health
-    await asyncio.sleep(max(0.0, SETTLE_S - ready_s))
+    async with asyncio.timeout(READY_S_MAX):
+        while "inventory checked" not in files.log_file.read_text():  # noqa: ASYNC110
+            await asyncio.sleep(1)
+    settled_cpu_s = cpu_s()
+    await asyncio.sleep(max(0.0, began_s + SETTLE_S - time.monotonic()))
     before_s = cpu_s()
     await asyncio.sleep(IDLE_S)
-    idle = (cpu_s() - before_s) / IDLE_S + ready_cpu_s * 1000 / PARAMS.epoch_ms
+    idle = (cpu_s() - before_s) / IDLE_S + ready_cpu_s * 1000 / PARAMS.epoch_ms + settled_cpu_s / DAY_S
     peak_kib = Path(f"/proc/{node.pid}/status").read_text().partition("VmHWM:")[2].split()[0]
-    return Cost(ready_s, ready_cpu_s, int(peak_kib) * 1024 / 1e6, 100 * idle)
+    return Cost(ready_s, ready_cpu_s, int(peak_kib) * 1024 / 1e6, settled_cpu_s, 100 * idle)
 
 
 def _genesis() -> Genesis:

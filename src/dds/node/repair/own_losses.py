@@ -37,6 +37,7 @@ LOOK_S: Final = 1.0  # between looks for the operator's word, and for shares tha
 EPOCH_S_MAX: Final = 3600.0  # between attempts for what is known to be missing: an epoch, but not longer
 FAILED_S: Final = 60.0  # until the ledger is asked again; it may not know this node yet
 ALL_S: Final = 86_400.0  # between looks through everything: at the start, and daily; what rots meanwhile is heard of
+LOOKED_UP_AT_ONCE: Final = 512  # shares, in the store: a page of a large inventory has only a few
 REPORTED_AFTER: Final = 2  # epochs in which a share could not be rebuilt: one of them is whole
 
 _log: Final = logging.getLogger("dds.losses")
@@ -203,10 +204,15 @@ class OwnLosses(Part):
 
     async def _all_missing(self, node: Node) -> set[Share]:
         """What the ledger counts on and is not on this disk."""
-        missing = set[Share]()
+        missing, shares, checked = set[Share](), list[Share](), 0
         async for page in assigned_here(self._ledger, node.number):
-            shares = [(SegmentID(each.segment_id), each.index) for each in page]
-            missing.update(await self._not_here(shares))
+            shares += [(SegmentID(each.segment_id), each.index) for each in page]
+            checked += len(page)
+            if len(shares) >= LOOKED_UP_AT_ONCE:
+                missing.update(await self._not_here(shares))
+                shares = []
+        missing.update(await self._not_here(shares))
+        event(_log, logging.INFO, "inventory checked", shares=checked, missing=len(missing))
         return missing
 
     async def _not_here(self, shares: Sequence[Share]) -> list[Share]:
