@@ -56,7 +56,7 @@ def run(nodes: int = NODES, posts: int = POSTS) -> Iterator[Row]:
                 bench.devnet.stop(names[at : at + RESTARTED_AT_ONCE])
                 bench.devnet.start(names[at : at + RESTARTED_AT_ONCE])
             write_client_config(stranger.config_file, home.client_config())
-            sample = random.sample(contents, min(SAMPLE, posts))
+            sample = random.SystemRandom().sample(contents, min(SAMPLE, posts))
             named, read = uvloop.run(_find_all(stranger, sample))
         finally:
             bench.devnet.down(purge=True)

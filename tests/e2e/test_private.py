@@ -10,6 +10,7 @@ import subprocess
 from http.client import HTTPConnection
 
 import fsspec
+import fsspec.asyn
 import pytest
 from playwright.async_api import async_playwright, expect
 
@@ -176,6 +177,8 @@ def test_programs_pipes_and_the_daemon_store_privately_too(dds, link, tmp_path):
             client.read(stored.content)  # a program may read what strangers name
     with fsspec.open(f"dds://{link}/many/8-{'x' * 200}", "rt", home=dds.home) as file:
         assert file.read() == "number 1"
+    system = fsspec.filesystem("dds", home=dds.home)
+    fsspec.asyn.sync(system.loop, system.close)  # or it runs beside all later tests
 
 
 # -- the pages ----------------------------------------------------------------------------------------------------------------

@@ -73,7 +73,7 @@ class NatsLink:
             return
         await self.close()
         servers = list(dict.fromkeys((*self._servers, *self._told)))
-        random.shuffle(servers)
+        random.SystemRandom().shuffle(servers)
         servers.sort(key=lambda server: server == self._left)
         refused: list[str] = []
         for server in servers:

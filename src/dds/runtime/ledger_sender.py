@@ -153,7 +153,7 @@ class AccountSender:
         attempts = max(item.attempts for item in batch)
         if attempts:
             longest_s = min(CONTENDED_PAUSE_S * 2 ** (attempts - 1), CONTENDED_PAUSE_S_MAX)
-            await asyncio.sleep(random.uniform(0, longest_s))  # noqa: S311 - to spread, not to hide
+            await asyncio.sleep(random.SystemRandom().uniform(0, longest_s))
 
     async def _round(self, batch: list[_Item]) -> None:
         """One request: sign, send, settle what is final, put the rest back in front."""

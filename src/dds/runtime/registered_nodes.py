@@ -22,7 +22,7 @@ async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
     """
     chain, params = await ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
     count = 0 if chain is None else chain.nodes
-    keys = [number_key(each) for each in random.sample(range(count), min(count, SAMPLE_MAX))]
+    keys = [number_key(each) for each in random.SystemRandom().sample(range(count), min(count, SAMPLE_MAX))]
     found = await ledger.find_many([(table, key) for key in keys for table in (NODES, STANDINGS)])
     return [
         NodeID(node.node_id)

@@ -49,7 +49,7 @@ class Presence:
             return
         recent = [node for node in list(self._heard)[-PROBED_MAX // 2 :] if node not in self._probes]
         others = [node for node in self._known() if node not in self._probes and node not in recent]
-        for node in [*reversed(recent), *random.sample(others, min(room, len(others)))][:room]:
+        for node in [*reversed(recent), *random.SystemRandom().sample(others, min(room, len(others)))][:room]:
             self._probes[node] = asyncio.create_task(self._ask(node))
 
     async def wait_online(self, tell: Callable[[str], None] = lambda text: None, silent_s: float = 0.0) -> bool:

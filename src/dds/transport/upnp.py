@@ -114,7 +114,7 @@ def _other_port(gateway: Any, protocol: str, internal_port: int, taken: int) -> 
             if port == taken:  # a router that does not let its own entry be renewed
                 gateway.deleteportmapping(port, protocol)
             return int(port)
-    return random.choice(OTHER_PORTS)  # noqa: S311 - no secret
+    return random.SystemRandom().choice(OTHER_PORTS)
 
 
 def _is_ours(gateway: Any, protocol: str, internal_port: int, external_port: int) -> bool:

@@ -112,7 +112,7 @@ class Directory:
     def dht_addresses(self) -> list[Address]:
         """Of the nodes that answered, then by turns the configured ones and a sample of all."""
         records = [record for record in self.records.values() if not is_private_daemon(record)] or list(self.records.values())
-        random.shuffle(records)
+        random.SystemRandom().shuffle(records)
         records.sort(key=lambda record: record.node_id not in self.answered)
         recorded = [address for record in records[:NODES_KEPT_MAX] for address in dht_addresses(record)]
         return _by_turns(recorded, [parse_host_port(text) for text in self._config.dht_bootstrap])

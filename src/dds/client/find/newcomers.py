@@ -31,6 +31,6 @@ async def find_newcomers(network: Network, nodes: Sequence[NodeID]) -> None:
             raise UnavailableError("it does not know all of them")
 
     if not all(map(network.client.known, nodes)) and (known := network.known_nodes()):
-        asked = random.sample(known, min(len(known), ASKED_NODES_MAX))
+        asked = random.SystemRandom().sample(known, min(len(known), ASKED_NODES_MAX))
         with suppress(DDSError):
             await first_of([partial(ask, peer) for peer in asked], [NEXT_NODE_S] * len(asked), lambda _: None)

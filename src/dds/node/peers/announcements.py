@@ -83,7 +83,7 @@ class AllHeld(Part):
 
 async def announce_all_held(store: FragmentStore, announcer: Announcer) -> None:
     """As far as the queue has room. Slices of the store come in random order, so holders offer different ones."""
-    for first_byte in random.sample(range(256), 256):
+    for first_byte in random.SystemRandom().sample(range(256), 256):
         if (room := OFFERED_MAX - len(announcer)) <= 0:
             return
         if held := await asyncio.to_thread(_held_in_slice, store, first_byte, room):

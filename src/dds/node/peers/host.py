@@ -396,7 +396,7 @@ class PeerHost(Part):
     def _sample(self, count: int) -> list[NodeID]:
         """Random peers, those that answer first."""
         peers = self.table.candidates(self._clock_ms())
-        random.shuffle(peers)
+        random.SystemRandom().shuffle(peers)
         return [peer.node_id for peer in sorted(peers, key=lambda peer: (not peer.answers, peer.failures))[:count]]
 
     async def _exchange_with(self, node_id: NodeID) -> int | None:

@@ -78,7 +78,7 @@ class IndexNode(Part):
             asyncio.Lock(),
         )  # one thread each: a flood of one leaves room for the other
         self._ring, self._ring_as_of = Ring(), (-1, -1)
-        self._expired_to = random.randrange(0, BUCKETS, EXPIRED_AT_ONCE)  # noqa: S311 - so that restarts skip no bucket for ever
+        self._expired_to = random.SystemRandom().randrange(0, BUCKETS, EXPIRED_AT_ONCE)
 
     @property
     def size_bytes(self) -> int:
@@ -147,7 +147,7 @@ class IndexNode(Part):
         async with self._reading:
             listed = await finished(asyncio.to_thread(self._opened().find, key, self._clock_ms()))
         chosen = sorted(listed, key=self._rank)[:PROVIDERS_PER_REPLY_MAX]  # by seniority: newcomers cannot crowd holders out
-        random.shuffle(chosen)  # holders share the reads
+        random.SystemRandom().shuffle(chosen)  # holders share the reads
         chosen.sort(key=self._rank)
         providers = [Provider(each.node, each.indices, self._record_of(each.node) or each.record) for each in chosen]
         nearest = self.ring().nearest(bucket_of(key), NEAREST_PER_REPLY_MAX)
