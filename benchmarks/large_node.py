@@ -126,7 +126,7 @@ async def _watch(node: psutil.Process, files: NodeHome, shares: int, began_s: fl
     ready_s, ready_cpu_s = time.monotonic() - began_s, cpu_s()
     assert sum(notes.health.values()) == shares and notes.health[Urgency.WAITING.text] > shares // 10, notes.health
     async with asyncio.timeout(READY_S_MAX):
-        while "inventory checked" not in files.log_file.read_text():  # noqa: ASYNC110
+        while "inventory checked" not in files.log_file.read_text():
             await asyncio.sleep(1)
     settled_cpu_s = cpu_s()
     await asyncio.sleep(max(0.0, began_s + SETTLE_S - time.monotonic()))
