@@ -59,6 +59,7 @@ log = logging.getLogger("dds.announce")
 BATCH_MAX: Final = 20  # taken from the queue, put side by side and rescheduled together
 UNWRITTEN_MAX: Final = 20_000  # news that wait for the queue; beyond it the store offers them at the next start
 GATHER_PART: Final = 0.1  # of `first_after_s`: what comes or falls due within it is written and said together
+BUSY_PUTS_PER_S: Final = 4.0  # while news keep coming
 REST_S_MAX: Final = 3600.0
 AFTER_DISK_ERROR_S: Final = 30.0
 LOOKED_UP: Final = 8  # announcements each time it is looked whether the DHT still has them
@@ -278,7 +279,7 @@ class Announcer(Part):
             await asyncio.sleep(BATCH_MAX / self._config.puts_per_s)
         elif batch:
             is_quiet = loop.time() - self._written_s >= self._config.first_after_s  # else who stores here comes first
-            rate = self._config.puts_per_s_max if is_quiet else self._config.puts_per_s
+            rate = self._config.puts_per_s_max if is_quiet else BUSY_PUTS_PER_S
             await asyncio.sleep(max(self._config.first_after_s * GATHER_PART, began + len(batch) / rate - loop.time()))
         elif not found:
             await self._rest(queue)
