@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from dds.ledger import inventory
 from dds.ledger.facts import Entries, Key, NotLoaded, asked_of
@@ -34,6 +35,8 @@ def assign(ledger: Ledger, name: bytes, index: int, *, released: int = 0) -> byt
         sha256(name + b"root"), bytes(32), bytes(32), 1, 2, STRIPES, released, tuple(assignments), (), ledger.epoch
     )
     ledger.state.put(SEGMENTS, segment_id, segment)
+    node = ledger.state.nodes()[NODE]
+    ledger.state.put_node(structs.replace(node, assignments=node.assignments + 1))
     leaves = 1060 - 265 * released.bit_count()
     inventory.set_leaves(ledger.state, NODE, segment_id, index, leaves, released)
     ledger.state.keep()

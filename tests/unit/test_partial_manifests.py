@@ -127,7 +127,7 @@ async def test_another_publishers_newer_part_does_not_hide_the_whole(
     async with world.home("home") as client, world.home("other", OTHER) as other, world.home("third", CREATOR) as third:
         content = (await client.put(world.source, OPTIONS)).content
         await world.import_only(other, "b")
-        first = own_manifest(world.nodes[0].store.manifests(content)[0])
+        first, _ = map(own_manifest, max((node.store.manifests(content) for node in world.nodes), key=len))
         assert first.publisher == (OTHER if is_older_node else PUBLISHER).public
         stat = await third.stat(content)
         assert (stat.publisher, stat.partial) == (PUBLISHER.public, False)
