@@ -96,8 +96,15 @@ def total_assignments(reader: Reader, number: int) -> int:
 
 
 def all_leaves(state: State) -> list[int]:
-    """The same of every node, by number, right after `freeze`: then a node without assignments has no inventory."""
-    return [total_leaves(state, node.number) if node.assignments else 0 for node in state.nodes()]
+    """The same of every node, by number, right after `freeze`.
+
+    Offline nodes without assignments have no inventory then, and are not looked up: on an old ledger most nodes are such.
+    """
+    offline = state.params.offline_epochs
+    return [
+        total_leaves(state, node.number) if node.assignments or standing.silent < offline else 0
+        for node, _, standing in state.members()
+    ]
 
 
 def inventory_root(reader: Reader, number: int) -> bytes:
