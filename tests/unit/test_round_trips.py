@@ -26,6 +26,7 @@ from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
+from dds.protocol.scheduling import Scheduler
 from dds.runtime.tasks import cancel_all
 from dds.storage.home import ClientConfig, Home, write_client_config
 from dds.transport import borrowing
@@ -73,6 +74,7 @@ def seen(monkeypatch):
     monkeypatch.setattr(PeerClient, "_attempt", counted_attempt)
     monkeypatch.setattr(Dialler, "dial", counted_dial)
     monkeypatch.setattr(Link, "base_round_trip_s", property(lambda _: float(HANG_S), lambda *_: None), raising=False)
+    monkeypatch.setattr(Scheduler, "tick", lambda *_: None)  # or a busy machine's requests lag, and cause probes
     monkeypatch.setattr(connections, "PING_EVERY_S", HANG_S)
     monkeypatch.setattr(borrowing, "GREETING_TIMEOUT_S", HANG_S)
     return seen
