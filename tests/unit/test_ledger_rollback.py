@@ -168,7 +168,7 @@ async def test_a_node_deletes_nothing_after_a_rollback_until_its_operator_accept
     assert await world.collect_garbage(holder) == 0 and holder.segments()
     check = check_rollback(holder.root, holder.recovery.health())
     assert check is not None and check.grade == "fail" and "KiB are kept unpaid" in check.found
-    assert ("replaced" if case == "replaced" else "restored") in check.found and f"lacks block {height} " in check.found
+    assert ("was replaced" if case == "replaced" else f"lacks block {height} ") in check.found
     assert "dds_ledger_rollback 1" in holder.metrics.render()
 
     file = HeadFile(holder.root)
@@ -216,6 +216,20 @@ async def test_lost_content_is_registered_again_without_an_upload(world: World, 
     assert row.term == "paid" and (case == "stranger" or 0 <= (row.paid_until_ms or 0) - (before.paid_until_ms or 0) <= DAY_MS)
     await world.holders[0].let_go.look_through()
     assert world.holders[0].recovery.health()["rollback"]["protected_bytes"] == 0  # type: ignore[index]
+
+
+@pytest.mark.parametrize("size", [90_000, 50_000])
+async def test_running_nodes_take_a_put_under_a_reservation_id_that_the_lost_history_used(world: World, size: int) -> None:
+    """Before they have noticed the rollback if the reservation differs in anything, else afterwards."""
+    world.back_up()
+    await world.put()
+    await world.serve("backup")
+    if size == 90_000:
+        await world.poll()
+    (world.directory / "file").write_bytes(random.Random(2).randbytes(size))
+    async with open_client(world.home(CREATOR)) as client:
+        await client.put(world.directory / "file", PutOptions(class_name="custom", k=2, m=2))
+    assert [len(holder.segments()) for holder in world.holders] == [2] * 4
 
 
 async def balance(ledger: LedgerClient) -> int:

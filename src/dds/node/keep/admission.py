@@ -77,7 +77,7 @@ class Admission:
         self._rollbacks = 0  # of the ledger, when the number was asked for
         self._asking = asyncio.Lock()
         self._without: OrderedDict[NodeID, int] = OrderedDict()  # keys that had nothing reserved, and when
-        self._used: OrderedDict[bytes, bytes] = OrderedDict()  # reservation -> hash of the share that it was used for
+        self._used: OrderedDict[tuple[bytes, bytes, int], bytes] = OrderedDict()  # reservation -> hash of its share
         self._repairers: OrderedDict[tuple[bytes, int, int], set[NodeID]] = OrderedDict()  # by segment, index and draw
 
     async def check(self, writer: NodeID, commit: CommitRequest, ticket: bytes) -> Admitted:
@@ -93,7 +93,8 @@ class Admission:
         identifier = commit.contract[:ID_BYTES]
         admitted = await self.show(writer, identifier, ticket)
         share = sha256(commit.index.to_bytes(8, "big", signed=True) + commit.encoding)
-        if self._used.setdefault(identifier, share) != share:
+        entry = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries[0].value  # a restored ledger uses ids again
+        if self._used.setdefault((identifier, sha256(entry or b""), self._ledger.rollbacks), share) != share:
             raise PaymentRequired("the reservation has served another share here")
         while len(self._used) > RESERVATIONS_REMEMBERED_MAX:
             self._used.popitem(last=False)
