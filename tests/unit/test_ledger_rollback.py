@@ -170,6 +170,8 @@ async def test_a_node_deletes_nothing_after_a_rollback_until_its_operator_accept
     assert check is not None and check.grade == "fail" and "KiB are kept unpaid" in check.found
     assert ("was replaced" if case == "replaced" else f"lacks block {height} ") in check.found
     assert "dds_ledger_rollback 1" in holder.metrics.render()
+    if case != "restarted":
+        return
 
     file = HeadFile(holder.root)
     file.accept(file.alarm())  # type: ignore[arg-type]

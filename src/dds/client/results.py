@@ -167,7 +167,7 @@ class ContentStat:
     stored_again_bytes: int = 0  # of blocks that lie in a second segment too
     shared_bytes: int | None = None  # of attributed_bytes, in stripes that more than one contract pays for; None: not known
     findings: list[str] = field(default_factory=list)  # where the manifest says otherwise
-    term: str | None = None  # "paid" or "ended"; None: nobody pays on this network, or it is not known
+    term: str | None = None  # "paid", "ended", "unregistered"; None: nobody pays on this network, or it is not known
     paid_until: str | None = None  # ISO 8601, UTC
     paid_until_ms: int | None = None
     renews: bool | None = (
