@@ -86,8 +86,7 @@ def test_content_is_at_risk_when_a_third_of_the_losses_it_survives_are_left(live
 
 def test_who_cannot_renew_hears_until_when_it_is_still_there_and_never_to_forget_it() -> None:
     hour, day = 3_600_000, 24 * 3_600_000
-    for epoch_ms, held_ms in ((hour, 7 * day), (10_000, hour)):
-        params = Params(epoch_ms=epoch_ms)
+    for params, held_ms in ((Params(), 7 * day), (Params(epoch_ms=10_000, grace_ms=hour), hour)):
         fresh, old, unknown = over(params, 0, held_ms - 1), over(params, 0, held_ms), over(params, None, 0)
         assert f"still there until about {date_text(held_ms)}" in fresh.message and "may let go" in old.message
         for error in (fresh, old, unknown):

@@ -57,9 +57,8 @@ async def share_owed(
         body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
         return Share(body, price, quote(terms.params, sizes_of(record, stripes), price, terms.drawn_epochs).total)
     if ours.end_epoch >= end:
-        return ours.end_epoch + (
-            terms.epoch - chain.epoch if is_rated(segment) else 0
-        )  # epochs without a block count for nobody
+        without_block = max(0, terms.epoch - chain.epoch)  # such epochs count for nobody
+        return ours.end_epoch + (without_block if is_rated(segment) else 0)
     longer = ExtendSegments(terms.contract, [segment_id], end - ours.end_epoch)
     return Share(longer, max(ours.price, today), _cost_until(terms.params, segment, ours, end, today))
 
