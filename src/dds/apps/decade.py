@@ -48,7 +48,7 @@ def summary(report: Report) -> str:
         "witness fines": f"{min(fined) / TOKEN:.4f} to {max(fined) / TOKEN:.4f} token",
     }
     who = "every operator" if min(report.gains) > 0 else "most operators"
-    verdict = f"nothing funded was lost or unfindable, and {who} gained"
+    verdict = f"nothing funded was lost or unfindable, and {who} gained from storage"
     if report.broken:
         verdict = f"FAILED in year {report.epoch / EPOCHS_PER_YEAR:.2f}: {report.broken}"
     return "\n".join([*(f"{name:<14} {value}" for name, value in rows.items()), f"seed {report.seed}: {verdict}"])
