@@ -116,7 +116,7 @@ class ProviderIndex:
         return next((int(number) for (number,) in found.fetchall()), None)
 
     def _delete(self, which: str, *values: int) -> None:
-        """Delete lists, and the holders that have none left."""
+        """Delete lists, and the holders that have none left. `which` is a literal SQL condition; data goes in `values`."""
         rows = self._db.execute(f"SELECT id, holder, length(entries) FROM lists WHERE {which}", values).fetchall()  # noqa: S608
         self._db.executemany("DELETE FROM lists WHERE id = ?", [(row,) for row, _, _ in rows])
         freed = [(size + LIST_ROW_BYTES, holder) for _, holder, size in rows]

@@ -14,7 +14,7 @@ from dds.apps.cli.session import Session, command_hint
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import human_bytes
 
-TODO: Final = "publishers run 'dds recover'; when they have, end the alarm: dds node rollback --accept"
+NEXT_STEPS: Final = "publishers run 'dds recover'; when they have, end the alarm: dds node rollback --accept"
 KINDS: Final = {"restored": "was restored from a backup", "replaced": "was replaced by one with another genesis"}
 
 
@@ -39,7 +39,7 @@ def rollback(
     then = "the alarm is ended: shares that the ledger does not pay for are deleted after their grace, usually 7 days"
     session.result({"rollback": check.detail, "accepted": accept}, then if accept else check.found)
     if not accept:
-        session.say(f"{command_hint('node status', session)} shows how much is unpaid; {TODO}")
+        session.say(f"{command_hint('node status', session)} shows how much is unpaid; {NEXT_STEPS}")
 
 
 def check_rollback(root: Path, health: Mapping[str, Any]) -> Check | None:
@@ -58,4 +58,4 @@ def check_rollback(root: Path, health: Mapping[str, Any]) -> Check | None:
     kept = "the node keeps the shares that it held then" if size is None else f"{human_bytes(size)} are kept unpaid"
     detail = {"kind": alarm.kind, "noticed_ms": alarm.noticed_ms, "lost_height": lost and lost.height, "protected_bytes": size}
     found = f"the ledger {KINDS[alarm.kind]} (noticed {date_text(alarm.noticed_ms)}){seen}; {kept}"
-    return Check("rollback", "warn" if size == 0 else "fail", found, TODO, detail)
+    return Check("rollback", "warn" if size == 0 else "fail", found, NEXT_STEPS, detail)
