@@ -86,6 +86,24 @@ def _posts() -> Iterable[Row]:
     return posts.run()
 
 
+def _startup() -> Iterable[Row]:
+    from benchmarks import startup
+
+    return startup.run()
+
+
+def _catalog() -> Iterable[Row]:
+    from benchmarks import catalog
+
+    return catalog.run()
+
+
+def _versions() -> Iterable[Row]:
+    from benchmarks import versions
+
+    return versions.run()
+
+
 def _ledger_bytes() -> Iterable[Row]:
     from benchmarks import ledger_bytes
 
@@ -142,6 +160,9 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "findable": _findable,
     "findable-simulated": _findable_simulated,
     "posts": _posts,
+    "startup": _startup,
+    "versions": _versions,
+    "catalog": _catalog,
     "scale": _scale,
     "stored": _stored,
     "ledger-bytes": _ledger_bytes,

@@ -31,10 +31,10 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import GIB, MIB
 from dds.protocol.peers import FROM_DHT, PeerTable
 from dds.protocol.providers import REFRESH_EVERY_MS, REPLICAS
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore, StoreConfig
-from dds.storage.provider_index import ProviderIndex
-from dds.storage.sqlite_file import connect
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.disk.sqlite_file import connect
+from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
+from dds.storage.node_state.provider_index import ProviderIndex
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response, Route
 from dds.transport.server import PeerServer

@@ -7,6 +7,7 @@ import asyncio
 import multiprocessing
 import os
 import ssl
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from multiprocessing.connection import Connection
@@ -52,8 +53,8 @@ def bare_servers(count: int) -> Iterator[tuple[list[int], Callable[[], float]]]:
             process.join(10)
 
 
-async def move(ports: list[int], cpu_s: Callable[[], float], method: str, size: int) -> float:
-    """CPU seconds for `size` bytes in bodies of 1 MiB, spread over all servers, connections kept."""
+async def move(ports: list[int], cpu_s: Callable[[], float], method: str, size: int) -> tuple[float, float]:
+    """CPU and wall seconds for `size` bytes in bodies of 1 MiB, spread over all servers, connections kept."""
     context = transport.bare_context(ssl.PROTOCOL_TLS_CLIENT, transport.CLIENT)
     body = transport.BODY[:MIB]
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context, limit=0)) as session:
@@ -64,9 +65,9 @@ async def move(ports: list[int], cpu_s: Callable[[], float], method: str, size: 
                 await response.read()
 
         await _in_turn([exchange(port) for port in ports for _ in range(WARM_UP)])
-        began = cpu_s()
+        used_s, began = cpu_s(), time.perf_counter()
         await _in_turn([exchange(ports[number % len(ports)]) for number in range(size // MIB)])
-        return cpu_s() - began
+        return cpu_s() - used_s, time.perf_counter() - began
 
 
 async def _in_turn(work: list[Coroutine[Any, Any, None]]) -> None:
@@ -83,6 +84,6 @@ async def _in_turn(work: list[Coroutine[Any, Any, None]]) -> None:
 def cpu_seconds(servers: int, put_bytes: int, get_bytes: int) -> tuple[float, float]:
     """CPU seconds of all processes for moving so many bytes in and out."""
     with bare_servers(servers) as (ports, cpu_s):
-        put = uvloop.run(move(ports, cpu_s, "PUT", put_bytes))
-        get = uvloop.run(move(ports, cpu_s, "GET", get_bytes))
+        put, _ = uvloop.run(move(ports, cpu_s, "PUT", put_bytes))
+        get, _ = uvloop.run(move(ports, cpu_s, "GET", get_bytes))
     return put, get

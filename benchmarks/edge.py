@@ -27,7 +27,7 @@ from dds.devnet.devnet import Devnet
 from dds.devnet.shape import Shape
 from dds.primitives.cid import CID
 from dds.primitives.units import KIB, MIB
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 from dds.wire.codec import encode
 from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, EdgeReadRequest
 

@@ -28,7 +28,7 @@ from dds.devnet.shape import Shape
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.runtime.tasks import gather_all
-from dds.storage.home import Home, write_client_config
+from dds.storage.homes.home import Home, write_client_config
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, ContentReply
 from dds.wire.providers import content_key
 

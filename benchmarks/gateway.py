@@ -27,7 +27,7 @@ from dds.client.client import open_client
 from dds.client.results import PutOptions
 from dds.primitives.cid import cid_text
 from dds.primitives.units import GIB, KIB, MIB
-from dds.storage.home import Home, write_client_config
+from dds.storage.homes.home import Home, write_client_config
 from dds.transport.open_files import need_open_files
 
 FILE_BYTES: Final = 24 * MIB  # with its blocks all in the client's memory

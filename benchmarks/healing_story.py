@@ -21,21 +21,21 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from dds.apps.soak.__main__ import keep_logs
 from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
 from dds.devnet import doomed
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
 from dds.devnet.shape import Shape
+from dds.harness.soak.__main__ import keep_logs
 from dds.ledger.params import devnet_params
 from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.units import MIB
 from dds.runtime.tasks import gather_all
-from dds.storage.home import Home, write_client_config
-from dds.storage.leaving_notes import LeavingFiles
+from dds.storage.homes.home import Home, write_client_config
+from dds.storage.node_state.leaving_notes import LeavingFiles
 
 WITNESSES, STORING, WIDTH = 4, 8, 4  # witnesses store nothing, so that every holder may die
 WAITED_EPOCHS_MAX = 80

@@ -44,16 +44,16 @@ from dds.protocol.neighbours import Neighbours
 from dds.protocol.neighbours import Row as HolderRow
 from dds.protocol.repair.policy import Urgency
 from dds.protocol.repair.queue import RepairQueue
-from dds.storage.checksum import crc32
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore, StoreConfig
-from dds.storage.holder_files import DIRECTORY, HolderFiles
-from dds.storage.home import NodeConfig, NodeHome, private_directory, write_node_config
-from dds.storage.image import build_image
-from dds.storage.journal import Encoding, Hold
-from dds.storage.keyfile import create_key
-from dds.storage.repair_notes import load_repair_notes
-from dds.storage.writer import Draft
+from dds.storage.disk.checksum import crc32
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
+from dds.storage.fragments.image import build_image
+from dds.storage.fragments.journal import Encoding, Hold
+from dds.storage.fragments.writer import Draft
+from dds.storage.homes.home import NodeConfig, NodeHome, private_directory, write_node_config
+from dds.storage.homes.keyfile import create_key
+from dds.storage.node_state.holder_files import DIRECTORY, HolderFiles
+from dds.storage.node_state.repair_notes import load_repair_notes
 from dds.wire.ledger import StripeRun
 
 SIZES: Final = (100_000, 1_000_000)

@@ -34,8 +34,8 @@ from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB, MIB
-from dds.storage.checkpoint_file import CheckpointFile, written
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.ledger_state.checkpoint_file import CheckpointFile, written
 from dds.wire.codec import encode
 from dds.wire.ledger import TX_TAG, StripeRun, Transfer, sign_tx
 from dds.wire.ledger_api import BLOCK_TXS_MAX, BUCKET_COUNT, sign_head

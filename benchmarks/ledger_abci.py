@@ -21,7 +21,7 @@ from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount
 from dds.ledger.params import Params
 from dds.primitives.keys import SigningKey, verify
 from dds.wire.ledger import Transfer, sign_tx
-from tests.abci_client import AbciClient, Recorder, connected
+from tests.support.engines.abci_client import AbciClient, Recorder, connected
 
 BLOCK_TXS = 500
 BLOCKS = 10  # of each kind

@@ -29,7 +29,7 @@ from dds.client.results import PutOptions
 from dds.devnet.devnet import Devnet
 from dds.devnet.shape import EPOCH_MS, Ledger, Shape
 from dds.primitives.units import GIB, KIB, MIB
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 
 LARGE_BYTES: Final = GIB
 MEMORY_BYTES: Final = 2 * GIB
@@ -61,11 +61,11 @@ class Bench:
 
 
 @contextmanager
-def running_devnet(ledger: Ledger = "none", epoch_ms: int = EPOCH_MS) -> Iterator[Bench]:
+def running_devnet(ledger: Ledger = "none", epoch_ms: int = EPOCH_MS, *, production: bool = False) -> Iterator[Bench]:
     with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder:
         home = Home.open(Path(folder) / "home")
         devnet = Devnet(home)
-        devnet.up(Shape(ledger=ledger, epoch_ms=epoch_ms))
+        devnet.up(Shape(ledger=ledger, epoch_ms=epoch_ms, production=production))
         try:
             yield Bench(home, devnet, Path(folder))
         finally:

@@ -1,71 +1,120 @@
-"""What small posts cost the ledger: transactions and bytes of its log, each post by itself and many together (`--ack local`).
+"""What small posts cost the ledger and the processors: each in a segment of its own, and through the log with its packing.
 
-On a devnet of 20 nodes with a ledger, whose epoch is longer than the run. Counted are this home's transactions alone.
+On a devnet of 20 nodes with production parameters. All transactions of this home count. The posts are one hour's, sent without
+pauses: the daemon's packing runs as often between them as it would in that hour. The catalog is kept on the network. The log
+is created, renewed once (it needs that once a day), and packed at the end.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-import time
-from collections.abc import Iterator, Sequence
-from pathlib import Path
-from typing import Final
+from collections.abc import Awaitable, Iterator
+from typing import Final, NamedTuple
 
 import uvloop
 
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row
-from dds.apps.cli.main import run as dds
 from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
-from dds.primitives.units import KIB
+from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
+from dds.node.home.packing import LOOK_EVERY_MS, Packing
+from dds.node.home.session import HomeSession
+from dds.primitives.units import KIB, MIB
 from dds.runtime.ledger_client import LedgerClient, open_ledger
+from dds.runtime.tasks import gather_all
+from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+from dds.storage.homes.home import NodeConfig
+from dds.transport.bandwidth import Bandwidth
+from dds.transport.dht import DHTNode
 from dds.wire.ledger import open_tx
 
 POST_BYTES: Final = 4 * KIB
-COUNTS: Final = (1, 10, 200)
-EPOCH_MS: Final = 24 * 3_600_000
+POSTS: Final = 1000
+ALONE: Final = 5
+RECORD_BYTES: Final = 10_000
+APPENDS: Final = 96  # of each kind; they fit the log
+AT_ONCE: Final = 8
+LEDGER_BYTES_MAX: Final = 200  # of a post
+HOUR_MS: Final = 3_600_000
 
 
-def run(counts: Sequence[int] = COUNTS) -> Iterator[Row]:
-    with running_devnet("embedded", epoch_ms=EPOCH_MS) as bench:
-        dds(["--home", str(bench.home.root), "daemon", "start"])
-        yield from uvloop.run(_all(bench, counts))
+def run(posts: int = POSTS) -> Iterator[Row]:
+    with running_devnet("embedded", epoch_ms=HOUR_MS, production=True) as bench:
+        yield from uvloop.run(_all(bench, posts))
 
 
-async def _all(bench: Bench, counts: Sequence[int]) -> list[Row]:
-    rows = []
+class Cost(NamedTuple):
+    ledger_bytes: int
+    transactions: int
+    units: int  # of money: rent, fees and repair reserve
+    cpu_ms: float
+
+
+async def _all(bench: Bench, posts: int) -> list[Row]:
     async with open_client(bench.home) as client:
-        await _put(client, bench.scratch, 1, "all")  # opens the contract
-        for count in counts:
-            alone = await _counted(bench, client, count, "all")
-            together = await _counted(bench, client, count, "local")
-            for what, unit, before, after in zip(
-                ("transactions", "log", "time"), ("", "KiB", "s"), alone, together, strict=True
-            ):
-                rows.append(Row(f"{count} posts of 4 KiB, together: {what}", after, unit, before, after / before))
-    return rows
+        await _post(bench, client, log=False)  # opens the contract
+        rows = [await _appends(bench, client, at_once) for at_once in (1, AT_ONCE)]
+        alone = await _cost(bench, client, *(_post(bench, client, log=False) for _ in range(ALONE)))
+        first = await _cost(bench, client, _post(bench, client, log=True), client.pack())
+        set_catalog_mode(bench.home, CatalogMode.ON)
+        hour = await _cost(bench, client, _hour(bench, client, posts))
+    kinds = ("ledger", "B"), ("transactions", ""), ("money", "units"), ("CPU of all processes", "ms")
+    lone, many = [], []
+    for (what, unit), of_all_alone, of_first, of_hour in zip(kinds, alone, first, hour, strict=True):
+        before, after = of_all_alone / ALONE, (of_first + of_hour) / (1 + posts)
+        target = LEDGER_BYTES_MAX / before if what == "ledger" else None
+        lone.append(Row(f"a lone post in a new log: {what}", of_first, unit, before, of_first / before))
+        many.append(Row(f"each of {posts} posts of 4 KiB an hour: {what}", after, unit, before, after / before, target))
+    return [*rows, *lone, *reversed(many)]
 
 
-async def _counted(bench: Bench, client: Client, count: int, ack: str) -> tuple[float, float, float]:
-    """Transactions, KiB of them in the ledger's log, seconds."""
-    config = bench.home.client_config()
+async def _appends(bench: Bench, client: Client, at_once: int) -> Row:
+    key = client.logs.key("benchmark", MIB)
+    await client.logs.keep(key)
+    log = await client.logs.open(key)
+    await log.truncate(log.end)
+
+    async def append() -> None:
+        for _ in range(APPENDS // at_once):
+            await log.append(os.urandom(RECORD_BYTES))
+
+    cpu_s = bench.cpu_s()
+    await gather_all([append() for _ in range(at_once)])
+    return Row(f"an append of 10 KB, {at_once} at a time: CPU of all processes", (bench.cpu_s() - cpu_s) * 1000 / APPENDS, "ms")
+
+
+async def _post(bench: Bench, client: Client, *, log: bool | None) -> None:
+    (post := bench.scratch / f"post-{os.urandom(4).hex()}").write_bytes(os.urandom(POST_BYTES))
+    await client.put(post, PutOptions(log=log))
+
+
+async def _hour(bench: Bench, client: Client, posts: int) -> None:
+    daemon = HomeSession(bench.home, NodeConfig("home", client.network.name), Bandwidth(), DHTNode(client.network.name))
+    for number in range(1, posts + 1):
+        await _post(bench, client, log=None)
+        if number * HOUR_MS // posts % LOOK_EVERY_MS < HOUR_MS // posts:
+            await Packing(daemon).pack(client.network.now_ms())
+    await daemon.stop()
+    await client.renew([await client.posts.anchor()], "1d")
+    await client.pack()
+
+
+async def _cost(bench: Bench, client: Client, *steps: Awaitable[None]) -> Cost:
+    config, key = bench.home.client_config(), client.network.key.public
     async with open_ledger(config.ledger, network=config.network) as ledger:
-        before, began = (await ledger.head()).height, time.perf_counter()
-        await _put(client, bench.scratch, count, ack)
-        seconds = time.perf_counter() - began
-        sizes = await _own_txs(ledger, before, client.network.key.public)
-    return len(sizes), sum(sizes) / KIB, seconds
 
+        async def funds() -> int:
+            account, contract = await ledger.find(ACCOUNTS, key), await ledger.find(CONTRACTS, contract_id(key, "standard"))
+            assert account is not None and contract is not None
+            return account.balance + contract.escrow
 
-async def _put(client: Client, scratch: Path, count: int, ack: str) -> None:
-    for number in range(count):
-        post = scratch / f"post-{number}"
-        post.write_bytes(os.urandom(POST_BYTES))
-        await client.put(post, PutOptions(class_name="standard", ack=ack))
-    if ack == "local":
-        await client.send_held()
+        height, before, cpu_s = (await ledger.head()).height, await funds(), bench.cpu_s()
+        for step in steps:
+            await step
+        cpu_s, sizes = bench.cpu_s() - cpu_s, await _own_txs(ledger, height, key)
+        return Cost(sum(sizes), len(sizes), before - await funds(), cpu_s * 1000)
 
 
 async def _own_txs(ledger: LedgerClient, after: int, sender: bytes) -> list[int]:
@@ -79,5 +128,6 @@ async def _own_txs(ledger: LedgerClient, after: int, sender: bytes) -> list[int]
 
 
 if __name__ == "__main__":
-    for row in run([int(text) for text in sys.argv[1:]] or COUNTS):
-        print(f"{row.name:<50} {row.value:10.2f} {row.unit:<4} alone: {row.baseline:10.2f}  ratio {row.ratio:.3f}")
+    for row in run(*map(int, sys.argv[1:2])):
+        alone = "" if row.baseline is None else f"alone: {row.baseline:10.2f}"
+        print(f"{row.name:<60} {row.value:12.3f} {row.unit:<5} {alone}")

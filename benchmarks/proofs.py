@@ -27,13 +27,13 @@ from dds.proofs.possession import agreeing
 from dds.proofs.scan import salted_hashes
 from dds.protocol.audit_round import MessageCame
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.wire.segment import ENCODING_TAG, leaf_count_of
 from dds.wire.signed import sign
-from tests.audit_kit import HOLDER, NETWORK, answer, runs_of
-from tests.ledger_storage import Storage
-from tests.scan_kit import ASKED, ONE, holding, scanned, tell, watching
-from tests.store_kit import segment_of
+from tests.support.ledger.ledger_storage import Storage
+from tests.support.network.audit_kit import HOLDER, NETWORK, answer, runs_of
+from tests.support.network.scan_kit import ASKED, ONE, holding, scanned, tell, watching
+from tests.support.storage.store_kit import segment_of
 
 FRAGMENTS = 192  # three full shares: 201 MB
 MB = FRAGMENTS * MIB / 1e6

@@ -1,22 +1,24 @@
 """A node of a devnet of real processes is lost for good, and its shares are rebuilt on others.
 
-Segments are repaired one by one, as nodes do it. The CPU of all processes is held against bare aiohttp over TLS moving the same
-bytes in the same run: what was read, and what was written. Then a second node is lost, and another process repairs while this
-one reads: what that costs readers. At last two more are lost at once, and only what is due then is repaired.
+Segments are repaired four at a time, as a node does it, from asking their holders to the new holder's receipt. The time and the
+CPU of all processes are held against bare aiohttp over TLS moving the same bytes in the same run: what was read, and what was
+written. Then a second node is lost, and another process repairs while this one reads: what that costs readers. At last two more
+are lost at once, and only what is due then is repaired.
 
-    python -m benchmarks repair            a node that holds 64 MiB
-    python -m benchmarks.repair 1GiB       a node that holds so much; needs 25 times as much disk
+    python -m benchmarks repair            all of that; the node holds 64 MiB
+    python -m benchmarks.repair 1GiB       only the first loss, of a node that holds so much; needs 18 times as much disk
 """
 
 from __future__ import annotations
 
 import asyncio
 import io
+import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Final, Literal, get_args
@@ -29,13 +31,15 @@ from benchmarks.rows import Row, print_rows
 from dds.client.client import Client, open_client
 from dds.client.find.network import Network
 from dds.client.repair.contents import Repair
-from dds.client.repair.segment import repair_segment
+from dds.client.repair.segment import SegmentReport, repair_segment, stripe_room
 from dds.client.results import Progress, PutOptions
 from dds.node.reads.repairs import BUSY_BYTES_PER_S
 from dds.primitives.amounts import parse_size
 from dds.primitives.cid import CID, cid_text, parse_cid
+from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
-from dds.storage.home import Home
+from dds.runtime.tasks import gather_all
+from dds.storage.homes.home import Home
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 
@@ -44,23 +48,31 @@ WIDTH: Final = 16
 LOST_BYTES: Final = 64 * MIB
 FILE_BYTES: Final = 128 * MIB
 READ_BYTES: Final = 4 * MIB
-IDLE_S: Final = 5.0  # to see what nodes do anyway
-SLICE_S: Final = 1.0
+STAMP_BYTES: Final = 16
+STAMP_EVERY_BYTES: Final = MIB // 4
+PUTS_AT_ONCE: Final = 2
+WORKERS: Final = 4  # a node's default
+TURN_SEGMENTS: Final = 20
+SLICE_S: Final = 0.2
 SLICES: Final = 8
 
 Repairer = Literal["node", "home"]
 
 
-def run(lost_bytes: int = LOST_BYTES) -> list[Row]:
+def run(lost_bytes: int = LOST_BYTES, *, only_first: bool = False) -> Iterator[Row]:
     with running_devnet() as bench:
-        return uvloop.run(_rows(bench, lost_bytes))
+        yield from uvloop.run(_rows(bench, lost_bytes, only_first=only_first))
 
 
-async def _rows(bench: Bench, lost_bytes: int) -> list[Row]:
-    contents = await _put(bench, lost_bytes * K * NODES // WIDTH)
+async def _rows(bench: Bench, lost_bytes: int, *, only_first: bool) -> list[Row]:
     names = [node.name for node in bench.devnet.status()]
+    bench.devnet.stop(names[WIDTH:])  # so that every other node holds a share of every segment
+    contents = await _put(bench, lost_bytes * K)
+    bench.devnet.start(names[WIDTH:])
     bench.devnet.kill(names[:1])
     rows = await _one_lost(bench, contents)
+    if only_first:
+        return rows
     bench.devnet.kill(names[1:2])
     rows += [await _beside_reads(bench, contents, who) for who in get_args(Repairer)]
     bench.devnet.kill(names[2:4])
@@ -69,41 +81,61 @@ async def _rows(bench: Bench, lost_bytes: int) -> list[Row]:
 
 
 async def _put(bench: Bench, size: int) -> list[CID]:
-    """Random files of so many bytes together."""
-    contents = []
+    """Incompressible files of so many bytes together, which have no block and no fragment in common."""
+    sizes = [min(FILE_BYTES, size - at) for at in range(0, size, FILE_BYTES)]
+
+    async def put_all(client: Client, source: Path, sizes: Sequence[int]) -> list[CID]:
+        contents = []
+        for each in sizes:
+            with source.open("r+b", buffering=0) as file:
+                for offset in range(0, file.truncate(each) - STAMP_BYTES, STAMP_EVERY_BYTES):
+                    os.pwrite(file.fileno(), os.urandom(STAMP_BYTES), offset)
+            contents.append((await client.put(source, PutOptions(class_name="standard", dedup="off"))).content)
+        return contents
+
+    sources = [random_file(bench.scratch / f"source-{at}", sizes[0]) for at in range(PUTS_AT_ONCE)]
     async with open_client(bench.home) as client:
-        for at in range(0, size, FILE_BYTES):
-            source = random_file(bench.scratch / "source", min(FILE_BYTES, size - at))
-            contents.append((await client.put(source, PutOptions())).content)
-            source.unlink()
-    return contents
+        parts = await gather_all([put_all(client, source, sizes[at::PUTS_AT_ONCE]) for at, source in enumerate(sources)])
+    return [content for part in parts for content in part]
 
 
 async def _one_lost(bench: Bench, contents: Sequence[CID]) -> list[Row]:
-    """Segment by segment, and after each the baseline moves as many bytes: so both meet the same machine."""
-    ours_s, bare_s, took_s, read_bytes, written_bytes = 0.0, 0.0, 0.0, 0, 0
-    with bare.bare_servers(NODES) as (ports, bare_cpu_s):
+    """In turns, and after each the baseline moves as many bytes: so both meet the same machine. Whatever else the nodes do
+    meanwhile counts as repair."""
+    ours_cpu_s = bare_cpu_s = ours_s = bare_s = 0.0
+    read_bytes = written_bytes = 0
+    with bare.bare_servers(NODES) as (ports, bare_used_s):
         async with open_client(bench.home) as client:
             found = await client.explain_repair(contents)  # opens connections: the baseline's are open too
-            idle_cpu, began = bench.cpu_s(), time.perf_counter()
-            await asyncio.sleep(IDLE_S)
-            idle = (bench.cpu_s() - idle_cpu) / (time.perf_counter() - began)
-            for segment in (each.segment for each in found if each.health != "whole"):
+            segments = [each.segment for each in found if each.health != "whole"]
+            for at in range(0, len(segments), TURN_SEGMENTS):
                 cpu_s, began = bench.cpu_s(), time.perf_counter()
-                done = await repair_segment(client.network, None, segment)
-                seconds = time.perf_counter() - began
-                assert done.is_whole, done.problem
-                ours_s += bench.cpu_s() - cpu_s - idle * seconds
-                took_s += seconds
-                read_bytes, written_bytes = read_bytes + done.read_bytes, written_bytes + done.written_bytes
-                bare_s += await bare.move(ports, bare_cpu_s, "GET", done.read_bytes)
-                bare_s += await bare.move(ports, bare_cpu_s, "PUT", done.written_bytes)
+                done = await _repair_all(client, segments[at : at + TURN_SEGMENTS])
+                ours_s += time.perf_counter() - began
+                ours_cpu_s += bench.cpu_s() - cpu_s
+                read, written = sum(each.read_bytes for each in done), sum(each.written_bytes for each in done)
+                read_bytes, written_bytes = read_bytes + read, written_bytes + written
+                for method, size in (("GET", read), ("PUT", written)):
+                    cpu_s, seconds = await bare.move(ports, bare_used_s, method, size)
+                    bare_cpu_s, bare_s = bare_cpu_s + cpu_s, bare_s + seconds
     what = f"repair of a node with {written_bytes // MIB} MiB"
     return [
-        Row(f"{what}: CPU of all (ratio: speed)", ours_s, "s", bare_s, bare_s / ours_s, 0.5),
-        Row(f"{what}: time", took_s, "s"),
+        Row(f"{what}: CPU of all (ratio: speed)", ours_cpu_s, "s", bare_cpu_s, bare_cpu_s / ours_cpu_s, 0.6),
+        Row(f"{what}: time (ratio: speed)", ours_s, "s", bare_s, bare_s / ours_s),
         Row("read for each byte lost, one fragment missing", read_bytes / written_bytes, "", target=K),
     ]
+
+
+async def _repair_all(client: Client, segments: Sequence[SegmentID]) -> list[SegmentReport]:
+    workers, stripes = asyncio.Semaphore(WORKERS), stripe_room()
+
+    async def one(segment: SegmentID) -> SegmentReport:
+        async with workers:
+            done = await repair_segment(client.network, None, segment, stripes=stripes)
+        assert done.is_whole, done.problem
+        return done
+
+    return await gather_all([one(segment) for segment in segments])
 
 
 async def _beside_reads(bench: Bench, contents: Sequence[CID], who: Repairer) -> Row:
@@ -120,8 +152,11 @@ async def _beside_reads(bench: Bench, contents: Sequence[CID], who: Repairer) ->
         try:
             await other.stdout.readline()  # it repairs
             for _ in range(SLICES):
-                beside += await _read_for(SLICE_S, client, content)
-                assert other.returncode is None, "the repair was over too soon: lose more"
+                took = await _read_for(SLICE_S, client, content)
+                if other.returncode is not None:
+                    assert beside, "the repair was over too soon: lose more"
+                    break
+                beside += took
                 other.send_signal(signal.SIGSTOP)
                 alone += await _read_for(SLICE_S, client, content)
                 other.send_signal(signal.SIGCONT)
@@ -173,4 +208,4 @@ if __name__ == "__main__":
         if sys.argv[1:2] == [f"--{kind}"]:
             uvloop.run(_repair(Home.open(Path(sys.argv[2])), sys.argv[3:], kind))
             sys.exit()
-    print_rows(run(parse_size(sys.argv[1]) if len(sys.argv) > 1 else LOST_BYTES))
+    print_rows(run(parse_size(sys.argv[1]), only_first=True) if len(sys.argv) > 1 else run())

@@ -6,8 +6,11 @@ then test the shell.
 Tests that share a devnet stay on one worker: pytest-xdist groups by names that pytest must let it change, and a pytest that
 does not would run them side by side without a word.
 
-And no test depends on how fast the machine is: examples have no deadline (all other waiting: tests/patience.py). The hundreds
-of processes that tests start find the program compiled, also where the environment says that it is not to be kept so.
+And no test depends on how fast the machine is: examples have no deadline (all other waiting: tests/support/patience.py). The
+hundreds of processes that tests start find the program compiled, also where the environment says that it is not to be kept so.
+
+Nor does a result depend on luck: Hypothesis draws the same examples in every run,
+and new ones with `--hypothesis-profile=explore`.
 """
 
 import gc
@@ -21,7 +24,8 @@ from hypothesis import HealthCheck, settings
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("explore", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
+settings.register_profile("any machine", settings.get_profile("explore"), derandomize=True)
 settings.load_profile("any machine")
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -39,6 +43,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """
     gc.collect()
     gc.freeze()  # or every full collection walks all modules and thousands of collected tests
+    gc.set_threshold(20_000)
     gc.enable()
     grouped = [item for item in session.items if item.get_closest_marker("xdist_group") is not None]
     if getattr(session.config.option, "loadgroup", False) and any("@" not in item.nodeid for item in grouped):

@@ -1,10 +1,11 @@
-"""DDS, Tahoe-LAFS and Kubo on the same work. Ends with 1 where the run broke off or an operation of DDS failed."""
+"""DDS, MinIO, Tahoe-LAFS and Kubo on the same work. Exits with status 1 if the run broke off or an operation of DDS failed."""
 
 from __future__ import annotations
 
 import argparse
 import signal
 import sys
+from dataclasses import replace
 from datetime import date
 from pathlib import Path
 from typing import Final
@@ -15,7 +16,7 @@ from benchmarks.compare import machine, report, work
 from benchmarks.compare.isolation import isolate
 from benchmarks.compare.results import Failed, Invalid, Run
 from benchmarks.compare.runner import SYSTEMS, Runner
-from benchmarks.compare.system_dds import DEVNET_EPOCH_S
+from benchmarks.compare.system_dds import HOUR_S
 from benchmarks.compare.system_tahoe import PROTOCOLS
 from benchmarks.compare.tables import tables
 
@@ -26,8 +27,9 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.compare", description=__doc__)
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, metavar="SYSTEM", help="some of %(choices)s")
     parser.add_argument("--cases", nargs="+", choices=work.CASES, metavar="CASE", help="some of %(choices)s")
-    parser.add_argument("--quick", action="store_true", help="small amounts; 100MB and 1GB only where --cases names them")
-    parser.add_argument("--epoch", type=int, metavar="SECONDS", help=f"of DDS, except when idle (default: {DEVNET_EPOCH_S})")
+    parser.add_argument("--quick", action="store_true", help="small amounts; sizes above 1MB only where --cases names them")
+    parser.add_argument("--repeats", type=int, metavar="N", help="puts and gets of each size")
+    parser.add_argument("--epoch", type=int, metavar="SECONDS", help=f"of DDS, except when idle (default: {HOUR_S})")
     parser.add_argument("--cold", action="store_true", help="DDS's homes without 'dds daemon start'")
     parser.add_argument("--tahoe-protocol", choices=PROTOCOLS, help=f"to the storage nodes (default: {PROTOCOLS[0]})")
     parser.add_argument("--out", type=Path, default=Path(".bench/compare"), help="for JSON and plots (default: %(default)s)")
@@ -41,6 +43,7 @@ def command_of(options: argparse.Namespace) -> str:
     words = ["--quick"] if options.quick else []
     words += ["--systems", *options.systems] if options.systems else []
     words += ["--cases", *options.cases] if options.cases else []
+    words += ["--repeats", str(options.repeats)] if options.repeats else []
     words += ["--epoch", str(options.epoch)] if options.epoch else []
     words += ["--cold"] if options.cold else []
     words += ["--tahoe-protocol", options.tahoe_protocol] if options.tahoe_protocol else []
@@ -55,16 +58,16 @@ def interrupt(*_: object) -> None:
 
 def measure(options: argparse.Namespace) -> Run:
     systems = options.systems or list(SYSTEMS)
-    cases = options.cases or [case for case in work.CASES if not (options.quick and case in ("100MB", "1GB"))]
+    cases = options.cases or (work.QUICK_CASES if options.quick else work.USUAL_CASES)
     for name in systems:
         if not SYSTEMS[name].program.exists():
-            raise Invalid(f"{SYSTEMS[name].program} is missing: 'make compare' installs it")
+            raise Invalid(f"{SYSTEMS[name].program} is missing: 'make minio tahoe kubo' installs the other systems")
     isolate()
     for number in ENDING_SIGNALS:
         signal.signal(number, interrupt)
     run = Run(date=date.today().isoformat(), hardware=machine.hardware(), command=command_of(options))
-    amounts = work.QUICK if options.quick else work.Amounts()
-    protocol, epoch_s = options.tahoe_protocol or PROTOCOLS[0], options.epoch or DEVNET_EPOCH_S
+    amounts = replace(work.QUICK if options.quick else work.Amounts(), repeats=options.repeats)
+    protocol, epoch_s = options.tahoe_protocol or PROTOCOLS[0], options.epoch or HOUR_S
     try:
         Runner(run, amounts, protocol, epoch_s, daemons=not options.cold).play(systems, cases)
     finally:
@@ -88,7 +91,7 @@ def main() -> int:
         return 1
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
-    return int(any(found["dds"].problem for found in run.figures.values() if "dds" in found))
+    return int(any(one.problem for found in run.figures.values() for name, one in found.items() if name.startswith("dds")))
 
 
 if __name__ == "__main__":

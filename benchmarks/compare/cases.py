@@ -27,6 +27,8 @@ OUTAGE_TIMEOUT_S: Final = 30.0
 SESSION_TIMEOUT_S: Final = 300.0
 WARM_BYTES: Final = 10**6
 WARM_POSTS: Final = 4
+LARGE_BYTES: Final = 5 * 10**8
+SETTLED_S: Final = 20.0  # of a network before a large case: new nodes introduce themselves for that long
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -35,6 +37,7 @@ Result = TypeVar("Result")
 class Cases:
     def __init__(self, system: System, scratch: Path, amounts: work.Amounts, record: Callable[[str, Figures], None]) -> None:
         self._system, self._scratch, self._amounts, self._record = system, scratch, amounts, record
+        self._began_s = time.monotonic()
         self._doing = ""  # the work that figures or a failure belong to
         self._stored_at: dict[int, float] = {}  # when a content of that size was put
 
@@ -69,8 +72,10 @@ class Cases:
                 self._doing = work.FIRST_BYTE
                 uvloop.run(self._in_session(self._first_byte))
             case _:
-                size = work.SIZES_BYTES[case]
-                self._put_and_get(case, [random_file(folder / f"{case}-{at}", size) for at in range(work.REPEATS[case])])
+                size, repeats = work.SIZES_BYTES[case], self._amounts.repeats or work.REPEATS[case]
+                if size >= LARGE_BYTES:
+                    time.sleep(max(0.0, self._began_s + SETTLED_S - time.monotonic()))
+                self._put_and_get(case, [random_file(folder / f"{case}-{at}", size) for at in range(repeats)])
 
     def _record_read(self, figures: Figures) -> None:
         if figures.wire_bytes < figures.payload_bytes:

@@ -12,11 +12,18 @@ from benchmarks.compare import work
 from benchmarks.compare.results import TITLES, Figures, Run
 from benchmarks.compare.tables import by_command, number, short_problem
 
-COLOURS: Final = {"dds": "#0072b2", "tahoe": "#e69f00", "kubo": "#999999"}
+COLOURS: Final = {
+    "dds": "#0072b2",
+    "dds-40": "#56b4e9",
+    "minio": "#d55e00",
+    "minio-tls": "#cc79a7",
+    "tahoe": "#e69f00",
+    "kubo": "#999999",
+}
 COLUMNS: Final = 2
 MARGIN_PX, HEAD_PX = 16, 60
-PANEL_WIDTH_PX, PANEL_HEIGHT_PX = 400, 88
-LABEL_PX, BAR_PX, ROW_PX = 84, 250, 18
+PANEL_WIDTH_PX, PANEL_HEIGHT_PX = 420, 142
+LABEL_PX, BAR_PX, ROW_PX = 104, 250, 18
 
 
 @dataclass(frozen=True, slots=True)

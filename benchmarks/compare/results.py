@@ -6,7 +6,14 @@ from typing import Final
 
 import msgspec
 
-TITLES: Final = {"dds": "DDS", "tahoe": "Tahoe-LAFS", "kubo": "Kubo"}
+TITLES: Final = {
+    "dds": "DDS",
+    "dds-40": "DDS, 40 nodes",
+    "minio": "MinIO",
+    "minio-tls": "MinIO, TLS",
+    "tahoe": "Tahoe-LAFS",
+    "kubo": "Kubo",
+}
 
 
 class Failed(Exception):

@@ -16,11 +16,12 @@ from benchmarks.compare import machine, work
 from benchmarks.compare.cases import Cases
 from benchmarks.compare.results import Figures, Run
 from benchmarks.compare.system import System
-from benchmarks.compare.system_dds import DEVNET_EPOCH_S, HOUR_S, Dds
+from benchmarks.compare.system_dds import DEVNET_EPOCH_S, HOUR_S, Dds, DdsManyNodes
 from benchmarks.compare.system_kubo import Kubo
+from benchmarks.compare.system_minio import Minio, MinioTls
 from benchmarks.compare.system_tahoe import Tahoe
 
-SYSTEMS: Final[dict[str, type[System]]] = {"dds": Dds, "tahoe": Tahoe, "kubo": Kubo}
+SYSTEMS: Final[dict[str, type[System]]] = {kind.name: kind for kind in (Dds, DdsManyNodes, Minio, MinioTls, Tahoe, Kubo)}
 IDLE_EPOCHS_S: Final = {"idle": DEVNET_EPOCH_S, "idle-hour": HOUR_S}
 
 
@@ -39,7 +40,7 @@ class Runner:
                 by_epoch: dict[int, list[str]] = {}  # a devnet keeps the epoch that it was made with
                 for case in stage:
                     if name in systems and case in cases and case not in kind.left_out:
-                        epoch_s = IDLE_EPOCHS_S.get(case, self._epoch_s) if kind is Dds else 0
+                        epoch_s = IDLE_EPOCHS_S.get(case, self._epoch_s) if issubclass(kind, Dds) else 0
                         by_epoch.setdefault(epoch_s, []).append(case)
                 for epoch_s, chosen in by_epoch.items():
                     self._play_network(name, chosen, epoch_s)
@@ -59,9 +60,10 @@ class Runner:
                 cases.play(case)
 
     def _make(self, name: str, root: Path, stack: ExitStack, epoch_s: int) -> System:
-        if name == "dds":
-            return Dds(root, stack, epoch_s, daemons=self._daemons)
-        return Tahoe(root, stack, self._tahoe_protocol) if name == "tahoe" else Kubo(root, stack)
+        kind = SYSTEMS[name]
+        if issubclass(kind, Dds):
+            return kind(root, stack, epoch_s, daemons=self._daemons)
+        return Tahoe(root, stack, self._tahoe_protocol) if kind is Tahoe else kind(root, stack)
 
     def _record(self, system: str, name: str, figures: Figures) -> None:
         self._sha256_samples.append(machine.sha256_s_per_byte())
@@ -72,4 +74,4 @@ class Runner:
         self._say(system, f"{name}: {figures.problem or f'{figures.wall_s:.3f} s; CPU s: {cpu}'}")
 
     def _say(self, system: str, text: str) -> None:
-        print(f"{time.monotonic() - self._began:4.0f} s  {system:<5}  {text}", file=sys.stderr)
+        print(f"{time.monotonic() - self._began:4.0f} s  {system:<9}  {text}", file=sys.stderr)

@@ -10,7 +10,7 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 import psutil
 
@@ -26,12 +26,13 @@ from dds.devnet.shape import EPOCH_MS
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import id_text
 from dds.runtime import processes
-from dds.storage.home import Home, write_client_config
-from dds.storage.keyfile import load_or_create_key
+from dds.storage.homes.home import Home, write_client_config
+from dds.storage.homes.keyfile import load_or_create_key
 
 DEVNET_EPOCH_S: Final = EPOCH_MS // 1000
 HOUR_S: Final = 3600
 ANNOUNCING_S: Final = 5.0
+OTHER_HOME: Final = "other home"  # its daemon would run on another machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,18 +53,20 @@ class Dds(Spread):
     name = "dds"
     program = Path(sys.executable).with_name("dds")
     has_local_daemon = False
+    nodes: ClassVar[int] = work.NODES
 
     def __init__(self, root: Path, stack: ExitStack, epoch_s: int, *, daemons: bool) -> None:
         super().__init__(root, stack)
         self._writer, self._reader = Home.open(root / "writer"), Home.open(root / "reader")
         self._devnet, self._epoch_s, self._daemons = Devnet(self._writer), epoch_s, daemons
+        self._acting: Home | None = None  # of the latest command; in a session both are
         self.idle_wait_s = ANNOUNCING_S
         if epoch_s == DEVNET_EPOCH_S:  # a content is audited from the next epoch on; then one whole round is seen
             self.idle_wait_s = self.idle_window_s = epoch_s
 
     def start(self) -> None:
         self.stack.enter_context(guard(self._writer.root))
-        self._dds(self._writer, "devnet", "up", "--nodes", str(work.NODES), "--epoch", str(self._epoch_s))
+        self._dds(self._writer, "devnet", "up", "--nodes", str(self.nodes), "--epoch", str(self._epoch_s))
         write_client_config(self._reader.config_file, self._writer.client_config())
         load_or_create_key(self._reader.identity_file)  # the anonymous may not read 1 GB
         self.stack.callback(lambda: processes.kill(self._home_daemons()))
@@ -83,6 +86,7 @@ class Dds(Spread):
 
     @asynccontextmanager
     async def session(self) -> AsyncIterator[Session]:
+        self._acting = None
         try:
             async with Client(self._writer.root) as writer, Client(self._reader.root) as reader:
                 yield DdsSession(writer, reader)
@@ -95,7 +99,8 @@ class Dds(Spread):
         return (
             {node.pid: NODES_ROLE for node in self._devnet.status() if node.pid}
             | {part.pid: LEDGER for part in ledger.processes if part.pid}
-            | {daemon.pid: CLIENT for daemon in self._home_daemons()}
+            | {daemon.pid: OTHER_HOME for daemon in self._home_daemons()}
+            | {daemon.pid: CLIENT for daemon in self._home_daemons(self._acting)}
         )
 
     def data_holders(self, name: str) -> list[int]:
@@ -105,9 +110,10 @@ class Dds(Spread):
     def wait_for_nodes(self) -> None:
         self.programs.wait_until("all nodes", lambda: not self._devnet.out())
 
-    def _home_daemons(self) -> list[psutil.Process]:
+    def _home_daemons(self, only: Home | None = None) -> list[psutil.Process]:
         """What `dds daemon start` has left: each home's node, and the process that runs its commands."""
-        marks = {("--home", str(root)) for home in (self._writer, self._reader) for root in (home.root, home.node.root)}
+        homes = (self._writer, self._reader) if only is None else (only,)
+        marks = {("--home", str(root)) for home in homes for root in (home.root, home.node.root)}
         return [one for one in psutil.process_iter(["cmdline"]) if marks.intersection(pairwise(one.info["cmdline"] or ()))]
 
     async def _data_held(self, name: str) -> Counter[str]:
@@ -119,4 +125,11 @@ class Dds(Spread):
         return held
 
     def _dds(self, home: Home, *argv: str | Path) -> str:
+        self._acting = home
         return self.programs.run(self.program, *argv, "--home", home.root)
+
+
+class DdsManyNodes(Dds):
+    name = "dds-40"
+    nodes = work.MANY_NODES
+    left_out = ("idle",)  # at the devnet's short epochs it would measure little but audits

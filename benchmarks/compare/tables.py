@@ -6,12 +6,20 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from benchmarks.compare import work
-from benchmarks.compare.goals import goals
 from benchmarks.compare.results import TITLES, Figures, Run
 from benchmarks.compare.system import CLIENT
 
 MB: Final = 10**6
-COMMAND_COLUMNS: Final = ("wall s", "CPU s", "CPU / SHA-256", "client MB", "all MB", "wire / size", "disk / size")
+COMMAND_COLUMNS: Final = (
+    "wall s",
+    "CPU s",
+    "CPU / MinIO",
+    "CPU / SHA-256",
+    "client MB",
+    "all MB",
+    "wire / size",
+    "disk / size",
+)
 
 
 def number(value: float) -> str:
@@ -31,33 +39,30 @@ def tables(run: Run) -> str:
     parts = [
         f"`{run.command}`, {run.date}, {run.seconds / 60:.1f} minutes.\n"
         f"{run.hardware}. SHA-256: {number(1 / run.sha256_s_per_byte / MB)} MB/s a core.\n"
-        f"{'; '.join(run.versions.values())}.",
-        _table(("goal", "DDS", "limit", "stretch", "ratio", "verdict"), list(_goal_rows(run))),
+        f"{'; '.join(dict.fromkeys(run.versions.values()))}.",
         _table(("by command", "system", *COMMAND_COLUMNS), list(_command_rows(run))),
-        _table(("in a session, and idle", *TITLES.values()), list(_other_rows(run))),
+        _table(("in a session, and idle", *map(TITLES.get, _systems(run))), list(_other_rows(run))),
     ]
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def _goal_rows(run: Run) -> Iterator[list[str]]:
-    for goal in goals(run):
-        value, ratio = ("", "") if goal.value is None else (number(goal.value), number(goal.ratio(goal.bar)))
-        limit = f"{'≥' if goal.at_least else '≤'} {number(goal.bar)}"
-        yield [goal.name, value, limit, number(goal.stretch) if goal.stretch else "", ratio, goal.verdict]
+def _systems(run: Run) -> list[str]:
+    return [system for system in TITLES if any(system in found for found in run.figures.values())]
 
 
 def _command_rows(run: Run) -> Iterator[list[str]]:
     for name in by_command(run):
         for at, (system, one) in enumerate(run.figures[name].items()):
-            yield ["" if at else name, TITLES[system], *_command_cells(run, one)]
+            yield ["" if at else name, TITLES[system], *_command_cells(run, one, run.of(name, "minio"))]
 
 
-def _command_cells(run: Run, one: Figures) -> list[str]:
+def _command_cells(run: Run, one: Figures, minio: Figures | None) -> list[str]:
     if one.problem:
         return [short_problem(one), *[""] * (len(COMMAND_COLUMNS) - 1)]
     values = (
         one.wall_s,
         one.all_cpu_s,
+        one.all_cpu_s / minio.all_cpu_s if minio else None,
         run.times_sha256(one) if one.payload_bytes >= MB else None,
         one.peak_bytes.get(CLIENT, 0) / MB,
         sum(one.peak_bytes.values()) / MB,
@@ -70,7 +75,7 @@ def _command_cells(run: Run, one: Figures) -> list[str]:
 def _other_rows(run: Run) -> Iterator[list[str]]:
     for name, found in run.figures.items():
         if name not in by_command(run):
-            yield [name, *(_other_cell(name, found[system]) if system in found else "" for system in TITLES)]
+            yield [name, *(_other_cell(name, found[system]) if system in found else "" for system in _systems(run))]
 
 
 def _other_cell(name: str, one: Figures) -> str:

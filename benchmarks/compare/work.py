@@ -6,18 +6,26 @@ from dataclasses import dataclass
 from typing import Final
 
 NODES: Final = 20
+MANY_NODES: Final = 40  # too many to ask them all: readers use the DHT
 NEEDED, TOTAL = 10, 16  # fragments
 NODES_OUT: Final = TOTAL - NEEDED
 AT_ONCE: Final = 8
 
-SIZES_BYTES: Final = {"2KiB": 2048, "1MB": 10**6, "100MB": 10**8, "1GB": 10**9}
-REPEATS: Final = {"2KiB": 5, "1MB": 3, "100MB": 1, "1GB": 1}
+SIZES_BYTES: Final = {"2KiB": 2048, "1MB": 10**6, "100MB": 10**8, "500MB": 5 * 10**8, "1GB": 10**9, "10GB": 10**10}
+REPEATS: Final = {"2KiB": 5, "1MB": 3, "100MB": 1, "500MB": 3, "1GB": 1, "10GB": 1}
 POST_BYTES: Final = SIZES_BYTES["2KiB"]
 FIRST_BYTE_REPEATS: Final = 5
 
 # Each stage has a new network, so that the idle one holds one content and repairs nothing. Lost nodes do not come back.
-STAGES: Final = (("2KiB", "1MB", "100MB", "first-byte", "session", "files", "hung", "lost"), ("1GB", "idle", "idle-hour"))
+STAGES: Final = (
+    ("2KiB", "1MB", "100MB", "first-byte", "session", "files", "hung", "lost"),
+    ("500MB",),
+    ("1GB", "idle", "idle-hour"),
+    ("10GB",),
+)
 CASES: Final = tuple(case for stage in STAGES for case in stage)
+USUAL_CASES: Final = tuple(case for case in CASES if case != "10GB")
+QUICK_CASES: Final = tuple(case for case in CASES if SIZES_BYTES.get(case, 0) <= SIZES_BYTES["1MB"])
 
 FIRST_BYTE: Final = "first byte"
 IDLE, IDLE_HOUR = "idle", "idle, epochs of an hour"
@@ -25,6 +33,7 @@ IDLE, IDLE_HOUR = "idle", "idle, epochs of an hour"
 
 @dataclass(frozen=True, slots=True)
 class Amounts:
+    repeats: int | None = None  # of every size, instead of REPEATS
     files: int = 1000
     posts: int = 128  # of each measurement in a session
     outage_size: str = "100MB"

@@ -23,7 +23,7 @@ def run(lab: Lab) -> None:
     for number in range(3):
         post = ann.directory / f"post{number}"
         post.write_text(f"post number {number}\n")
-        stored[ann.dds("put", post, "--ack", "local", "--yes")] = post
+        stored[ann.dds("put", post, "--segment", "--ack", "local", "--yes")] = post
     ann.dds("daemon", "send")
     assert _widths(ann) == _widths(bob) == {3}
     lab.say(_notes(bob))

@@ -68,7 +68,7 @@ def run(lab: Lab) -> None:
         moved = host.traffic()[is_get] / NEEDED_BYTES[verb]
         lab.say(f"{host.name}: status {status}, {moved:.2f} x the needed bytes crossed the link")
         assert status == 0 and moved < MOVED_MAX, said
-        assert "was replaced" not in said and "were rebuilt" not in said, f"a node was blamed: {said}"
+        assert "was replaced" not in said and "rebuilt from" not in said, f"a node was blamed: {said}"
         if not is_get:
             founder.dds("get", host.dds("cid", "file"), "-o", host.name)
         assert file.read_bytes() == (founder.directory / ("file" if is_get else host.name)).read_bytes()

@@ -37,6 +37,7 @@ def run(lab: Lab) -> None:
         read_back(old, stored[0])
         del host.env["PYTHONPATH"]
         running[host] = _start(host, "ledger" if host is bank else "node")
+        _wait_for_one_network(nodes)  # the old release saved no peers, and the first node has no bootstrap address
         stored += _swap(old, new)
         lab.say(f"{host.name} is upgraded")
         if host is bank:
@@ -71,11 +72,15 @@ def _found(bank: Host, nodes: list[Host], clients: list[Host]) -> dict[Host, sub
 
     first, dht = join(nodes[0]), f"{nodes[0].address}:4002"
     second, *_ = in_parallel(lambda host: join(host, "--bootstrap", first, "--dht-bootstrap", dht), nodes[1:])
-    wait_for("one network", lambda: all(health(host)["peers"] == len(nodes) - 1 for host in nodes), SETTLE_S)
+    _wait_for_one_network(nodes)
     for host in clients:
         config = f'network = "village"\nledger = "{ledger}"\nbootstrap = ["{first}", "{second}"]\ndht_bootstrap = ["{dht}"]\n'
         (host.home / "config.toml").write_text(config)
     return running
+
+
+def _wait_for_one_network(nodes: list[Host]) -> None:
+    wait_for("one network", lambda: all(health(host)["peers"] == len(nodes) - 1 for host in nodes), SETTLE_S)
 
 
 def _start(host: Host, daemon: str) -> subprocess.Popen[bytes]:

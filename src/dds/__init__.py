@@ -2,7 +2,7 @@
 
     from dds import Client, SyncClient
 
-What the names below stand for is imported when it is first asked for: `import dds` costs nothing.
+The clients, their result types and the errors are imported on first use, so `import dds` is cheap.
 """
 
 from __future__ import annotations
@@ -10,24 +10,73 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-TYPE_CHECKING = False  # true for whoever checks types; `typing` alone would take longer than all the rest
+TYPE_CHECKING = False  # true for type checkers; importing `typing` would take longer than all the rest
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
-    from dds.api.client import Client as Client
-    from dds.api.sync import SyncClient as SyncClient
-    from dds.primitives.errors import DDSError as DDSError
+    from dds.api.client import Client
+    from dds.api.file import File
+    from dds.api.results import (
+        Audited,
+        AuditProblem,
+        Endowed,
+        Entry,
+        HomeContent,
+        Moved,
+        Published,
+        Quote,
+        Renewed,
+        Repaired,
+        Sponsorship,
+        Stat,
+        Stored,
+    )
+    from dds.api.sync import SyncClient, SyncFile
+    from dds.client.results import Progress
+    from dds.primitives.errors import (
+        ConfigError,
+        CorruptError,
+        DDSError,
+        DiskFullError,
+        FormatError,
+        InputError,
+        IntegrityError,
+        LedgerRefused,
+        LimitError,
+        LinkDown,
+        LocalError,
+        NoEntryError,
+        NotEnoughFragments,
+        NotEnoughNodes,
+        NotFoundError,
+        PaymentRequired,
+        PrivateError,
+        RemoteError,
+        SourceChangedError,
+        StorageError,
+        UnavailableError,
+        UnsupportedVersion,
+    )
 
 __version__ = "0.1.0"
 
-_PLACES = {"Client": "dds.api.client", "SyncClient": "dds.api.sync", "DDSError": "dds.primitives.errors"}
-__all__ = ["Client", "DDSError", "SyncClient", "__version__"]
+__all__ = [
+    "AuditProblem", "Audited", "Client", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed", "Entry",
+    "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError", "LinkDown",
+    "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError", "PaymentRequired",
+    "PrivateError", "Progress", "Published", "Quote", "RemoteError", "Renewed", "Repaired", "SourceChangedError", "Sponsorship",
+    "Stat", "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnsupportedVersion", "__version__",
+]  # fmt: skip
+
+# Searched in this order, the cheapest import first.
+_MODULES = ("primitives.errors", "api.results", "client.results", "api.file", "api.client", "api.sync")
 
 
 def __getattr__(name: str) -> object:
-    if name not in _PLACES:
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_PLACES[name]), name)
+    modules = (import_module(f"dds.{module}") for module in _MODULES)
+    return next(getattr(module, name) for module in modules if hasattr(module, name))
 
 
 def __dir__() -> list[str]:
@@ -35,7 +84,7 @@ def __dir__() -> list[str]:
 
 
 class _MovedModules:
-    """The last finder that Python asks: it knows the old names of modules that have moved (moved.py)."""
+    """The import finder of last resort: it resolves the old names of moved modules (moved.py)."""
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:

@@ -30,8 +30,8 @@ from dds.protocol.audit_round import (
 )
 from dds.wire.codec import encode
 from dds.wire.scan import ScanMessage
-from tests.audit_kit import BEACON, EPOCH, HOLDER
-from tests.scan_kit import ANSWER, ASKED, holding, scanned, tell, watching
+from tests.support.network.audit_kit import BEACON, EPOCH, HOLDER
+from tests.support.network.scan_kit import ANSWER, ASKED, holding, scanned, tell, watching
 
 WITNESSES, QUORUM = 3, 2
 LOST, RESTARTED, SLOW = 0.03, 0.01, 0.05  # of messages, each way; of a witness, before a message; of a node's epochs

@@ -22,15 +22,15 @@ from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves, target_
 from dds.proofs.fold import Fold
 from dds.proofs.sealing import PRIME, seal_key, seal_leaves, unseal_leaves
 from dds.protocol.audit_round import Close, Event, Keep, MessageCame
-from dds.storage.fragment_store import FragmentStore, StoreConfig
+from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.wire.audit import LeafStatement
 from dds.wire.scan import OPENED_LEAVES, Opening
 from dds.wire.segment import ENCODING_TAG
 from dds.wire.signed import sign
 from tests.attacks.rate import Rate
-from tests.audit_kit import EPOCH, HOLDER, NETWORK, answer, runs_of
-from tests.scan_kit import ASKED, scanned, tell, watching
-from tests.store_kit import segment_of
+from tests.support.network.audit_kit import EPOCH, HOLDER, NETWORK, answer, runs_of
+from tests.support.network.scan_kit import ASKED, scanned, tell, watching
+from tests.support.storage.store_kit import segment_of
 
 AUDITED = 20  # leaves
 TWIN = SigningKey(b"twin" * 8)

@@ -16,12 +16,12 @@ from dds.primitives.units import LEAF_BYTES
 from dds.proofs.sealing import seal_key, seal_leaves
 from tests.attacks.one_node import AUDITED, opens, passes, saying
 from tests.attacks.rate import Rate
-from tests.audit_kit import HOLDER
 from tests.e2e.test_audits import fill
-from tests.node_sites import reader, sites
-from tests.patience import HANG_S
-from tests.scan_kit import scanned
-from tests.unit.test_possession import ONE, TRICKS, Held, cheat, misencoded, play_trick
+from tests.integration.client.test_possession import ONE, TRICKS, Held, cheat, misencoded, play_trick
+from tests.support.network.audit_kit import HOLDER
+from tests.support.network.node_sites import reader, sites
+from tests.support.network.scan_kit import scanned
+from tests.support.patience import HANG_S
 
 INDEX, K, M, LEAVES = 4, 3, 2, 6  # two stripes have this index, of so many leaves each
 

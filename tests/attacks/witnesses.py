@@ -10,8 +10,8 @@ from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.rules.witnesses import committee_of
 from dds.wire.ledger import WitnessReport
 from tests.attacks.rate import Rate
-from tests.ledger_committee import bitmap, small_params
-from tests.ledger_storage import Storage
+from tests.support.ledger.ledger_committee import bitmap, small_params
+from tests.support.ledger.ledger_storage import Storage
 
 WITNESSES, SEATS, QUORUM = 12, 6, 4
 

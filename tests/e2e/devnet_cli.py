@@ -7,19 +7,21 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 
 from dds.devnet.guard import guard
 from dds.runtime import processes
 from tests.e2e import warm_dds
-from tests.patience import HANG_S
+from tests.support.patience import HANG_S
 
 COMMAND = (sys.executable, "-m", "dds.apps.cli.main")
+REMIND_EVERY_S = 20
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -44,6 +46,21 @@ class Program:
     def attempt(self, *argv: object) -> int:
         """The exit code of a command that may fail."""
         return warm_dds.run([*map(str, argv)], self.environment).returncode
+
+    def json_when(self, holds: Callable[[Any], object], *argv: object) -> Any:
+        """Repeat a command until it succeeds and its JSON is as expected.
+
+        For those that report who answers in time, such as stat, top, doctor and node status: a starved node is silent.
+        """
+
+        def look() -> list[Any]:
+            done = warm_dds.run(["--json", *map(str, argv)], self.environment)
+            if done.returncode == 0 and holds(told := json.loads(done.stdout)):
+                return [told]
+            print(f"dds {argv}: {done.returncode} {(done.stdout + done.stderr)[-2000:]!r}")  # shown if the test fails
+            return []
+
+        return wait_until(look)[0]
 
     def text(self, *argv: object, stdin: bytes = b"") -> str:
         """Standard output without its last newline."""
@@ -88,16 +105,40 @@ def running_devnet(home: Path, *options: str, laid_out: bool = False) -> Iterato
         assert processes.find(nodes) == {}
 
 
-def wait_until(condition: Callable[[], bool], *, timeout_s: float = HANG_S) -> None:
-    """Poll what another process does; the test fails when it never comes true. A costly look is taken less often, so that
-    it leaves the machine to what is waited for."""
+def wait_until(condition: Callable[[], T], *, timeout_s: float = HANG_S) -> T:
+    """Poll what another process does, and return the first true result; the test fails when none comes. A costly look is
+    taken less often, so that it leaves the machine to what is waited for."""
     looked = time.monotonic()
     deadline = looked + timeout_s
-    while not condition():
+    while not (found := condition()):
         if time.monotonic() > deadline:
             pytest.fail(f"waited {timeout_s:.0f} s in vain")
         time.sleep(min(max(3 * (time.monotonic() - looked), 0.01), 1.0))
         looked = time.monotonic()
+    return found
+
+
+def remind_until(condition: Callable[[], bool], remind: Callable[[], object]) -> None:
+    """Wait for the effect of a request that a busy machine may have dropped; `remind` makes it again."""
+    due = time.monotonic() + REMIND_EVERY_S
+
+    def look() -> bool:
+        nonlocal due
+        if time.monotonic() > due:
+            remind()
+            due = time.monotonic() + REMIND_EVERY_S
+        return condition()
+
+    wait_until(look)
+
+
+def sizes(directory: Path, pattern: str) -> dict[Path, int]:
+    """Of the files that match, while running nodes rename and delete them."""
+    found = {}
+    for path in directory.glob(pattern):
+        with suppress(FileNotFoundError):
+            found[path] = path.stat().st_size
+    return found
 
 
 @dataclass

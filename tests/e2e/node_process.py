@@ -21,9 +21,9 @@ import psutil
 
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
-from dds.storage.home import NodeConfig, NodeHome, NodeState, load_node_config, parse_host_port, write_node_config
+from dds.storage.homes.home import NodeConfig, NodeHome, NodeState, load_node_config, parse_host_port, write_node_config
 from dds.transport.client import PeerClient
-from tests.patience import HANG_S
+from tests.support.patience import HANG_S
 
 NETWORK = "test"
 SMALL_NODE = NodeConfig(name="node", network=NETWORK, capacity_bytes=2 << 30, trash_window_s=3600)

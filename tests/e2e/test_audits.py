@@ -28,16 +28,16 @@ from dds.primitives.money import TOKEN
 from dds.runtime.ledger_client import ledger_at
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.client import PeerClient
 from dds.transport.server import PeerServer
 from dds.wire.discovery import parse_address
 from dds.wire.segment import ENCODING_TAG
 from dds.wire.signed import sign
-from tests.audit_kit import Sample, runs_of, sample
-from tests.discovery_samples import NETWORK
-from tests.node_sites import PUBLISHER, Site, sites
-from tests.patience import HANG_S
+from tests.support.network.audit_kit import Sample, runs_of, sample
+from tests.support.network.discovery_samples import NETWORK
+from tests.support.network.node_sites import PUBLISHER, Site, sites
+from tests.support.patience import HANG_S
 
 EPOCH_MS = 1_500
 HOST_KEY = SigningKey(b"L" * 32)

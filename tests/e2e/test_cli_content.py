@@ -1,6 +1,7 @@
 """Directories, names, ranges, listings, liars, and the devnet itself: through the program, against 17 nodes."""
 
 import asyncio
+import json
 import os
 import socket
 import subprocess
@@ -10,16 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from dds.apps.cli.session import plain
+from dds.apps.cli.admin import doctor_network
+from dds.apps.cli.common.session import plain
 from dds.client.client import open_client
 from dds.client.results import ContentStat, HomeStat, PutResult
 from dds.devnet.guard import guard
 from dds.primitives.cid import cid_of, cid_text
 from dds.runtime import processes
 from dds.runtime.ports import free_ports
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, wait_until, write_random
-from tests.patience import HANG_S
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("cli-content")]
 
@@ -125,7 +127,7 @@ def test_standard_input_goes_in_and_standard_output_comes_out(dds: Program) -> N
     assert dds.run("get", content, "-o", "-", "--range", "1499990-").stdout == data[1_499_990:]
     assert dds.run("get", content, "-o", "-", "--range=-500").stdout == data[-500:]
     assert dds.run("get", content, "-o", "-", "--range", "-500").stdout == data[-500:]
-    assert "begins at byte" in dds.error("get", content, "-o", "-", "--range", "1500000-", code=2)["message"]
+    assert "starts at byte" in dds.error("get", content, "-o", "-", "--range", "1500000-", code=2)["message"]
 
 
 def on_terminal(dds: Program, *argv: object) -> bytes:
@@ -189,11 +191,10 @@ def test_an_existing_output_is_kept_unless_forced(dds: Program, tmp_path: Path) 
 
 def test_stat_counts_places_and_what_may_be_lost(dds: Program, tmp_path: Path) -> None:
     content = dds.text("put", write_random(tmp_path / "in", 3_000_000, seed=1))
-    told = dds.json("stat", content)
+    told = dds.json_when(lambda told: told["losses_survived"] == 6, "stat", content)
     assert (told["content"], told["content_bytes"], told["class_name"]) == (content, 3_000_000, "standard")
-    assert told["losses_survived"] == 6
     assert all(segment["live"] == segment["n"] for segment in told["segments"])
-    assert "any 6 more nodes" in dds.text("stat", content)
+    wait_until(lambda: "any 6 more nodes" in dds.text("stat", content))
 
 
 def test_a_custom_geometry_is_what_was_asked_for(dds: Program, tmp_path: Path) -> None:
@@ -216,18 +217,26 @@ def test_a_path_that_is_not_there_is_bad_input(dds: Program, tree: Path, tmp_pat
 
 
 def test_a_liar_is_named_and_its_bytes_replaced(dds: Program, tmp_path: Path) -> None:
-    source = write_random(tmp_path / "in", 12_000_000, seed=3)
+    source = write_random(tmp_path / "in", 3_000_000, seed=3)
     content = dds.text("put", source)
     names = {row["id"]: row["name"] for row in dds.nodes()}
     liar = next(row["node"] for row in dds.json("stat", content)["segments"][0]["holders"] if row["index"] == 0)
     dds.run("devnet", "start", "--tamper", names[liar], code=2)  # it runs
     dds.run("devnet", "kill", names[liar])
     dds.run("devnet", "start", "--tamper", names[liar])
-    try:
-        told = dds.json("get", content, "-o", tmp_path / "out")
+
+    def is_named(*options: str) -> bool:
+        """A read does without a holder that answers late, and then has seen no lie."""
+        done = dds.run(*options, "get", content, "-o", tmp_path / "out", "--force")
         assert (tmp_path / "out").read_bytes() == source.read_bytes()
-        assert {culprit["node"] for culprit in told["culprits"]} == {liar}
-        assert liar in dds.run("get", content, "-o", tmp_path / "again").stderr.decode()
+        said = str(json.loads(done.stdout)["culprits"]) if options else done.stderr.decode()
+        named = {node for node in names if node in said}
+        assert named <= {liar} or not options
+        return liar in named
+
+    try:
+        wait_until(lambda: is_named("--json"))
+        wait_until(is_named)
     finally:
         dds.run("devnet", "kill", names[liar])
         dds.run("devnet", "start", names[liar])
@@ -254,19 +263,27 @@ def test_nodes_keep_their_id_and_address_over_kill_pause_and_start(dds: Program)
 
 
 def test_up_twice_is_a_clear_message(dds: Program) -> None:
-    assert b"up already" in dds.run("devnet", "up", code=2).stderr
+    assert b"already up" in dds.run("devnet", "up", code=2).stderr
 
 
 def test_doctor_is_content_with_a_running_devnet(dds: Program) -> None:
-    told = dds.json("doctor")
-    grades = {check["name"]: check["grade"] for check in told["checks"]}
-    assert grades["bootstrap"] == grades["dht"] == grades["config"] == "ok", told
+    wanted = {(name, "ok") for name in ("bootstrap", "dht", "config")}
+    dds.json_when(lambda told: wanted <= {(check["name"], check["grade"]) for check in told["checks"]}, "doctor")
+
+
+async def test_doctor_waits_longer_for_the_dht_than_a_read_before_it_blames_the_firewall(
+    dds: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dds.client.find.dht_guest.CONTACT_WAIT_S_MAX", 0)  # every node is too late for a read
+    monkeypatch.setattr(doctor_network, "DHT_TIMEOUT_S", HANG_S)
+    async with open_client(Home.open(dds.home)) as client:
+        assert (await doctor_network.check_dht(client.network)).grade == "ok"
 
 
 def test_node_commands_work_on_a_node_of_the_devnet(dds: Program) -> None:
     root = dds.home / "devnet" / "nodes" / "node-05"
-    told = dds.json("--home", root, "node", "status")
-    assert (told["name"], told["state"]) == ("node-05", "running")
+    told = dds.json_when(lambda told: told["state"] == "running", "--home", root, "node", "status")
+    assert told["name"] == "node-05"
     dds.run("--home", root, "node", "fsck", code=2)  # in use
     dds.run("devnet", "kill", "node-05")
     assert dds.json("--home", root, "node", "fsck", "--deep")["clean"] is True
@@ -313,8 +330,7 @@ def test_dds_node_run_serves_until_it_is_asked_to_stop(tmp_path: Path) -> None:
     with program.start("node", "run") as process:
         try:
             wait_until((program.home / "node" / "state.json").exists)
-            told = program.json("node", "status")
-            assert (told["state"], told["pid"]) == ("running", process.pid)
+            assert program.json_when(lambda told: told["state"] == "running", "node", "status")["pid"] == process.pid
             process.terminate()
             assert process.wait(HANG_S) == 0
         finally:

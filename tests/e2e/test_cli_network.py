@@ -6,19 +6,18 @@ import random
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, same_file, wait_until, write_random
-from tests.patience import HANG_S
+from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, same_file, sizes, wait_until, write_random
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("cli-network")]
 
 MIB = 1 << 20
-LARGE_BYTES = 256 * MIB
+LARGE_BYTES = 128 * MIB  # more than a get holds at a time
 SIX = 6
 
 
@@ -56,16 +55,12 @@ def stored(dds: Program, large: Path) -> str:
 
 def is_writing(directory: Path) -> bool:
     """Whether a get has bytes in its temporary file already."""
-    return any(path.stat().st_size for path in directory.glob(".dds-*.part"))
+    return any(sizes(directory, ".dds-*.part").values())
 
 
 def stored_bytes(dds: Program) -> int:
-    """What the nodes' stores take on disk together."""
-    total = 0
-    for path in dds.home.glob("devnet/nodes/*/store/**/*"):
-        with suppress(FileNotFoundError):
-            total += path.stat().st_size
-    return total
+    """Of the nodes' large fragments together."""
+    return sum(sizes(dds.home, "devnet/nodes/*/store/frags/*/*.frag").values())
 
 
 def test_any_six_may_be_killed_the_moment_put_returns(dds: Program, stored: str, large: Path) -> None:
@@ -89,7 +84,7 @@ def test_six_paused_in_mid_get_do_not_stop_it(dds: Program, stored: str, large: 
         os.kill(row["pid"], signal.SIGCONT)
     assert process.returncode == 0, err
     assert same_file(large, out)
-    assert b"rebuilt from the fragments that were left" in err
+    assert b"rebuilt from the remaining fragments" in err
 
 
 def test_one_too_many_lost_is_a_clear_error_and_leaves_no_file(dds: Program, tmp_path: Path) -> None:
@@ -109,8 +104,8 @@ def test_one_too_many_lost_is_a_clear_error_and_leaves_no_file(dds: Program, tmp
     assert list(tmp_path.iterdir()) == [source]
 
 
-def test_a_hundred_bytes_of_256_mib_move_less_than_3_mib(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
-    for first in (0, 123 * MIB + 4_567, LARGE_BYTES - 100):
+def test_a_hundred_bytes_of_128_mib_move_less_than_3_mib(dds: Program, stored: str, large: Path, tmp_path: Path) -> None:
+    for first in (0, 61 * MIB + 4_567, LARGE_BYTES - 100):
         out = tmp_path / str(first)
         told = dds.json("get", stored, "--range", f"{first}-{first + 99}", "-o", out)
         with large.open("rb") as file:
@@ -143,7 +138,7 @@ def test_a_file_that_grew_sends_what_is_new(dds: Program, stored: str, large: Pa
 def test_a_killed_put_is_resumed_by_the_next_one(dds: Program, tmp_path: Path) -> None:
     source = write_random(tmp_path / "source", 64 * MIB, seed=7)
     before = stored_bytes(dds)
-    with dds.start("put", source) as process:
+    with dds.start("put", "--limit-rate", "8M", source) as process:  # else it might end before the kill
         wait_until(lambda: stored_bytes(dds) > before + 16 * MIB)
         process.kill()
     told = dds.json("put", source)
@@ -158,7 +153,7 @@ def test_a_killed_put_is_resumed_by_the_next_one(dds: Program, tmp_path: Path) -
 def test_an_interrupted_get_leaves_nothing_half_written(
     dds: Program, stored: str, tmp_path: Path, number: signal.Signals, code: int
 ) -> None:
-    with dds.start("get", stored, "-o", tmp_path / "out") as process:
+    with dds.start("get", stored, "--limit-rate", "16MB/s", "-o", tmp_path / "out") as process:
         wait_until(lambda: is_writing(tmp_path))
         process.send_signal(number)
         out, err = process.communicate(timeout=HANG_S)
@@ -179,8 +174,7 @@ def test_top_shows_who_is_gone_and_ends_at_q(dds: Program, tmp_path: Path) -> No
     dds.run("put", "--yes", write_random(tmp_path / "small", MIB, seed=9))
     victim = dds.names()[0]
     dds.run("devnet", "kill", victim)
-    found = dds.json("top")
-    assert {row["name"] for row in found["nodes"] if row["state"] != "running"} == {victim}
+    found = dds.json_when(lambda told: {row["name"] for row in told["nodes"] if row["state"] != "running"} == {victim}, "top")
     assert all(row["used_bytes"] and row["capacity_bytes"] for row in found["nodes"] if row["state"] == "running")
     assert found["contents"]["healthy"] and sum(found["segments"].values())
     screen, terminal = os.openpty()

@@ -11,10 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dds.apps.demo import compare
-from dds.apps.demo_stage import ClaimFailed
+from dds.harness.demo.__main__ import compare
+from dds.harness.demo.stage import ClaimFailed
 from tests.e2e.devnet_cli import wait_until, write_random
-from tests.patience import HANG_S
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("demo")]
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("demo")
 def demo(directory: Path, temporary: Path) -> Iterator[subprocess.Popen[str]]:
     """The demonstration, with its temporary files in a place of our own."""
     temporary.mkdir()
-    command = [sys.executable, "-m", "dds.apps.demo", "--dir", str(directory)]
+    command = [sys.executable, "-m", "dds.harness.demo", "--dir", str(directory)]
     environment = {**os.environ, "TMPDIR": str(temporary)}
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as a shell does for what a script starts with `&`
     try:
@@ -62,6 +62,7 @@ def test_every_claim_of_the_demonstration_holds(tree: Path, tmp_path: Path) -> N
         "ContentID",
         "expansion",
         "paid",
+        "Second post",
         "caught",
         "2 files compared",
         "16 of 16 fragments",
@@ -77,11 +78,11 @@ def wait_for_a_node(temporary: Path) -> None:
     wait_until(lambda: any("node-0" in " ".join(each) for each in left_behind(temporary) if isinstance(each, list)))
 
 
-@pytest.mark.parametrize(("number", "step"), [(signal.SIGINT, "Store"), (signal.SIGTERM, "A network")])
-def test_an_interrupted_demonstration_leaves_nothing(tree: Path, tmp_path: Path, number: signal.Signals, step: str) -> None:
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_demonstration_leaves_nothing(tree: Path, tmp_path: Path, number: signal.Signals) -> None:
     with demo(tree, tmp_path / "t") as process:
         assert process.stdout is not None
-        next(line for line in process.stdout if step in line)
+        next(line for line in process.stdout if "A network" in line)
         wait_for_a_node(tmp_path / "t")
         process.send_signal(number)
         out = process.stdout.read()
@@ -91,7 +92,7 @@ def test_an_interrupted_demonstration_leaves_nothing(tree: Path, tmp_path: Path,
 
 def test_even_a_killed_demonstration_leaves_nothing(tree: Path, tmp_path: Path) -> None:
     with demo(tree, tmp_path / "t") as process:
-        wait_until(lambda: any((tmp_path / "t").glob("*/creator/devnet/nodes/*/state.json")))
+        wait_for_a_node(tmp_path / "t")
         process.kill()
     wait_until(lambda: left_behind(tmp_path / "t") == [])
 

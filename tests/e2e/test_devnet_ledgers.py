@@ -9,8 +9,8 @@ import pytest
 
 from dds.devnet.guard import guard
 from dds.engines import nats_net
-from tests.comet_net import needs_cometbft
 from tests.e2e.devnet_cli import Program
+from tests.support.engines.comet_net import needs_cometbft
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("ledger-engines")]
 

@@ -14,8 +14,8 @@ import pytest
 from dds.protocol.discovery import Sieve
 from dds.transport.dht import DHTNode, ValueType
 from dds.wire.discovery import CONTENT_PROVIDER, content_place, seal
-from tests.discovery_samples import CONTENT, NETWORK, signed_provider, signing_key
-from tests.patience import HANG_S
+from tests.support.network.discovery_samples import CONTENT, NETWORK, signed_provider, signing_key
+from tests.support.patience import HANG_S
 
 NODE_PROCESS = """
 import asyncio, sys

@@ -17,7 +17,7 @@ import pytest
 from dds.node.node import Node, open_node
 from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import PeerRefused
-from dds.storage.home import (
+from dds.storage.homes.home import (
     Home,
     NodeHome,
     load_client_config,
@@ -28,15 +28,16 @@ from dds.storage.home import (
 )
 from dds.transport.client import PeerClient
 from dds.wire.retrieval import PopularityReply, PopularityRequest
-from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
+from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 from tests.e2e.node_process import NETWORK, SMALL_NODE
-from tests.patience import HANG_S
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("edge")]
 
 MIB = 1 << 20
 HERE = "here"
 RTT_MS = 80
+ATTEMPTS_MAX = 100
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +80,7 @@ def served_by(addresses: list[str]) -> int:
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
     total = 0
     for address in addresses:
-        with urllib.request.urlopen(f"https://{address}/metrics", context=trusting, timeout=30) as page:
+        with urllib.request.urlopen(f"https://{address}/metrics", context=trusting, timeout=HANG_S) as page:
             text = page.read().decode()
         for route in ("/v1/content", "/v1/segments", "/v1/fragments", "/v1/read", "/v1/leaves"):
             found = re.findall(rf'^dds_requests_total{{route="[A-Z ]*{route}[^"]*".*}} (\d+)$', text, re.MULTILINE)
@@ -91,16 +92,19 @@ def test_an_object_read_twice_from_another_region_comes_from_the_edge(dds: Progr
     with running_edge(dds, tmp_path / "edge") as edge:
         source = write_random(tmp_path / "source", 3 * MIB + 5, seed=1)
         content = dds.text("put", "--class", "custom", "-k", "2", "-m", "2", source)
-        first = edge.json("get", content, "--region", HERE, "-o", tmp_path / "first")
-        assert same_file(source, tmp_path / "first")
-        assert first["edge_bytes"] == 0
-        wait_until(lambda: len(cached(edge.home)) == 5)  # the root and four chunks
+
+        def read() -> dict[str, Any]:
+            got: dict[str, Any] = edge.json("get", content, "--region", HERE, "-o", tmp_path / "out", "--force")
+            assert same_file(source, tmp_path / "out")
+            return got
+
+        assert read()["edge_bytes"] == 0
+        remind_until(lambda: len(cached(edge.home)) == 5, read)  # the root and four chunks; a late edge is not asked for them
         elsewhere = [node["address"] for node in dds.nodes()]
         before = served_by(elsewhere)
         assert before > 0  # the first read
-        for attempt in range(20):  # on a machine that stands still, a reader does not wait for the edge
-            second = edge.json("get", content, "--region", HERE, "-o", tmp_path / f"second-{attempt}")
-            assert same_file(source, tmp_path / f"second-{attempt}")
+        for _ in range(ATTEMPTS_MAX):  # on a machine that stands still, a reader does not wait for the edge
+            second = read()
             if (after := served_by(elsewhere)) == before:
                 break
             before = after
@@ -111,9 +115,7 @@ def test_an_object_read_twice_from_another_region_comes_from_the_edge(dds: Progr
 
         for path in cached(edge.home):
             path.write_bytes(b"rotten")
-        third = edge.json("get", content, "--region", HERE, "-o", tmp_path / "third")
-        assert same_file(source, tmp_path / "third")
-        assert third["edge_bytes"] == 0
+        assert read()["edge_bytes"] == 0
 
 
 async def until_announced(node: Node, contents: list[CID]) -> None:
@@ -164,4 +166,4 @@ async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
 def test_a_region_that_is_none_is_refused(dds: Program, tmp_path: Path) -> None:
     content = dds.text("cid", Path(__file__))
     error = dds.error("get", content, "--region", "no such place", "-o", tmp_path / "out", code=2)
-    assert "not a region" in error["message"]
+    assert "invalid region" in error["message"]

@@ -21,12 +21,12 @@ from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import open_ledger
-from dds.storage.checkpoint_file import CheckpointShelf
-from dds.storage.ledger_home import LedgerConfig
-from dds.storage.ledger_pruning import prune_piece
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.ledger_home import LedgerConfig
+from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.wire.ledger import Transfer, sign_tx
-from tests.comet_net import KEYS, NETWORK, Member, comet_net, genesis_now, needs_cometbft, wait_until
-from tests.patience import HANG_S
+from tests.support.engines.comet_net import KEYS, NETWORK, Member, comet_net, genesis_now, needs_cometbft, wait_until
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("ledger-engines"), needs_cometbft]
 
@@ -47,9 +47,9 @@ async def engine_of(
         await engine.stop()
 
 
-async def ready(holds: Callable[[], bool], seconds: float, what: str) -> None:
+async def ready(holds: Callable[[], bool], what: str) -> None:
     """`wait_until` beside an engine that this loop runs."""
-    await asyncio.to_thread(wait_until, holds, seconds, what)
+    await asyncio.to_thread(wait_until, holds, what)
 
 
 def transfers(first: int, count: int) -> list[bytes]:
@@ -67,9 +67,9 @@ async def common_root(members: Sequence[Member]) -> bytes:
 
     def at_one_height() -> bool:
         seen[:] = [member.committed() for member in members]
-        return len({height for height, _ in seen}) == 1
+        return len({height for height, _ in seen}) == 1 and seen[0][0] >= 0
 
-    await ready(at_one_height, 30, "all to be at one height")
+    await ready(at_one_height, "all to be at one height")
     (root,) = {root for _, root in seen}
     return root
 
@@ -80,10 +80,10 @@ async def test_three_validators_go_on_without_the_fourth_which_comes_back_to_the
         first, *others = members
         for member in others:
             member.start_app()
-        async with engine_of(first, genesis, submit_timeout_s=120) as engine:
+        async with engine_of(first, genesis) as engine:
             for member in members:
                 member.start_comet()
-            await ready(lambda: first.height > 0, 40, "the first block")
+            await ready(lambda: first.height > 0, "the first block")
             assert all(outcome.ok for outcome in await engine.submit(transfers(0, 14)))
             await asyncio.to_thread(members[3].kill)
             went_on = await engine.submit(transfers(14, 14))
@@ -91,7 +91,7 @@ async def test_three_validators_go_on_without_the_fourth_which_comes_back_to_the
             members[3].start_app()
             members[3].start_comet()
             last = went_on[-1].height
-            await ready(lambda: all(member.height >= last for member in members), 40, "the fourth to catch up")
+            await ready(lambda: all(member.height >= last for member in members), "the fourth to catch up")
             await what_waits_outlives_cometbft(engine, members, transfers(28, 1))
             assert await common_root(members) == root_of_one_block(tmp_path / "alone", genesis, transfers(0, 29))
 
@@ -102,7 +102,7 @@ async def what_waits_outlives_cometbft(engine: AbciEngine, members: Sequence[Mem
     for member in (third, fourth):
         await asyncio.to_thread(member.kill)
     asked = asyncio.create_task(engine.submit(raws))
-    await ready(lambda: int(first.rpc("num_unconfirmed_txs")["n_txs"]) == len(raws), 40, "the mempool to have them")
+    await ready(lambda: int(first.rpc("num_unconfirmed_txs")["n_txs"]) == len(raws), "the mempool to have them")
     await asyncio.to_thread(first.kill)
     first.start_comet()
     for member in (third, fourth):
@@ -130,9 +130,9 @@ async def test_a_validator_whose_application_diverges_halts_until_it_replays_and
         async with engine_of(honest[0], genesis) as engine:
             for member in members:
                 member.start_comet()
-            await ready(lambda: honest[0].height >= 8, 40, "blocks behind the divergence")
+            await ready(lambda: honest[0].height >= 8, "blocks behind the divergence")
             assert all(outcome.ok for outcome in await engine.submit(transfers(0, 2)))
-            await ready(lambda: "CONSENSUS FAILURE" in liar.log_text(), 20, "the liar to halt")
+            await ready(lambda: "CONSENSUS FAILURE" in liar.log_text(), "the liar to halt")
             assert "wrong Block.Header.AppHash" in liar.log_text()
             assert liar.height < 8 and await common_root(honest)
             await asyncio.to_thread(liar.kill)
@@ -151,7 +151,7 @@ async def test_a_new_validator_begins_with_a_snapshot_after_the_others_have_let_
         async with engine_of(first, genesis, shelf=shelf) as engine:
             for member in (first, second, third):
                 member.start_comet()
-            await ready(lambda: first.height > 0, 40, "the first block")
+            await ready(lambda: first.height > 0, "the first block")
             assert all(outcome.ok for outcome in await engine.submit(transfers(0, 2)))
             keeper = Keeper(engine.replica, genesis, SigningKey(b"h" * 32), shelf, 1)
             await asyncio.to_thread(keeper.take_due)
@@ -159,12 +159,12 @@ async def test_a_new_validator_begins_with_a_snapshot_after_the_others_have_let_
             while await asyncio.to_thread(prune_piece, engine.replica.store, height):
                 pass
             earliest = lambda: int(first.rpc("status")["sync_info"]["earliest_block_height"])  # noqa: E731
-            await ready(lambda: earliest() == height + 1 and second.height > height + 2, 40, "CometBFT to let them go")
+            await ready(lambda: earliest() == height + 1 and second.height > height + 2, "CometBFT to let them go")
             block = second.rpc(f"commit?height={height + 1}")["signed_header"]
             new.sync_state([second, third], height + 1, block["commit"]["block_id"]["hash"])
             new.start_app()
             new.start_comet()
-            await ready(lambda: new.height > height, 60, "the new validator to follow")
+            await ready(lambda: new.height > height, "the new validator to follow")
             assert all(outcome.ok for outcome in await engine.submit(transfers(2, 2)))
             assert await common_root(members)
         assert "Snapshot restored" in new.log_text()
@@ -175,18 +175,18 @@ async def test_an_application_killed_between_finalize_and_commit_replays_to_the_
     with comet_net(1, genesis) as (member,):
         member.start_app("die", 2)
         member.start_comet()
-        await ready(lambda: member.height > 0, 40, "the first block")
+        await ready(lambda: member.height > 0, "the first block")
         in_the_block, *later = transfers(0, 1)
         rpc = CometRpc(member.node.rpc)
         await rpc.broadcast([in_the_block])
         await rpc.close()
-        await ready(lambda: member.processes["app"].poll() is not None, 20, "the application to die")
+        await ready(lambda: member.processes["app"].poll() is not None, "the application to die")
         member.kill()
         async with engine_of(member, genesis) as engine:
             before = engine.head()
             assert engine.replica.outcome_of(in_the_block) is None, "the block was not committed"
             member.start_comet()
-            await ready(lambda: member.height > before.height, 40, "the chain to go on")
+            await ready(lambda: member.height > before.height, "the chain to go on")
             assert all(outcome.ok for outcome in await engine.submit(later))
             replayed = engine.replica.outcome_of(in_the_block)
             assert replayed is not None and replayed.ok and replayed.height == before.height + 1
@@ -212,7 +212,7 @@ async def test_outcomes_say_what_became_of_each_transaction() -> None:
     with comet_net(1, genesis) as (member,):
         async with engine_of(member, genesis) as engine:
             member.start_comet()
-            await ready(lambda: member.height > 0, 40, "the first block")
+            await ready(lambda: member.height > 0, "the first block")
             good = sign_tx(KEYS[0], NETWORK, 0, Transfer(KEYS[1].public, 5))
             too_much = sign_tx(KEYS[0], NETWORK, 1, Transfer(KEYS[1].public, 10**9))
             after = sign_tx(KEYS[0], NETWORK, 2, Transfer(KEYS[1].public, 5))
@@ -228,7 +228,7 @@ async def test_the_same_bytes_count_once_and_one_sender_is_told_so() -> None:
     with comet_net(1, genesis) as (member,):
         async with engine_of(member, genesis) as engine:
             member.start_comet()
-            await ready(lambda: member.height > 0, 40, "the first block")
+            await ready(lambda: member.height > 0, "the first block")
             raw = sign_tx(KEYS[0], NETWORK, 0, Transfer(KEYS[1].public, 5))
             at_once = [outcome for (outcome,) in await asyncio.gather(*(engine.submit([raw]) for _ in range(5)))]
             (later,) = await engine.submit([raw])
@@ -246,7 +246,7 @@ async def test_a_client_of_a_host_over_cometbft_sees_the_same_ledger_as_over_any
             port = await host.start(stack)
             member.start_comet()
             ledger = await stack.enter_async_context(open_ledger(f"{id_text(host.node_id)}@127.0.0.1:{port}", network=NETWORK))
-            await ready(lambda: member.height > 0, 40, "the first block")
+            await ready(lambda: member.height > 0, "the first block")
             bodies = [Transfer(KEYS[1].public, 10**9 if number == 30 else 1) for number in range(60)]
             outcomes = await ledger.submit_many(KEYS[0], bodies)
             assert [number for number, outcome in enumerate(outcomes) if isinstance(outcome, LedgerRefused)] == [30]
@@ -268,5 +268,5 @@ async def test_cometbft_with_another_genesis_does_not_start() -> None:
     with comet_net(1, genesis) as (member,):
         async with engine_of(member, genesis_now(epoch_ms=3_000)):
             member.start_comet()
-            await ready(lambda: member.processes["comet"].poll() is not None, 40, "CometBFT to end")
-            assert "is of another ledger" in member.log_text()
+            await ready(lambda: member.processes["comet"].poll() is not None, "CometBFT to end")
+            assert "belongs to another ledger" in member.log_text()

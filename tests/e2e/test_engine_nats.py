@@ -31,14 +31,14 @@ from dds.ledger_host.keeping import Keeper
 from dds.primitives.errors import ConfigError, CorruptError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.storage.checkpoint_file import CheckpointFile, CheckpointShelf
-from dds.storage.clock import wall_clock_ms
-from dds.storage.ledger_home import LedgerConfig
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.ledger_state.checkpoint_file import CheckpointFile, CheckpointShelf
+from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.wire.ledger import Transfer, Tx
 from dds.wire.ledger_block import Block, sign_block
-from tests.nats_cluster import Cluster, guarded_server, nats_cluster
-from tests.nats_host import ANNA, BERT, EPOCH_MS, FUNDS, KEYS, small_genesis, transfer
-from tests.patience import HANG_S
+from tests.support.engines.nats_cluster import Cluster, guarded_server, nats_cluster
+from tests.support.engines.nats_host import ANNA, BERT, EPOCH_MS, FUNDS, KEYS, small_genesis, transfer
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("ledger-engines")]
 
@@ -275,7 +275,7 @@ async def test_a_host_killed_between_apply_and_commit_reopens_and_continues(ledg
     argv = [
         sys.executable,
         "-m",
-        "tests.nats_host",
+        "tests.support.engines.nats_host",
         ledger.cluster.address,
         ledger.network,
         str(STARTED_MS),
@@ -332,7 +332,7 @@ async def test_entries_of_strangers_are_empty_blocks_for_everyone(ledger: Ledger
     await ledger.cluster.publish_raw(ledger.subject, sign_block(stranger, ledger.network, 3, now, root, [moved]))
     await ledger.cluster.publish_raw(ledger.subject, sign_block(KEYS[1], "other", 4, now, root, [moved]))
     await ledger.cluster.publish_raw(ledger.subject, sign_block(KEYS[1], ledger.network, 17, now, root, [moved]))
-    far = STARTED_MS + 10 * CLOCK_AHEAD_MS_MAX
+    far = wall_clock_ms() + 10 * CLOCK_AHEAD_MS_MAX
     await ledger.cluster.publish_raw(ledger.subject, sign_block(KEYS[1], ledger.network, 6, far, root, [moved]))
     await at_height(anna, 6)
     (outcome,) = await bert.submit(ledger.transfers(0, 1, BERT))
@@ -415,9 +415,9 @@ async def test_the_leader_killed_half_way_loses_nothing_acknowledged(ledger: Led
 
 
 async def test_without_a_majority_nothing_is_final_and_nothing_is_lost(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nats_engine, "SUBMIT_S", 2.0)
     anna, bert = await ledger.host(0), await ledger.host(1)
     await anna.submit(ledger.transfers(0, 1))
+    monkeypatch.setattr(nats_engine, "SUBMIT_S", 2.0)
     killed = ledger.cluster.servers[:2]
     for server in killed:
         server.kill()

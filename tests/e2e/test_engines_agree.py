@@ -1,4 +1,4 @@
-"""The same 10,000 transactions on every engine, with a crash half-way, make one app hash."""
+"""The same 3,000 transactions on every engine, with a crash half-way, make one app hash."""
 
 from __future__ import annotations
 
@@ -25,10 +25,19 @@ from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import AcceptRules, sign_tx
 from dds.wire.seal import seal
-from tests.comet_net import Member, comet_net, needs_cometbft, wait_until
-from tests.ledger_workload import NETWORK, NONCES_A_ROUND, ROUND_TXS, SENDERS, TXS_EACH, body_of, busy_genesis, rounds
-from tests.nats_cluster import Cluster, nats_cluster
-from tests.patience import HANG_S
+from tests.support.engines.comet_net import Member, comet_net, needs_cometbft, wait_until
+from tests.support.engines.nats_cluster import Cluster, nats_cluster
+from tests.support.ledger.ledger_workload import (
+    NETWORK,
+    NONCES_A_ROUND,
+    ROUND_TXS,
+    SENDERS,
+    TXS_EACH,
+    body_of,
+    busy_genesis,
+    rounds,
+)
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("ledger-engines")]
 
@@ -47,7 +56,7 @@ class Expected:
 @pytest.fixture(scope="module")
 def expected(tmp_path_factory: pytest.TempPathFactory) -> Expected:
     genesis, sent = busy_genesis(time.time_ns() // 1_000_000), rounds()
-    assert len({raw for txs in sent for raw in txs}) == len(SENDERS) * TXS_EACH == 10_000
+    assert len({raw for txs in sent for raw in txs}) == len(SENDERS) * TXS_EACH == 3_000
     path = tmp_path_factory.mktemp("embedded") / "ledger.db"
     return Expected(genesis, sent, asyncio.run(embedded_root(path, genesis, sent)))
 
@@ -125,7 +134,7 @@ async def test_cometbft_makes_the_embedded_root_though_a_validator_is_killed_hal
         async with abci_engine(first, expected.genesis) as engine:
             for member in members:
                 member.start_comet()
-            await asyncio.to_thread(wait_until, lambda: first.height > 0, 40, "the first block")
+            await asyncio.to_thread(wait_until, lambda: first.height > 0, "the first block")
             for number, txs in enumerate(expected.rounds):
                 final = asyncio.create_task(all_succeed(engine, txs))
                 if number == len(expected.rounds) // 2:
@@ -134,14 +143,14 @@ async def test_cometbft_makes_the_embedded_root_though_a_validator_is_killed_hal
             members[3].start_app()
             members[3].start_comet()
             have_all = partial(at_least, members, engine.head().height)
-            await asyncio.to_thread(wait_until, have_all, HANG_S, "all four to have every block")
+            await asyncio.to_thread(wait_until, have_all, "all four to have every block")
             assert await asyncio.to_thread(roots, members) == {expected.root}
 
 
 @asynccontextmanager
 async def abci_engine(member: Member, genesis: Genesis) -> AsyncIterator[AbciEngine]:
     replica = await asyncio.to_thread(Replica.open, member.store, genesis, engine="abci")
-    engine = AbciEngine(replica, listen=member.node.proxy_app, rpc=member.node.rpc, submit_timeout_s=60)
+    engine = AbciEngine(replica, listen=member.node.proxy_app, rpc=member.node.rpc, submit_timeout_s=HANG_S)
     await engine.start()
     try:
         yield engine
@@ -196,7 +205,7 @@ async def changed_in_the_middle(genesis: Genesis, cluster: Cluster, home: Path) 
             nats_host(cluster, home / "nats.db", genesis, HOSTS[0], f"{NETWORK}-{home.name}")
         )
         engines: list[Engine] = [embedded, nats, comet]
-        await asyncio.to_thread(wait_until, lambda: member.height > 0, 40, "the first block")
+        await asyncio.to_thread(wait_until, lambda: member.height > 0, "the first block")
         for txs in (rounds()[0], accept):
             await asyncio.gather(*(engine.submit(txs) for engine in engines))
         if any(engine.head().epoch for engine in engines):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.apps.cli import exits
+from dds.apps.cli.common import exits
 from dds.runtime import processes
 from tests.e2e.devnet_cli import running_devnet, wait_until, write_random
 

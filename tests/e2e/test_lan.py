@@ -10,11 +10,11 @@ from typing import IO
 
 import pytest
 
-from dds.storage.home import ClientConfig, NodeHome, load_node_config, private_directory, write_client_config
+from dds.storage.homes.home import ClientConfig, NodeHome, load_node_config, private_directory, write_client_config
 from tests.e2e.devnet_cli import Program, running_devnet
 from tests.e2e.node_process import NodeProcess
-from tests.lan_multicast import LOOPBACK, need_multicast
-from tests.namespaces import HOME, LAN, home_behind_router, missing
+from tests.support.network.lan_multicast import LOOPBACK, need_multicast
+from tests.support.network.namespaces import HOME, LAN, home_behind_router, missing
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("lan")]  # they would hear each other
 
@@ -74,5 +74,5 @@ def test_get_on_the_lan_needs_no_bootstrap(tmp_path: Path) -> None:
             assert (tmp_path / "copy").read_bytes() == content
             (check,) = [each for each in reader.json("doctor")["checks"] if each["name"] == "lan"]
             assert check["grade"] == "ok"
-            assert "1 of 1 nodes found answer" in check["found"]
+            assert "1 of 1 discovered nodes respond" in check["found"]
             assert node.stop() == 0

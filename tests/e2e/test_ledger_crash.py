@@ -17,8 +17,8 @@ from dds.engines.replica import Replica
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.tree import bucket_of
 from dds.primitives.errors import CorruptError, StorageError
-from tests.ledger_kit import ANNA, BERT, EPOCH_MS, FUNDS, START_MS, small_genesis, transfer
-from tests.ledger_writer import TXS_PER_BLOCK
+from tests.support.ledger.ledger_kit import ANNA, BERT, EPOCH_MS, FUNDS, START_MS, small_genesis, transfer
+from tests.support.ledger.ledger_writer import TXS_PER_BLOCK
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 KILLS = 30
@@ -44,7 +44,7 @@ def check_whole(path: Path, height_min: int) -> int:
 
 def kill_after(path: Path, lines: int, delay_s: float) -> int:
     """Let a writer make blocks and kill it; the last height that it said was committed."""
-    argv = [sys.executable, "-m", "tests.ledger_writer", str(path)]
+    argv = [sys.executable, "-m", "tests.support.ledger.ledger_writer", str(path)]
     with subprocess.Popen(argv, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True) as writer:
         assert writer.stdout is not None
         for _ in range(lines):

@@ -18,12 +18,12 @@ from dds.ledger.records import ACCOUNTS, Account
 from dds.ledger_host.engines import open_engine
 from dds.primitives.errors import ConfigError
 from dds.runtime.ledger_client import open_ledger
-from dds.storage.clock import wall_clock_ms
-from dds.storage.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
 from dds.wire.ledger import Transfer
 from tests.e2e.node_process import _read_within
-from tests.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
-from tests.patience import HANG_S
+from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
+from tests.support.patience import HANG_S
 
 
 @contextmanager

@@ -23,10 +23,11 @@ from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.ledger_failover import HostLink
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import Transfer, Tx, sign_tx
 from dds.wire.ledger_api import EntriesReply, ProvenEntry, SubmitReply, SubmitRequest, TxOutcome, sign_head
-from tests.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
+from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
+from tests.support.patience import HANG_S
 
 HOST_KEY = SigningKey(b"h" * 32)
 STRANGER = SigningKey(b"s" * 32)
@@ -115,7 +116,9 @@ async def test_those_behind_one_that_left_its_nonce_unused_are_done_once(
 async def test_the_same_bytes_sent_again_happen_once(ledger: LedgerClient) -> None:
     raw = sign_tx(ANNA, NETWORK, 0, Transfer(BERT.public, 5))
     replies = [
-        await HostLink(ledger._peers, ledger.host).call("/v1/ledger/txs", SubmitRequest([raw], again), SubmitReply, 1 << 20, 5)
+        await HostLink(ledger._peers, ledger.host).call(
+            "/v1/ledger/txs", SubmitRequest([raw], again), SubmitReply, 1 << 20, HANG_S
+        )
         for again in (False, True, False)
     ]
     first, again, anew = (reply.outcomes[0] for reply in replies)
@@ -140,6 +143,7 @@ async def test_a_lost_answer_is_asked_for_again_and_the_transaction_happens_once
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dds.runtime.ledger_client.SUBMIT_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_ATTEMPTS_MAX", 12)  # a slow disk makes further answers late
     async with hosted(tmp_path, SlowOnce) as (_, address), open_ledger(address, network=NETWORK) as ledger:
         done = await ledger.submit(ANNA, Transfer(BERT.public, 5))
         assert SlowOnce.lost and [event.delta for event in done.events] == [-5, 5]
@@ -202,9 +206,9 @@ async def test_genesis_and_blocks_are_to_be_had_for_a_replay(ledger: LedgerClien
 
 async def test_health_and_metrics_say_how_the_ledger_is(host: tuple[LedgerHost, str], ledger: LedgerClient) -> None:
     await ledger.submit(ANNA, Transfer(BERT.public, 5))
-    health = json.loads(await ledger._get("/healthz", 4096, 5))
+    health = json.loads(await ledger._get("/healthz", 4096, HANG_S))
     assert (health["ready"], health["height"], health["engine"], health["epochs_behind"]) == (True, 1, "embedded", 0)
-    page = (await ledger._get("/metrics", 1 << 20, 5)).decode()
+    page = (await ledger._get("/metrics", 1 << 20, HANG_S)).decode()
     assert "dds_ledger_height 1" in page and 'dds_ledger_txs_total{result="done"} 1' in page
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,14 +13,15 @@ import pytest
 
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
+from dds.runtime.ports import free_ports
 from dds.transport.client import PeerClient
 from dds.transport.iroh_link import IrohLink
 from dds.transport.limits import ClientLimits
 from dds.wire.discovery import NODE, SIGNED_RECORD_BYTES_MAX, open_record
 from tests.e2e.devnet_cli import wait_until
 from tests.e2e.node_process import NETWORK, NodeProcess
-from tests.namespaces import HOME, WAN, Home, home_behind_router, missing
-from tests.patience import HANG_S
+from tests.support.network.namespaces import HOME, WAN, Home, home_behind_router, missing
+from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.e2e
 
@@ -108,9 +108,7 @@ async def test_a_node_that_cannot_be_dialled_is_reached_over_iroh_under_its_own_
 
 
 async def test_a_node_that_was_killed_and_is_back_is_reached_over_iroh_at_once(tmp_path: Path) -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     quic_gives_up_s = 30.0
     with NodeProcess(tmp_path / "node", iroh=True, iroh_port=port) as node:
         node_id = node.id

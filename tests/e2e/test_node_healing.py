@@ -9,8 +9,8 @@ import pytest
 
 from dds.devnet.devnet import Devnet, Shape
 from dds.primitives.units import GIB
-from dds.storage.home import Home
-from dds.storage.repair_notes import RepairNotes, load_repair_notes
+from dds.storage.homes.home import Home
+from dds.storage.node_state.repair_notes import RepairNotes, load_repair_notes
 from tests.e2e.devnet_cli import Program, running_devnet, wait_until, write_random
 
 pytestmark = pytest.mark.e2e
@@ -51,10 +51,10 @@ def test_nodes_make_whole_again_what_a_killed_node_held(dds: Program, tmp_path: 
     dds.run("devnet", "kill", first[0])
 
     def at_work() -> list[str]:
-        return [name for name, each in notes(dds).items() if each.queued and name != first[0]]
+        """Or done already, where a whole repair fell between two looks."""
+        return [name for name, each in notes(dds).items() if (each.queued or each.outcomes) and name != first[0]]
 
-    wait_until(lambda: bool(at_work()))
-    repairer = at_work()[0]
+    repairer = wait_until(at_work)[0]
     dds.run("devnet", "kill", repairer)
     dds.run("devnet", "start", repairer)
 

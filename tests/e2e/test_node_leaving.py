@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,7 @@ def test_a_killed_node_goes_on_leaving_and_its_stake_is_free(tmp_path: Path) -> 
         node = Program(dds.home / "devnet" / "nodes" / name)
 
         dds.run("devnet", "kill", name)
-        assert node.error("node", "leave", "--yes", code=4)["message"] == "it leaves when it runs"
+        assert node.error("node", "leave", "--yes", code=4)["message"].endswith("the node is not running")
         dds.run("devnet", "start", name)
         wait_until((node.home / "leaving-notes").exists)
         dds.run("devnet", "kill", name)
@@ -39,6 +40,7 @@ def test_a_killed_node_goes_on_leaving_and_its_stake_is_free(tmp_path: Path) -> 
         assert drained["amount"] == found["stake"]["collateral_free"] > 0
         assert dds.json("stake", "unbond", "all", wallet)["amount"] == found["stake"]["bond"]
         dds.run("devnet", "kill", name)
-        for told in pool.map(lambda content: dds.json("stat", content), contents):  # each waits for the dead node in the DHT
+        whole = partial(dds.json_when, lambda told: told["segments"][0]["live"] == 4, "stat")
+        for told in pool.map(whole, contents):  # each waits for the dead node in the DHT
             (segment,) = told["segments"]
-            assert segment["live"] == 4 and all(holder["live"] for holder in segment["holders"])
+            assert all(holder["live"] for holder in segment["holders"])

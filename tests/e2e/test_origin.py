@@ -18,12 +18,12 @@ from dds.primitives.cid import parse_cid
 from dds.primitives.errors import DDSError, PeerRefused
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
-from dds.storage.home import Home, load_node_config, parse_host_port, write_node_config
+from dds.storage.homes.home import Home, load_node_config, parse_host_port, write_node_config
 from dds.transport.client import PeerClient
 from dds.wire.codec import encode
 from dds.wire.origin import OriginPut
-from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, wait_until, write_random
-from tests.patience import HANG_S
+from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("origin")]
 
@@ -65,11 +65,11 @@ def test_a_reader_is_served_by_the_put_itself_while_the_nodes_take_their_time(tm
             wait_until(lambda: reader.attempt("get", content, "-o", out) == 0)
             assert put.poll() is None, "the put cannot have ended"
             assert same_file(source, out)
-            assert asyncio.run(origins_of(reader, content))
+            wait_until(lambda: asyncio.run(origins_of(reader, content)))
             put.terminate()
             printed, err = put.communicate(timeout=HANG_S)
         assert (put.returncode, printed) == (143, b""), err.decode()
-        assert asyncio.run(origins_of(reader, content)) == []
+        wait_until(lambda: not asyncio.run(origins_of(reader, content)))  # sooner than its record expires
 
 
 async def origins_of(reader: Program, content: str) -> list[NodeID]:
@@ -88,7 +88,7 @@ def test_after_a_fast_put_any_four_of_its_nodes_may_die_and_a_killed_daemon_stil
     dds: Program, reader: Program, tmp_path: Path
 ) -> None:
     """The whole life of a job on a network that is six nodes short: enough, killed, source gone, restarted, done."""
-    source = write_random(tmp_path / "source", 35 * MIB, seed=2)
+    source = write_random(tmp_path / "source", 11 * MIB, seed=2)
     expected = Path(shutil.copy(source, tmp_path / "expected"))
     names = dds.names()
     dds.run("devnet", "kill", *names[LIVE_OF_FAST:])
@@ -105,18 +105,18 @@ def test_after_a_fast_put_any_four_of_its_nodes_may_die_and_a_killed_daemon_stil
     dds.heal()
     with running_origin(dds) as daemon:
         wait_until(lambda: daemon.state_of(content) == "done")
-        assert dds.json("stat", content)["losses_survived"] == 6
+        dds.json_when(lambda told: told["losses_survived"] == 6, "stat", content)
 
 
-@pytest.mark.parametrize("when", ["copied", "sending"])
+@pytest.mark.parametrize(("when", "size"), [("copied", 4 * MIB), ("sending", 30 * MIB)])
 def test_a_daemon_killed_in_the_middle_finishes_when_it_runs_again(
-    dds: Program, reader: Program, tmp_path: Path, when: str
+    dds: Program, reader: Program, tmp_path: Path, when: str, size: int
 ) -> None:
-    source = write_random(tmp_path / "source", 48 * MIB, seed=len(when))
+    source = write_random(tmp_path / "source", size, seed=len(when))
     content = dds.text("cid", source)
     before, stored = copies(dds), fragments(dds)
     with running_origin(dds) as daemon, dds.start("put", "--ack", "fast", source) as put:
-        wait_until(lambda: copies(dds) > before and (when == "copied" or fragments(dds) > stored + 20))
+        wait_until(lambda: copies(dds) - before and (when == "copied" or len(fragments(dds) - stored) > 8))
         daemon.kill()
         put.communicate(timeout=HANG_S)
     source.unlink()
@@ -126,14 +126,14 @@ def test_a_daemon_killed_in_the_middle_finishes_when_it_runs_again(
     assert reader.text("cid", tmp_path / "out") == content
 
 
-def copies(dds: Program) -> int:
+def copies(dds: Program) -> set[Path]:
     """Contents that the daemon has copied whole."""
-    return len(list((dds.home / "node" / "origin").glob("*/index")))
+    return set((dds.home / "node" / "origin").glob("*/index"))
 
 
-def fragments(dds: Program) -> int:
+def fragments(dds: Program) -> set[Path]:
     """Large fragments at the nodes."""
-    return sum(path.stat().st_size >= MIB for path in (dds.home / "devnet" / "nodes").glob("*/store/**/*") if path.is_file())
+    return {path for path, size in sizes(dds.home, "devnet/nodes/*/store/frags/*/*.frag").items() if size >= MIB}
 
 
 def test_what_is_wrong_with_a_source_is_told_as_if_it_were_put_here(dds: Program, tmp_path: Path) -> None:

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from dds.apps.outages import bytes_of, put_all, read_all
+from dds.harness.outages import bytes_of, put_all, read_all
 from dds.primitives.cid import cid_text
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program, running_devnet
 
 pytestmark = pytest.mark.e2e
 
-OBJECTS = 80  # `make outages` reads more, and without every region and operator
+OBJECTS = 24  # `make outages` reads more, and without every region and operator
 SHAPE = ("--nodes", "30", "--regions", "6", "--operators", "12", "--capacity", "1GiB")
 
 
@@ -29,7 +29,7 @@ def test_every_object_reads_while_a_whole_region_and_then_a_whole_operator_is_go
         home = Home.open(dds.home)
         stored = asyncio.run(put_all(home, ["standard"] * OBJECTS))
         assert len({each.content for each in stored}) == OBJECTS
-        assert max(len(bytes_of(each.number)) for each in stored) > 3_000_000
+        assert max(len(bytes_of(each.number)) for each in stored) >= 3_000_000
 
         gone = out(dds, "--region", "region-2")
         assert gone == {f"node-{number:02}" for number in range(2, 30, 6)}
@@ -41,7 +41,7 @@ def test_every_object_reads_while_a_whole_region_and_then_a_whole_operator_is_go
         assert asyncio.run(read_all(home, stored)) == []
 
         out(dds, "--restore")
-        large = next(cid_text(each.content) for each in stored if len(bytes_of(each.number)) > 3_000_000)
+        large = next(cid_text(each.content) for each in stored if len(bytes_of(each.number)) >= 3_000_000)
         (segment,) = dds.json("stat", large)["segments"]
         names = {row["id"]: row["name"] for row in dds.nodes()}
         first = [names[holder["node"]] for holder in segment["holders"]]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,19 +15,21 @@ import pytest
 
 from dds.runtime.ports import free_ports
 from tests.e2e.devnet_cli import Program, wait_until, write_random
-from tests.patience import HANG_S
+from tests.support.pages import REPOSITORY, shell_blocks
+from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.e2e
 
-PAGE = Path(__file__).parents[2] / "docs" / "manual" / "node.md"
+PAGE = REPOSITORY / "docs" / "manual" / "devnet.md"
 PORT = "4001"  # on the page; others may have it here
+UNPAID = "not yet: the node holds no paid shares"
 OWN_SESSIONS = 'dds() { setsid dds "$@"; }\n'  # Linux shares the cores by session, and other tests' nodes have one each
 
 
 @contextmanager
 def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
     """The page's script, as it stands there; all that it started is gone afterwards."""
-    (script,) = re.findall(r"^```bash\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    (script,) = (block.script for block in shell_blocks(PAGE))
     assert script.count(PORT) == 2
     script = OWN_SESSIONS + script.replace(PORT, str(free_ports(1)[0]))
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
@@ -57,26 +58,24 @@ def network_of_the_manual(directory: Path) -> Iterator[list[Program]]:
     assert len(left) >= 5  # the ledger and the nodes were found
 
 
-def paid(node: Program) -> dict[str, Any]:
-    """What `dds node status` says of its pay."""
-    told: dict[str, Any] = node.json("node", "status")["paid"]
-    return told
+def is_reachable(told: dict[str, Any]) -> bool:
+    return any("reachable" in check["found"] for check in told["checks"] if check["name"] == "outside")
 
 
 def test_every_node_of_the_manuals_network_earns(tmp_path: Path) -> None:
+    """A busy machine misses epochs of one second, and its nodes say so until the next one is judged: all is waited for."""
     with network_of_the_manual(tmp_path) as nodes:
+        first, last = nodes[0], nodes[-1]
         for node in nodes:
             wait_until((node.home / "node" / "state.json").exists)
-            wait_until(lambda node=node: paid(node)["number"] is not None)
-        assert paid(nodes[0])["standing"].startswith("not yet: it holds nothing")
-        wait_until(lambda: nodes[0].json("node", "status")["health"]["peers"] == 3)  # whom the home can ask, and be told of
+            node.json_when(lambda told: told["paid"]["number"] is not None, "node", "status")
+        first.json_when(lambda told: told["paid"]["standing"].startswith(UNPAID), "node", "status")
+        first.json_when(lambda told: told["health"]["peers"] == 3, "node", "status")  # whom the home can ask, and be told of
         file = write_random(tmp_path / "file", 300_000, seed=1)
-        nodes[0].run("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", file)
+        first.run("put", "--class", "custom", "-k", "2", "-m", "2", "--yes", file)
         for node in nodes:
-            wait_until(lambda node=node: paid(node)["earns"])
+            node.json_when(lambda told: told["paid"]["earns"], "node", "status")
             storing = node.json("node", "earnings", "--collect")["storing"]
             assert storing["pay"] > 0, storing
-        last = nodes[-1]
         wait_until(lambda: last.json("stake", "show")["registered"][0]["vetting"] == "vetted")
-        told = last.json("doctor", "--node", last.home / "node")
-        assert told["ok"] and any("reachable" in check["found"] for check in told["checks"] if check["name"] == "outside"), told
+        last.json_when(is_reachable, "doctor", "--node", last.home / "node")

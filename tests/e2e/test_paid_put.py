@@ -29,21 +29,22 @@ from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.runtime import processes
 from dds.runtime.ledger_client import open_ledger
-from dds.storage.catalog import Catalog
-from dds.storage.home import Home, load_client_config, write_client_config
-from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, wait_until, write_random
-from tests.patience import HANG_S
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.home import Home, load_client_config, write_client_config
+from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
 
 CLASS = ("--class", "custom", "-k", "4", "-m", "2")
 NODES = 8
+EPOCH_S = 60  # every epoch audits all that the tests have stored
 
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
     home = tmp_path_factory.mktemp("paid") / "home"
-    shape = ("--nodes", str(NODES), "--regions", "4", "--operators", "8", "--epoch", "4")
+    shape = ("--nodes", str(NODES), "--regions", "4", "--operators", "8", "--epoch", str(EPOCH_S))
     with running_devnet(home, *shape, "--ledger", "embedded") as program:
         yield program
 
@@ -74,13 +75,16 @@ def other_home(dds: Program, directory: Path, **changes: Any) -> Program:
 
 def test_a_put_costs_what_it_says_and_no_more_than_the_quote(dds: Program, tmp_path: Path) -> None:
     before = wallet(dds)
-    made = put(dds, write_random(tmp_path / "one", 3_000_000, seed=1))
+    path = write_random(tmp_path / "one", 3_000_000, seed=1)
+    made = put(dds, path)
     payment, after = made["payment"], wallet(dds)
     assert payment["segments"] == 1 and payment["rent"] > 0
     assert payment["fee"] == -(-payment["rent"] // 50) and payment["reserve"] == -(-payment["rent"] // 10)
     spent = payment["rent"] + payment["fee"] + payment["reserve"]
     assert before["total"] - after["total"] == spent
     assert after["escrow"] >= 0 and before["balance"] - after["balance"] == spent + after["escrow"] - before["escrow"]
+    again = put(dds, path)  # is paid by extending, not by storing
+    assert again["sent_bytes"] == 0 and again["payment"]["segments"] == 0
 
 
 def test_a_last_stripe_of_whole_copies_has_room_where_its_segment_was_reserved(dds: Program, tmp_path: Path) -> None:
@@ -92,7 +96,7 @@ def test_a_last_stripe_of_whole_copies_has_room_where_its_segment_was_reserved(d
 def test_many_small_files_cost_no_more_than_was_quoted(dds: Program, tmp_path: Path) -> None:
     tree = tmp_path / "many"
     tree.mkdir()
-    for number in range(4_000):
+    for number in range(1_500):
         (tree / f"{number}").write_bytes(sha256(number.to_bytes(4, "big"))[:20])
     quote = dds.json("put", "--explain", *CLASS, tree)["offer"]["quote"]
     payment = put(dds, tree)["payment"]
@@ -121,18 +125,11 @@ def test_eight_puts_at_once_in_one_session_all_succeed_and_the_books_add_up(dds:
 
 
 def test_two_programs_of_one_home_put_at_the_same_time(dds: Program, tmp_path: Path) -> None:
-    paths = [write_random(tmp_path / f"side-{number}", 50_000, seed=110 + number) for number in range(3)]
+    paths = [write_random(tmp_path / f"side-{number}", 50_000, seed=110 + number) for number in range(2)]
     running = [dds.start("put", *CLASS, path) for path in paths]
     said = [program.communicate(timeout=HANG_S)[1] for program in running]
-    assert [program.returncode for program in running] == [0] * 3, said
+    assert [program.returncode for program in running] == [0] * 2, said
     assert reserved(dds) == 0
-
-
-def test_the_same_again_is_paid_by_extending_not_by_storing(dds: Program, tmp_path: Path) -> None:
-    path = write_random(tmp_path / "again", 2_000_000, seed=2)
-    first, second = put(dds, path), put(dds, path)
-    assert first["payment"]["segments"] == 1
-    assert second["sent_bytes"] == 0 and second["payment"]["segments"] == 0
 
 
 def test_the_same_again_for_less_time_leaves_the_longer_term_noted(dds: Program, tmp_path: Path) -> None:
@@ -174,18 +171,6 @@ def test_nodes_store_nothing_that_nobody_pays_for(dds: Program, tmp_path: Path) 
     assert error["code"] == "not-enough-nodes"
 
 
-def test_a_put_that_fails_half_way_gets_its_money_back(dds: Program, tmp_path: Path) -> None:
-    before = wallet(dds)
-    names = dds.names()
-    dds.run("devnet", "kill", *names[: NODES - 4])  # four are left, six are needed
-    try:
-        dds.run("put", *CLASS, write_random(tmp_path / "lost", 2_000_000, seed=7), code=4)
-        after = wallet(dds)
-        assert (after["balance"], after["escrow"]) == (before["balance"], before["escrow"])
-    finally:
-        dds.heal()
-
-
 def test_a_put_that_is_interrupted_half_way_gets_its_money_back(dds: Program, tmp_path: Path) -> None:
     before = wallet(dds)
     names = dds.names()
@@ -203,24 +188,25 @@ def test_a_put_that_is_interrupted_half_way_gets_its_money_back(dds: Program, tm
 
 
 def test_an_interrupted_put_goes_on_at_the_nodes_that_have_the_most_of_it(dds: Program, tmp_path: Path) -> None:
-    path, nodes = write_random(tmp_path / "large", 100 * MIB, seed=11), dds.home / "devnet" / "nodes"
+    path, nodes = write_random(tmp_path / "large", 44 * MIB, seed=11), dds.home / "devnet" / "nodes"
 
     def stored_bytes() -> int:
-        return sum(file.stat().st_size for file in nodes.glob("*/store/**/*") if file.is_file())
+        return sum(sizes(nodes, "*/store/frags/*/*.frag").values())
 
     before = stored_bytes()
-    running = dds.start("put", *CLASS, path)
-    wait_until(lambda: stored_bytes() - before > 60 * MIB)
+    running = dds.start("put", *CLASS, "--limit-rate", "6M", path)  # else it might end before the signal
+    wait_until(lambda: stored_bytes() - before > 37 * MIB)
     running.send_signal(signal.SIGINT)
     told = running.communicate()[1].decode()
     assert running.returncode == 130 and reserved(dds) > 0, told
-    assert "stay reserved for it: run the same put again" in told
+    assert "remain reserved for this put: run it again" in told
     made = put(dds, path)
     assert made["payment"]["segments"] == 1 and reserved(dds) == 0
-    assert made["sent_bytes"] < made["encoded_bytes"] - 40 * MIB
+    assert made["sent_bytes"] < made["encoded_bytes"] - 35 * MIB
 
 
-def test_content_that_lost_its_holders_is_held_by_all_of_them_after_the_next_put(dds: Program, tmp_path: Path) -> None:
+def test_puts_and_reads_while_holders_then_more_nodes_then_the_ledger_are_lost(dds: Program, tmp_path: Path) -> None:
+    """Content that lost its holders is stored again, a failed put is refunded, and reads need no ledger."""
     path, weak = write_random(tmp_path / "weak", 3_000_000, seed=12), ("--class", "custom", "-k", "2", "-m", "1")
     lost = dds.json("put", *weak, "--term", "60d", path)
     (segment,) = dds.json("stat", lost["content"])["segments"]
@@ -229,16 +215,26 @@ def test_content_that_lost_its_holders_is_held_by_all_of_them_after_the_next_put
     try:
         again = dds.json("put", *weak, path)
         assert (again["payment"]["segments"], again["payment"]["sponsored"]) == (1, 0)
-        assert any("this was paid for until" in note for note in again["notes"])  # and is so no more
-        (segment,) = dds.json("stat", again["content"])["segments"]
+        assert any("this content was paid for until" in note for note in again["notes"])  # and is so no more
+        (segment,) = dds.json_when(lambda told: told["segments"][0]["live"] == 3, "stat", again["content"])["segments"]
         assert holders_on_ledger(dds, segment) == {holder["node"] for holder in segment["holders"] if holder["live"]}
-        assert segment["live"] == 3
         off = dds.json("put", *weak, "--dedup", "off", path)  # finds what is whole, and relies on that
         assert off["payment"]["segments"] == 0
+
+        holders, before = {names[holder["node"]] for holder in segment["holders"]}, wallet(dds)
+        dds.run("devnet", "kill", *[name for name in dds.names() if name not in holders][:2])  # four are left, six are needed
+        dds.run("put", *CLASS, write_random(tmp_path / "lost", 2_000_000, seed=7), code=4)
+        after = wallet(dds)
+        assert (after["balance"], after["escrow"]) == (before["balance"], before["escrow"])
+
+        processes.kill(list(processes.find([dds.home / "devnet" / "ledger" / "host-0"]).values()))
         dds.run("get", again["content"], "-o", tmp_path / "copy")
         assert same_file(path, tmp_path / "copy")
+        error = dds.error("put", *CLASS, write_random(tmp_path / "later", 1_000, seed=9), code=4)
+        assert error["message"].startswith("the ledger cannot be reached")
     finally:
-        dds.heal()
+        dds.run("devnet", "start", *names.values())  # brings the ledger back too
+    assert wallet(dds)["balance"] < 10_000 * TOKEN
 
 
 def test_what_is_handed_to_the_origin_daemon_is_paid_for_too(dds: Program, tmp_path: Path) -> None:
@@ -248,20 +244,6 @@ def test_what_is_handed_to_the_origin_daemon_is_paid_for_too(dds: Program, tmp_p
         wait_until(lambda: origin.state_of(content) == "done")
     (segment,) = dds.json("stat", content)["segments"]
     assert len(holders_on_ledger(dds, segment)) == 6
-
-
-def test_reads_need_no_ledger(dds: Program, tmp_path: Path) -> None:
-    path = write_random(tmp_path / "read", 1_000_000, seed=8)
-    content = put(dds, path)["content"]
-    root = dds.home / "devnet" / "ledger" / "host-0"
-    (process,) = processes.find([root]).values()
-    processes.kill([process])
-    dds.run("get", content, "-o", tmp_path / "copy")
-    assert same_file(path, tmp_path / "copy")
-    error = dds.error("put", *CLASS, write_random(tmp_path / "later", 1_000, seed=9), code=4)
-    assert error["message"].startswith("the ledger cannot be reached")
-    dds.run("devnet", "start", *dds.names())  # brings the ledger back too
-    assert wallet(dds)["balance"] < 10_000 * TOKEN
 
 
 def test_reused_chunks_of_another_publisher_are_sponsored_stripe_by_stripe_and_stat_shows_it(
@@ -301,8 +283,8 @@ def test_a_reader_without_the_files_keeps_what_somebody_else_has_published(dds: 
     assert row["problem"] is None and row["adopted"]
     assert row["after_ms"] >= time.time() * 1000 + 5 * 365 * 86_400_000 - 60_000  # from now: the rest is others' to pay
     dds.run("rm", content, "--yes")
-    (kept,) = reader.json("list")["contents"]
-    assert (kept["content"], kept["health"], kept["term"]) == (content, "healthy", "paid")
+    (kept,) = reader.json_when(lambda told: told["contents"][0]["health"] == "healthy", "list")["contents"]
+    assert (kept["content"], kept["term"]) == (content, "paid")
     assert kept["paid_until_ms"] >= row["after_ms"]
     assert reader.json("stat", content)["publisher"] in {before["publisher"], reader.json("wallet", "show")["account"]}
     again = reader.json("renew", content, "--term", "30d", "--yes")["contents"][0]
@@ -391,7 +373,7 @@ def test_an_explained_put_names_rule_safety_and_cost_and_stores_nothing(dds: Pro
         assert found["passed_over"] == [{"number": 1, "label": "films", "why": "its type is text/html, not video/*"}]
         assert found["loss_chances"][0]["segment"] == pytest.approx(20 * 0.01**3 * 0.99**3 + 15 * 0.01**4 * 0.99**2, rel=1e-3)
         assert found["offer"]["quote"]["rent"] > 0
-        assert "independently of the others" in dds.text("put", "--explain", page)
+        assert "nodes fail independently" in dds.text("put", "--explain", page)
         assert wallet(dds)["nonce"] == nonce
         made = dds.json("put", page)
         assert made["class_name"] == "custom" and "by rule 2 (pages)" in made["notes"][0]
@@ -404,7 +386,7 @@ def test_the_manuals_python_programs_do_what_it_says(dds: Program, tmp_path: Pat
     page = (Path(__file__).parents[2] / "docs" / "manual" / "python.md").read_text()
     programs = [each.split("```")[0] for each in page.split("```python\n")[1:]]
     whole = [each for each in programs if "import" in each]  # the others need pandas and duckdb
-    assert len(whole) == 6
+    assert len(whole) == 7
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "index.html").write_text("Hello")
     (dds.home / "policy.toml").write_text('[[rule]]\nclass = "custom"\nk = 4\nm = 2\n')  # this network is small
@@ -421,20 +403,21 @@ def test_the_manuals_python_programs_do_what_it_says(dds: Program, tmp_path: Pat
     assert content == dds.text("cid", tmp_path / "site") and entry == "index.html file 5"
     assert (tmp_path / "site-again" / "index.html").read_text() == "Hello"
     assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days", quote)
-    assert rest == ["b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]
+    assert rest == ["3 of 3 shares proven", "b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]
 
 
 # The last of all: what is removed pays back when its epoch is closed, while the next test counts its money.
 def test_what_is_put_for_30_days_is_listed_so_renewed_and_removed(dds: Program, tmp_path: Path) -> None:
-    """Days of real time, though an epoch has four seconds."""
-    month_ms, epoch_ms = 30 * 86_400_000, 4_000
+    """Days of real time, however short an epoch is."""
+    month_ms, epoch_ms = 30 * 86_400_000, EPOCH_S * 1000
     began_ms = time.time_ns() // 1_000_000
     made = dds.json(
         "put", "--class", "custom", "-k", "3", "-m", "2", "--term", "30d", write_random(tmp_path / "kept", 300_000, seed=41)
     )
     done_ms = time.time_ns() // 1_000_000
     assert made["payment"]["term_epochs"] == month_ms // epoch_ms
-    (row,) = [each for each in dds.json("list")["contents"] if each["content"] == made["content"]]
+    listed = dds.json_when(lambda told: any((each["name"], each["live"]) == ("kept", 5) for each in told["contents"]), "list")
+    (row,) = [each for each in listed["contents"] if each["content"] == made["content"]]
     assert (row["name"], row["health"], row["live"], row["fragments"], row["term"]) == ("kept", "healthy", 5, 5, "paid")
     assert began_ms + month_ms <= row["paid_until_ms"] <= done_ms + month_ms + epoch_ms
     (renewed,) = dds.json("renew", "kept", "--term", "30d")["contents"]

@@ -1,44 +1,210 @@
-"""Reading that is paid for, on a devnet with a ledger: on credit, by voucher, redeemed; and who does not pay is told so."""
+"""Who pays on a network of real nodes and edges: readers by voucher, sponsors of reads, endowments, and many publishers.
+
+The stories share one devnet. Those that use the `dear` fixture come last: it takes the free allowance away.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from dds import NotFoundError, SyncClient
+from dds.devnet.devnet import EDGE_FREE_READ_BYTES_PER_DAY
 from dds.node.reads.meter import BOOK_FILE
-from dds.primitives.money import TOKEN
-from dds.primitives.units import KIB
-from dds.storage.home import Home, NodeHome, load_client_config, load_node_config, write_client_config, write_node_config
-from dds.storage.reading_book import Earnings, ReadingBook
-from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
+from dds.primitives.ids import SegmentID, id_text, parse_id
+from dds.primitives.money import TOKEN, format_tokens
+from dds.primitives.units import KIB, MIB
+from dds.runtime.ledger_client import open_ledger
+from dds.runtime.registered_nodes import assigned_holders
+from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node_config, write_client_config, write_node_config
+from dds.storage.node_state.reading_book import Earnings, ReadingBook
+from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
 
-NODES = 6
 CLASS = ("--class", "custom", "-k", "2", "-m", "1")
-SIZE_BYTES = 6_000_000
+SIZE_BYTES, BLOCKS = 5 * MIB, 6  # the root and five chunks
+EDGE, THERE = "edge-01", "region-1"  # where that edge and its reader are; objects are put from region-0
+RTT_S = 0.08
+PRICE = 1_862  # base units per KiB
+METADATA_BYTES_MAX = 64 * KIB  # who is there, terms, voucher
+ATTEMPTS_MAX = 100
+PUBLISHERS = 9
+CACHE_BYTES = 8 * MIB  # less than two objects
+ASK_MIN = 2_000  # above the devnet's asks
 
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    home = tmp_path_factory.mktemp("reads") / "home"
-    shape = ("--nodes", str(NODES), "--regions", "3", "--operators", "6", "--epoch", "2")
+    home = tmp_path_factory.mktemp("paid") / "home"
+    shape = ("--nodes", "6", "--regions", "3", "--operators", "6", "--ecn", "2", "--latency", "80", "--epoch", "2")
     with running_devnet(home, *shape, "--ledger", "embedded") as program:
         yield program
 
 
-def make_reading_dear(dds: Program) -> None:
-    """No allowance and little credit, as each operator may set it; the nodes start anew with that."""
-    names = dds.names()
-    dds.run("devnet", "kill", *names)
-    for name in names:
-        path = NodeHome(dds.home / "devnet" / "nodes" / name).config_file
+def stranger(dds: Program, home: Path, *, tokens: int = 0, **settings: object) -> Program:
+    """A home with a key of its own, which never pays for reads. Without `tokens` it has no account."""
+    home.mkdir(mode=0o700)
+    own = load_client_config(Home(dds.home).config_file)
+    write_client_config(Home(home).config_file, dataclasses.replace(own, reading_deposit=0, **settings))
+    if tokens:
+        dds.run("wallet", "send", id_text(Home(home).identity().public), tokens, "--yes")
+    return Program(home)
+
+
+def put(dds: Program, source: Path) -> str:
+    content: str = dds.json("put", *CLASS, source)["content"]
+    return content
+
+
+async def holders(dds: Program, segment: str) -> list[str]:
+    """By the ledger; none once the segment has ended."""
+    config = Home(dds.home).client_config()
+    async with open_ledger(config.ledger_access, network=config.network) as ledger:
+        return [id_text(node) for _, node in await assigned_holders(ledger, SegmentID(parse_id(segment)))]
+
+
+def segment_of(dds: Program, content: str) -> str:
+    segment: str = dds.json("stat", content)["segments"][0]["segment"]
+    return segment
+
+
+def sponsors(dds: Program, content: str) -> list[int]:
+    """Of each segment."""
+    return [segment["sponsors"] for segment in dds.json("stat", content)["segments"]]
+
+
+# -- within the free allowance of storage nodes -------------------------------------------------------------------------------
+
+
+def read_from_storage(dds: Program) -> int:
+    """Content bytes that this home has taken from storing nodes so far, by its own book: none of them was promised for yet."""
+    home = Home(dds.home)
+    book = PurseBook(home.catalog_file, home.client_config().network, home.identity().public)
+    try:
+        tabs = book.tabs()
+    finally:
+        book.close()
+    return sum(tabs[node].bytes for row in dds.nodes() if "ssn" in row["roles"] and (node := parse_id(row["id"])) in tabs)
+
+
+def is_warm(dds: Program) -> bool:
+    return len(list((dds.home / "devnet" / "nodes" / EDGE / "edge").glob("*/ba*"))) == BLOCKS
+
+
+def balance(dds: Program, account: str) -> int:
+    found: int = dds.json("wallet", "show", account)["balance"]
+    return found
+
+
+def test_the_second_read_from_another_region_comes_faster_from_an_edge_that_is_paid_on_the_ledger(
+    dds: Program, tmp_path: Path
+) -> None:
+    source = write_random(tmp_path / "source", SIZE_BYTES, seed=21)
+    content = dds.json("put", "--class", "custom", "-k", "3", "-m", "2", source)["content"]
+    reads: list[dict[str, Any]] = []
+
+    def read() -> dict[str, Any]:
+        reads.append(dds.json("get", content, "--region", THERE, "-o", tmp_path / "out", "--force"))
+        assert same_file(source, tmp_path / "out")
+        return reads[-1]
+
+    first = read()
+    assert (first["edge_bytes"], first["paid"]) == (0, 0)
+    remind_until(lambda: is_warm(dds), read)  # an edge that answers late is not asked for the chunks
+
+    before = read_from_storage(dds)
+    assert before > SIZE_BYTES // 2  # the first read
+    for _ in range(ATTEMPTS_MAX):  # on a machine that stands still, a reader does not wait for the edge
+        second = read()
+        if (after := read_from_storage(dds)) == before and second["seconds"] + RTT_S < first["seconds"]:
+            break
+        before = after
+    assert after == before
+    assert second["culprits"] == []
+    assert second["edge_bytes"] > SIZE_BYTES
+    assert second["moved_bytes"] < second["edge_bytes"] + METADATA_BYTES_MAX
+    assert second["seconds"] + RTT_S < first["seconds"]
+
+    owed = (second["edge_bytes"] - EDGE_FREE_READ_BYTES_PER_DAY) * PRICE // KIB
+    promised = sum(each["paid"] for each in reads)
+    assert owed <= promised <= (len(reads) - 1) * second["edge_bytes"] * PRICE // KIB
+    wait_until(lambda: dds.json("node", "earnings", EDGE)["redeemed"] == promised)
+    story = dds.json("explain", EDGE, "--limit", 1000)
+    assert sum(row["delta"] for row in story["events"] if row["name"] == "retrieval") == promised
+    assert balance(dds, next(row["id"] for row in dds.nodes() if row["name"] == EDGE)) == promised
+    assert dds.json("wallet", "show")["deposit"] == TOKEN - promised
+
+
+def test_nine_publishers_of_one_file_share_its_segment(dds: Program, tmp_path: Path) -> None:
+    source = write_random(tmp_path / "source", MIB + KIB, seed=31)
+    content = put(dds, source)
+    for number in range(PUBLISHERS - 1):
+        assert put(stranger(dds, tmp_path / f"publisher-{number}", tokens=1), source) == content
+    assert sponsors(dds, content) == [PUBLISHERS]
+
+
+def test_a_strangers_endowment_keeps_one_object_after_its_publisher_has_removed_everything(
+    dds: Program, tmp_path: Path
+) -> None:
+    sources = [write_random(tmp_path / f"source-{seed}", 300 * KIB, seed=seed) for seed in (41, 42)]
+    publisher, giver = stranger(dds, tmp_path / "publisher", tokens=1), stranger(dds, tmp_path / "giver", tokens=1)
+    kept, other = (put(publisher, source) for source in sources)
+    segments = [segment_of(giver, content) for content in (kept, other)]
+    assert "first term" in giver.error("endow", kept, "0.000000000001", "--yes", code=4)["message"]
+    contract = giver.json("endow", kept, "0.25", "--yes")["contract"]
+    with SyncClient(dds.home) as client:
+        added = client.endow(kept, "0.5")
+    assert (added.contract, added.given) == (contract, 3 * TOKEN // 4)
+
+    publisher.run("rm", kept, other, "--yes")
+    wait_until(lambda: not asyncio.run(holders(dds, segments[1])))
+    wait_until(lambda: sponsors(giver, kept) == [1])
+    giver.run("get", kept, "-o", tmp_path / "got")
+    assert same_file(sources[0], tmp_path / "got")
+    (shown,) = giver.json("endow", kept, "--show")["endowments"]
+    spent = [row for row in giver.json("explain", contract, "--limit", 1000)["events"] if row["name"] == "endowment"]
+    assert shown["content"] == kept and {row["segment"] for row in spent} == {segments[0]}
+    assert 0 < shown["spent"] == sum(row["amount"] for row in spent)
+
+
+# -- without an allowance ---------------------------------------------------------------------------------------------------
+
+
+@dataclasses.dataclass(frozen=True)
+class Dear:
+    sources: dict[str, Path]  # by ContentID
+    cached: Program  # a home that read the first of them while that was free
+    follower: str  # the NodeID of one of its holders, whose ask follows its free space
+
+
+@pytest.fixture(scope="module")
+def dear(dds: Program, tmp_path_factory: pytest.TempPathFactory) -> Dear:
+    """No allowance and little credit, as each operator may set it; the nodes restart with that."""
+    directory = tmp_path_factory.mktemp("dear")
+    paths = [write_random(directory / f"source-{seed}", SIZE_BYTES, seed=seed) for seed in (11, 12)]
+    sources = {put(dds, path): path for path in paths}
+    cached = stranger(dds, directory / "cached", cache="all", cache_bytes_max=CACHE_BYTES)
+    for number, content in enumerate(reversed(sources)):
+        assert cached.json("get", content, "-o", directory / f"free-{number}")["paid"] == 0
+    holding = asyncio.run(holders(dds, segment_of(dds, content)))
+    follower = next(row for row in dds.json("market", "asks")["asks"] if row["node_id"] in holding)
+    rows = [row for row in dds.nodes() if row["state"] == "running"]
+    dds.run("devnet", "kill", *(row["name"] for row in rows))
+    for row in rows:
+        path = NodeHome(dds.home / "devnet" / "nodes" / row["name"]).config_file
         config = dataclasses.replace(load_node_config(path), free_read_bytes_per_day=0, read_debt_bytes_max=256 * KIB)
+        if row["id"] == follower["node_id"]:  # one base unit more for each byte
+            config = dataclasses.replace(config, ask_price_min=ASK_MIN, ask_price_max=ASK_MIN + follower["capacity_bytes"])
         write_node_config(path, config)
-    dds.run("devnet", "start", *names)
+    dds.run("devnet", "start", *(row["name"] for row in rows))
+    return Dear(sources, cached, follower["node_id"])
 
 
 def earnings(dds: Program) -> list[Earnings]:
@@ -51,32 +217,87 @@ def earnings(dds: Program) -> list[Earnings]:
             book.close()
 
 
-def test_reads_beyond_the_allowance_are_paid_and_redeemed_and_who_does_not_pay_is_told(dds: Program, tmp_path: Path) -> None:
-    source = write_random(tmp_path / "source", SIZE_BYTES, seed=11)
-    content = dds.json("put", *CLASS, source)["content"]
-    free = dds.json("get", content, "-o", tmp_path / "free")
-    assert free["paid"] == 0 and dds.json("wallet", "show")["deposit"] == 0  # within the allowance of a day
+def exhaust(reader: Program, content: str, directory: Path) -> None:
+    """What was under way when a limit was reached still comes, so a few reads may succeed."""
+    wait_until(lambda: reader.attempt("get", content, "-o", directory / "credit", "--force") == 4)
 
-    make_reading_dear(dds)
+
+def test_a_running_node_raises_its_ask_as_it_fills(dds: Program, dear: Dear) -> None:
+    def ask() -> int:
+        return next(row["ask_price"] for row in dds.json("market", "asks")["asks"] if row["node_id"] == dear.follower)
+
+    wait_until(lambda: ask() >= ASK_MIN)
+    assert ask() - ASK_MIN >= SIZE_BYTES // 2
+
+
+def test_the_disk_cache_stays_within_its_limit_and_serves_what_nodes_would_charge_for(dear: Dear, tmp_path: Path) -> None:
+    content, source = next(iter(dear.sources.items()))
+    assert SIZE_BYTES < dear.cached.json("cache", "status")["bytes"] <= CACHE_BYTES
+    got = dear.cached.json("get", content, "-o", tmp_path / "got")
+    assert same_file(source, tmp_path / "got") and got["cached_bytes"] > SIZE_BYTES
+
+
+def test_reads_beyond_the_allowance_are_paid_and_redeemed(dds: Program, dear: Dear, tmp_path: Path) -> None:
+    content, source = next(iter(dear.sources.items()))
+    before = sum(each.promised for each in earnings(dds))
     got = dds.json("get", content, "-o", tmp_path / "paid")
     assert same_file(source, tmp_path / "paid")
-    price = 1_862
     # A node is paid for what it was asked for and the reader then gave up, as far as as much came from it.
-    assert SIZE_BYTES // 2 * price // KIB < got["paid"] <= 2 * got["moved_bytes"] * price // KIB
+    assert SIZE_BYTES // 2 * PRICE // KIB < got["paid"] <= 2 * got["moved_bytes"] * PRICE // KIB
 
-    wait_until(lambda: sum(each.redeemed for each in earnings(dds)) == got["paid"])
-    assert sum(each.promised for each in earnings(dds)) == got["paid"] == TOKEN - dds.json("wallet", "show")["deposit"]
+    wait_until(lambda: sum(each.redeemed for each in earnings(dds)) == before + got["paid"])
+    assert sum(each.promised for each in earnings(dds)) == before + got["paid"] == TOKEN - dds.json("wallet", "show")["deposit"]
     name = next(name for name in dds.names() if dds.json("node", "earnings", name)["redeemed"])
     story, said = dds.json("explain", name, "--limit", 1000), dds.json("node", "earnings", name)
     assert sum(row["delta"] for row in story["events"] if row["name"] == "retrieval") == said["redeemed"]
 
-    stingy = tmp_path / "stingy"
-    stingy.mkdir(mode=0o700)
-    own = load_client_config(Home(dds.home).config_file)
-    write_client_config(Home(stingy).config_file, dataclasses.replace(own, reading_deposit=0))
-    reader = Program(stingy)
-    # What was under way when the limit was reached still comes, so the first read may be done on credit.
-    wait_until(lambda: reader.attempt("get", content, "-o", tmp_path / "credit", "--force") == 4)
-    error = reader.error("get", content, "-o", tmp_path / "none", code=4)
-    assert "1,862 base units per KiB" in error["message"] and "reading_deposit" in error["hint"]
+
+def paid_by_sponsors(dds: Program, name: str) -> int:
+    return sum(row["delta"] for row in dds.json("explain", name, "--limit", 1000)["events"] if row["name"] == "sponsored-reads")
+
+
+def test_a_sponsor_pays_for_strangers_up_to_its_cap_and_takes_the_rest_back(dds: Program, dear: Dear, tmp_path: Path) -> None:
+    (other, _), (content, source) = dear.sources.items()
+    reader, advertiser = stranger(dds, tmp_path / "reader", ledger=""), stranger(dds, tmp_path / "advertiser", tokens=1)
+    exhaust(reader, content, tmp_path)
+    stingy = stranger(dds, tmp_path / "stingy")
+    exhaust(stingy, other, tmp_path)
+    told = stingy.error("get", other, "-o", tmp_path / "none", code=4)
+    assert "1,862 base units per KiB" in told["message"] and "reading_deposit" in told["hint"]
     assert not (tmp_path / "none").exists()
+
+    cap = 3 * SIZE_BYTES * PRICE // KIB  # each holder's share lasts for two reads
+    given = advertiser.json("sponsor", content, format_tokens(cap).split()[0], "--over", 1, "--yes")
+    assert (given["given"], given["spent"], given["operator_share_max"]) == (cap, 0, cap // 3)
+    wait_until(lambda: reader.attempt("get", content, "-o", tmp_path / "got") == 0)
+    assert same_file(source, tmp_path / "got")
+    assert stingy.attempt("get", other, "-o", tmp_path / "none") == 4, "only that content is sponsored"
+    wait_until(
+        lambda: reader.attempt("get", content, "-o", tmp_path / "credit", "--force") == 4 and is_spent(advertiser, content, cap)
+    )
+
+    edge = next(row["id"] for row in dds.nodes() if row["name"] == EDGE)
+    with SyncClient(advertiser.home) as client:
+        more = client.sponsor(content, TOKEN // 2, over="1", edges=[edge]).given
+
+        def is_served_by_the_edge() -> bool:
+            reader.attempt("get", content, "--region", THERE, "-o", tmp_path / "got", "--force")
+            return paid_by_sponsors(dds, EDGE) > MIB * PRICE // KIB
+
+        wait_until(is_served_by_the_edge)
+        assert client.stop_sponsoring(content).state == "stopped"
+        closings = []
+        wait_until(lambda: closings.append(advertiser.json("sponsor", content, "--stop")) or closings[-1]["state"] == "closed")
+        with pytest.raises(NotFoundError):
+            client.sponsorship(content)
+    spent = closings[-1]["spent"]
+    events = advertiser.json("explain", "identity", "--limit", 1000)["events"]
+    assert spent == sum(row["amount"] for row in events if row["name"] == "reads-spent") == more - closings[-1]["returned"]
+    assert advertiser.json("wallet", "show")["balance"] == TOKEN - spent
+
+
+def is_spent(advertiser: Program, content: str, cap: int) -> bool:
+    """A read needs two of the three holders, so it fails once two shares are used up."""
+    spent: int = advertiser.json("sponsor", content)["spent"]
+    assert spent <= cap
+    return spent >= 2 * cap // 3

@@ -15,16 +15,18 @@ import pytest
 from playwright.async_api import async_playwright, expect
 
 from dds import SyncClient
-from dds.apps.cli import exits
+from dds.apps.cli.common import exits
 from dds.primitives.errors import InputError, PrivateError
 from dds.primitives.units import MIB
 from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
-from tests.patience import HANG_S
+from tests.support.content.private_format import write_format_1
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("private")]
 
 WORDS = "we meet at the old lighthouse"
 MARKUP = "<img src=x onerror=alert(1)> 100% ü#.txt"
+OWNER_ROUTES = ("contents", "contents/x/remove", "sites", "sites/blog/renew", "changes", "changes/x/confirm")
 POLICY = '[[rule]]\nclass = "custom"\nk = 4\nm = 2\n'
 
 
@@ -145,7 +147,7 @@ def test_the_same_again_costs_nothing_and_a_forgotten_option_publishes_nothing(d
     assert (again["link"], again["encoded_bytes"], again["payment"]["segments"]) == (link, 0, 0)
     assert "--public" in dds.error("put", album, code=exits.BAD_INPUT)["hint"]
     (unfinished := album.parent / "unfinished").write_text(WORDS)
-    assert dds.attempt("put", "--private", "--ack", "local", unfinished), "no daemon runs"
+    assert dds.attempt("put", "--private", "--segment", "--ack", "local", unfinished), "no daemon runs"
     with SyncClient(dds.home) as client, pytest.raises(InputError, match="was private"):
         client.put(unfinished)
     assert link in dds.text("key", "list") and dds.text("key", "link", album.name) == link
@@ -154,7 +156,7 @@ def test_the_same_again_costs_nothing_and_a_forgotten_option_publishes_nothing(d
 
 def test_a_backup_from_before_the_put_brings_the_link_back(dds, link, stranger):
     content = link.partition("#")[0]
-    assert "another identity" in stranger.error("key", "link", content, code=exits.BAD_INPUT)["message"]
+    assert "a different identity" in stranger.error("key", "link", content, code=exits.BAD_INPUT)["message"]
     stranger.run("key", "restore", dds.home.parent / "backup", "--replace", "--passphrase-file", dds.home.parent / "words")
     assert stranger.text("key", "link", content) == link
 
@@ -164,7 +166,7 @@ def test_programs_pipes_and_the_daemon_store_privately_too(dds, link, tmp_path):
     assert piped.partition("#")[2] == link.partition("#")[2]
     (tmp_path / "post").write_text("for friends")
     dds.run("daemon", "start")
-    post = dds.text("put", "--private", "--ack", "local", tmp_path / "post")
+    post = dds.text("put", "--private", "--segment", "--ack", "local", tmp_path / "post")
     assert post in dds.text("key", "list")
     dds.run("daemon", "send")
     dds.run("daemon", "stop")
@@ -189,7 +191,7 @@ def test_only_the_token_writes_and_only_into_its_own_upload(dds, port, link):
     dds.run("gateway", "token", "--revoke")
     assert ask(port, "POST", uploads, Authorization="Bearer ").status == 401
     own = {"Authorization": f"Bearer {dds.text('gateway', 'token')}"}
-    for path in (uploads, "/page/home/contents", f"/page/home/links/{link[:59]}"):
+    for path in (uploads, f"/page/home/links/{link[:59]}", *(f"/page/home/{each}" for each in OWNER_ROUTES)):
         assert {ask(port, method, path, Authorization="Bearer x").status for method in ("GET", "POST", "OPTIONS")} == {401}
     assert ask(port, "POST", uploads, Host=f"{link[:59]}.ipfs.localhost", **own).status == 405
     upload = f"{uploads}/{json.load(ask(port, 'POST', uploads, **own))['upload']}"
@@ -204,6 +206,11 @@ def test_only_the_token_writes_and_only_into_its_own_upload(dds, port, link):
     cut_off.close()
     assert ask(port, "POST", f"{upload}/public", **own).status == 409
     assert ask(port, "DELETE", upload, **own).status == 200 and not any(dds.home.glob("spool/*/a"))
+    upload = f"{uploads}/{json.load(ask(port, 'POST', uploads, **own))['upload']}"
+    assert ask(port, "PUT", f"{upload}/files/a", b"x", **own).status == 200
+    quotes = ("private?site=blog", "public?site=No%20name", "public", "public?term=1y", "store?quote=1")
+    assert [ask(port, "POST", f"{upload}/{each}", **own).status for each in quotes] == [400, 400, 200, 200, 409]
+    assert ask(port, "DELETE", upload, **own).status == 200
     dds.run("gateway", "token", "--revoke")
     assert ask(port, "POST", uploads, **own).status == 401
 
@@ -237,6 +244,10 @@ async def test_a_browser_opens_the_album_by_its_link_and_tells_the_gateway_nothi
     for wrong, why in ((link[:-1], "cut off"), (link[:60] + "a" * 52, "does not open")):
         await page.goto(f"http://127.0.0.1:{port}/ipfs/{wrong}")
         await expect(page.get_by_role("alert")).to_contain_text(why)
+
+    old = dds.text("put", write_format_1(tmp_path / "format-1", bytes(24), bytes(32), b"old.txt", WORDS.encode()))
+    await page.goto(f"http://localhost:{port}/ipfs/{old}#{'a' * 52}")
+    await expect(page.locator("pre")).to_have_text(WORDS)
 
     dds.run("gateway", "reader", "-o", tmp_path / "reader.html")
     await page.goto((tmp_path / "reader.html").as_uri())
@@ -272,6 +283,57 @@ async def test_a_site_has_its_own_origin_and_a_lying_gateway_is_noticed(dds, alb
     await expect(page.get_by_role("alert")).to_contain_text("not the bytes that the ContentID names")
 
 
+async def confirm(page, button, proposal, outcome, shots):
+    """Click the button with this label, and then the dialog's."""
+    dialog = page.get_by_role("dialog")
+    await page.get_by_role("button", name=button).click()
+    await expect(dialog).to_contain_text(proposal)
+    await page.screenshot(path=shots / f"{button}.png")
+    await dialog.locator(".main, .danger").click()
+    await expect(dialog).to_contain_text(outcome)
+    if button.startswith("Remove"):  # an outcome stays until it is dismissed
+        await page.reload()
+        await expect(dialog).to_contain_text(outcome)
+    await dialog.get_by_role("button", name="Close").click()
+
+
+async def publish_a_site_and_roll_it_back(dds, port, page, tmp_path):
+    (site := tmp_path / "public").mkdir()
+    for post, effect in (("first", "creates the site blog"), ("second", "replaces version 1")):
+        (site / "index.html").write_text(post)
+        await page.locator("[webkitdirectory]").set_input_files(site)
+        await page.get_by_role("combobox", name="Site name").fill("blog")
+        await expect(page.get_by_text(effect)).to_be_visible()
+        await expect(page.get_by_text("includes the site's address")).to_be_visible()
+        await page.screenshot(path=tmp_path / "quote.png")
+        await page.get_by_role("button", name="Publish as blog").click()
+        await expect(page.get_by_label("Address of blog")).to_be_visible()
+        await expect(page.get_by_role("progressbar")).to_have_count(0)
+        await page.get_by_role("button", name="Dismiss").first.click()
+    address = (await page.get_by_label("DNSLink record of blog").input_value()).removeprefix("dnslink=")
+    served = ask(port, "GET", f"{address}/")
+    assert served.read() == b"second" and "sandbox" in served.headers["Content-Security-Policy"]
+    await page.get_by_text("History", exact=True).click()
+    await page.get_by_text("Use your own domain").click()
+    await confirm(page, "Roll back blog to version 1", "replaces version 2", "Published version 3", tmp_path)
+    assert ask(port, "GET", f"{address}/").read() == b"first"
+
+
+async def renew_and_remove(dds, page, tmp_path):
+    def ends():
+        return {row["name"]: row["paid_until_ms"] for row in dds.json("list")["contents"]}
+
+    before = ends()
+    await page.get_by_role("button", name=f"Remove {MARKUP}").click()
+    await expect(page.get_by_role("dialog")).to_contain_text("cannot be undone")
+    await page.keyboard.press("Escape")
+    await confirm(page, "Renew site blog", "costs at most", "Renewed for", tmp_path)
+    after = ends()
+    assert {name for name in before if after[name] != before[name]} == {"site/blog", "blog.site.head"}
+    await confirm(page, "Remove site blog", "The address of blog stops working", "Removed.", tmp_path)
+    assert before.keys() - ends().keys() == {"site/blog", "blog.site.head"}
+
+
 async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, port, page, tmp_path):
     await page.goto(f"http://localhost:{port}/#/mine")
     await page.get_by_label("Token").fill(dds.text("gateway", "token"))
@@ -300,12 +362,13 @@ async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, po
         f"http://localhost:{port}/ipfs/{dds.text('cid', folder.parent)}"
     )
     await expect(page.get_by_role("link", name=MARKUP)).to_be_visible()
+    await publish_a_site_and_roll_it_back(dds, port, page, tmp_path)
     await page.screenshot(path=tmp_path / "mine.png", full_page=True)
 
     dds.run("devnet", "kill", dds.names()[-1])
     try:
         await row.get_by_role("link").click()
-        await expect(page.get_by_text("5 of 6 fragments are there")).to_be_visible()
+        await expect(page.get_by_text("5 of 6 fragments are available")).to_be_visible()
         await page.screenshot(path=tmp_path / "fragments.png")
         await page.locator(".fragment").first.click()
         await expect(page.get_by_text("collateral locked for an assignment").first).to_be_visible()
@@ -322,3 +385,4 @@ async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, po
     await expect(row).to_be_visible()
     assert await page.evaluate("document.documentElement.scrollWidth") <= 360
     await page.screenshot(path=tmp_path / "phone.png", full_page=True)
+    await renew_and_remove(dds, page, tmp_path)

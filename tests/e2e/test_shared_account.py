@@ -20,10 +20,10 @@ from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient, TxDone, open_ledger
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import AnyBody, OpenContract, TopUp, Transfer
-from tests.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
-from tests.patience import HANG_S
+from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
+from tests.support.patience import HANG_S
 
 HOST_KEY = SigningKey(b"h" * 32)
 PROCESSES, EACH = 2, 40
@@ -33,7 +33,7 @@ PROGRAM = f"""
 import asyncio, sys
 from dds.runtime.ledger_client import open_ledger
 from dds.wire.ledger import AnyBody, OpenContract, TopUp, Transfer
-from tests.ledger_kit import ANNA, BERT, NETWORK
+from tests.support.ledger.ledger_kit import ANNA, BERT, NETWORK
 
 async def main() -> None:
     async with open_ledger(sys.argv[1], network=NETWORK) as ledger:

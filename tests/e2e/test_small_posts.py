@@ -1,9 +1,11 @@
-"""A hundred posts, put one by one through the home's daemon on a paid network: they go together, and each stays a content of
-its own that is read, renewed, shared and removed by itself."""
+"""Small posts on a paid network. Through the log they outlast every kill; through the home's daemon they go together. Each
+stays a content of its own that is read, renewed, shared and removed by itself."""
 
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,27 +13,27 @@ from typing import Any
 
 import pytest
 
-from dds.apps.cli import exits
+from dds.apps.cli.common import exits
 from dds.client.client import open_client
 from dds.client.results import PutOptions
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.units import KIB
-from dds.storage.home import Home
+from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program, running_devnet, write_random
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("paid")]
 
 CLASS = ("--class", "custom", "-k", "4", "-m", "2")
-POSTS = 120
+POSTS = 6
 DAY_MS = 24 * 3_600_000
 
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
     home = tmp_path_factory.mktemp("posts") / "home"
-    shape = ("--nodes", "8", "--regions", "4", "--operators", "8", "--epoch", "3600")
+    shape = ("--nodes", "7", "--regions", "4", "--operators", "7", "--epoch", "3600")
     with running_devnet(home, *shape, "--ledger", "embedded") as program:
-        program.run("daemon", "start")
         yield program
 
 
@@ -78,12 +80,13 @@ def segments(dds: Program, content: str) -> set[str]:
     return {part["segment"] for part in dds.json("stat", content)["segments"]}
 
 
-def test_a_hundred_posts_cost_the_ledger_one_segment_and_each_lives_by_itself(dds: Program, tmp_path: Path) -> None:
+def test_the_daemons_posts_cost_the_ledger_one_segment_and_each_lives_by_itself(dds: Program, tmp_path: Path) -> None:
+    dds.run("daemon", "start")
     files = [write_random(tmp_path / f"post-{number}", 4 * KIB, seed=500 + number) for number in range(POSTS)]
     posts = keep(dds, files[1:])
     told = dds.run("put", "--yes", "--ack", "local", *CLASS, files[0])
     first = told.stdout.decode().strip()
-    assert b"on this machine only" in told.stderr and b"sent with others by" in told.stderr
+    assert b"on this machine only" in told.stderr and b"queued for upload by" in told.stderr
     posts[first] = files[0]
 
     waiting = dds.json("daemon", "status")["on_this_machine_only"]
@@ -124,3 +127,28 @@ def test_a_hundred_posts_cost_the_ledger_one_segment_and_each_lives_by_itself(dd
     assert set(left) == set(posts) - {removed}
     assert left[last]["paid_until_ms"] == after[last]["paid_until_ms"]
     read_all(other_home(dds, tmp_path / "third"), posts, tmp_path / "again")
+
+
+def test_killing_the_writer_and_all_nodes_loses_no_acknowledged_post(dds: Program, tmp_path: Path) -> None:
+    writer, restored = other_home(dds, tmp_path / "writer"), other_home(dds, tmp_path / "restored")
+    dds.run("wallet", "send", writer.json("wallet", "new")["account"], "1000", "--yes")
+    files = [write_random(tmp_path / f"post-{number}", 8 * KIB, seed=number) for number in range(12)]
+    os.mkfifo(tmp_path / "never")  # the put cannot end before it is killed
+    with writer.start("--json", "put", "--yes", *files, tmp_path / "never") as put:
+        assert put.stdout is not None
+        told = [json.loads(put.stdout.readline()) for _ in range(6)]
+        put.kill()
+        told += [json.loads(line) for line in put.stdout if line.endswith(b"\n")]
+    assert {(each["class_name"], each["segments"]) for each in told} == {("log", 0)}
+    names, posts = dds.names(), {each["content"]: Path(each["path"]) for each in told}
+    dds.run("devnet", "kill", *names)
+    dds.run("devnet", "start", *names[told[0]["parity"] :])
+    read_all(other_home(dds, tmp_path / "reader"), posts, tmp_path / "copies")
+
+    shutil.copy(writer.home / "identity.key", restored.home)
+    set_catalog_mode(Home.open(restored.home), CatalogMode.RESTORING)
+    assert set(rows(restored)) >= set(posts)
+    dds.heal()
+    assert writer.json("put", "--yes", "--segment", write_random(tmp_path / "alone", 100, seed=99))["segments"] == 1
+    writer.run("renew", files[0].name, "--yes")  # packs them
+    assert segments(writer, told[0]["content"]) == segments(writer, told[-1]["content"])

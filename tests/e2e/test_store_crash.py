@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.fsck import fsck
-from dds.storage.upkeep import Upkeep
-from tests.patience import HANG_S
-from tests.store_kit import OWNER, fast_directory, manifest_of, raw_of
-from tests.store_writer import CONFIG, Change, Op, change_of, data_of, encoding_of, segment_id_of, upload_of
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.fsck import fsck
+from dds.storage.fragments.upkeep import Upkeep
+from tests.support.patience import HANG_S
+from tests.support.storage.store_kit import OWNER, fast_directory, manifest_of, raw_of
+from tests.support.storage.store_writer import CONFIG, Change, Op, change_of, data_of, encoding_of, segment_id_of, upload_of
 
 KILLS = 210
 CHECKED_AGAIN = 20  # facts of earlier rounds looked at in each round
@@ -30,7 +30,7 @@ class Writer:
     """The writer's process, and what it said."""
 
     def __init__(self, path: Path) -> None:
-        command = [sys.executable, "-m", "tests.store_writer", str(path)]
+        command = [sys.executable, "-m", "tests.support.storage.store_writer", str(path)]
         root = Path(__file__).parents[2]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=root, text=True)
 

@@ -11,7 +11,7 @@ import pytest
 
 from dds.devnet.guard import guard
 from dds.runtime.ports import free_ports
-from dds.storage.fsck import fsck
+from dds.storage.fragments.fsck import fsck
 from tests.e2e.devnet_cli import Program
 from tests.homes.make import CLASS, PRIVATE, contents, write
 

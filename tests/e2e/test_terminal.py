@@ -10,9 +10,9 @@ import psutil
 import pytest
 
 from tests.e2e.devnet_cli import COMMAND, wait_until
-from tests.paid_network import paid_network
-from tests.patience import HANG_S
-from tests.unit.test_sealed_content import connect
+from tests.integration.node.test_sealed_content import connect
+from tests.support.network.paid_network import paid_network
+from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.e2e
 BAR_BEGINS, BAR_ENDS = b"\x1b[?25l", b"\x1b[?25h"  # it hides the cursor

@@ -15,10 +15,12 @@ import dds
 from dds.apps.cli.start import SOCKET_NAME
 from dds.runtime import processes
 from tests.e2e.devnet_cli import wait_until
-from tests.patience import HANG_S
+from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.xdist_group("warm")]
 HELLO = b"bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq\n"
+# As the program, but it does not take a slow warm process for a hung one.
+PATIENT = ("-c", f"from dds.apps.cli import start; start.READY_WITHIN_S = {HANG_S}; start.main()")
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 
 
@@ -30,8 +32,8 @@ class Warm:
         self.process = psutil.Process(pid)
         assert not processes.await_ready({"warm": ready}, timeout_s=HANG_S, on_ready=print)
 
-    def start(self, *argv, env=(), **more):
-        command = [sys.executable, "-X", "importtime", "-m", "dds.apps.cli.start", *argv]
+    def start(self, *argv, env=(), program=PATIENT, **more):
+        command = [sys.executable, "-X", "importtime", *program, *argv]
         return subprocess.Popen(command, env=self.environment | dict(env), **PIPES | more)
 
     def run(self, *argv, stdin=b"", **more):
@@ -111,7 +113,9 @@ def test_a_paused_warm_process_does_not_run_later_what_was_run_without_it(warm, 
     (tmp_path / "post").write_bytes(b"hello")
     warm.process.suspend()
     with (tmp_path / "out").open("ab") as out, (tmp_path / "err").open("ab") as err:
-        code = warm.start("cid", "-q", tmp_path / "post", stdout=out, stderr=err).wait(HANG_S)
+        code = warm.start("cid", "-q", tmp_path / "post", program=("-m", "dds.apps.cli.start"), stdout=out, stderr=err).wait(
+            HANG_S
+        )
     warm.process.resume()
     assert code == warm.run("version")[0] == 0
     wait_until(lambda: not warm.process.children())
@@ -121,7 +125,7 @@ def test_a_paused_warm_process_does_not_run_later_what_was_run_without_it(warm, 
 def test_a_kill_ends_its_commands_and_the_next_one_lets_them_finish_when_the_daemon_stops(tmp_path):
     with warm_in(tmp_path) as warm, warm.reading() as (caller, _):
         warm.process.kill()
-        assert caller.wait(HANG_S) == 1 and b"run it again" in caller.stderr.read()
+        assert caller.wait(HANG_S) == 1 and b"run the command again" in caller.stderr.read()
     assert warm.run("cid", "-q", "-", stdin=b"hello") == (0, HELLO, [], True)
     with warm_in(tmp_path) as warm, warm.reading() as (caller, _):
         warm.daemon.kill()

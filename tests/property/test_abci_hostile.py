@@ -11,7 +11,7 @@ from dds.engines.abci_pb2 import Request, RequestEcho, RequestFinalizeBlock
 from dds.engines.abci_wire import FRAME_BYTES_MAX, Frames
 from dds.primitives.errors import FormatError
 from dds.primitives.varint import encode_varint
-from tests.abci_client import request_frame
+from tests.support.engines.abci_client import request_frame
 
 texts = st.text(max_size=40)
 requests = st.one_of(

@@ -20,7 +20,7 @@ from dds.protocol.announce import (
     Turn,
 )
 from dds.wire.discovery import PROVIDER_LIFETIME_MS, PROVIDER_LIFETIME_MS_MAX
-from tests.discovery_samples import NOW_MS
+from tests.support.network.discovery_samples import NOW_MS
 
 RATE = 4.0
 SCHEDULE = Schedule(b"s" * 32, RATE)

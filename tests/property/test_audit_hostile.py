@@ -14,7 +14,7 @@ from dds.proofs.challenge import SegmentFacts, Target
 from dds.proofs.evidence import verify_evidence
 from dds.protocol.audit_round import AuditRound, Close, Derived, LookAgain, MessageCame, Vote
 from dds.wire.audit import STATEMENT_BYTES_MAX, LeafStatement, sign_answer
-from tests.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, answer, sample
+from tests.support.network.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, answer, sample
 from tests.vectors.audit_samples import samples
 
 ONE = sample()

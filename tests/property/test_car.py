@@ -66,17 +66,17 @@ def test_a_car_that_was_cut_off_is_never_taken_for_whole(cut):
 @pytest.mark.parametrize(
     ("raw", "error", "words"),
     [
-        (b"", FormatError, "ends before its header"),
+        (b"", FormatError, "ends inside its header"),
         (b"PK\x03\x04" + bytes(99), FormatError, "not a CAR file"),
         (b"\xff" * 99, FormatError, "not a CAR file"),
-        (encode_varint(CAR_HEADER_BYTES_MAX + 1), FormatError, "header would have"),
+        (encode_varint(CAR_HEADER_BYTES_MAX + 1), FormatError, "header declares"),
         (encode_varint(10) + b"\xa1gversion\x03", FormatError, "version 3"),
-        (CAR + encode_varint(CAR_SECTION_BYTES_MAX + 1), LimitError, "are the most"),
+        (CAR + encode_varint(CAR_SECTION_BYTES_MAX + 1), LimitError, "the limit is"),
         (CAR + car_section(BLOCK.cid, b"date"), IntegrityError, "does not match its CID"),
         (CAR + car_section(b"\x01\x55\x1e\x20" + bytes(32), b"data"), FormatError, "blake3"),
-        (CAR + encode_varint(3) + b"\x09\x09\x09", FormatError, "no CID"),
-        (CAR + bytes(9) + CAR, FormatError, "something else"),
-        (indexed(CAR)[:-20], FormatError, "cut off"),
+        (CAR + encode_varint(3) + b"\x09\x09\x09", FormatError, "does not start with a CID"),
+        (CAR + bytes(9) + CAR, FormatError, "unexpected data"),
+        (indexed(CAR)[:-20], FormatError, "truncated"),
     ],
 )
 def test_what_is_wrong_is_said(raw, error, words):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import random
+import sys
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,7 @@ from dds.content.chunking import (
 )
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, MIB
-from tests.content_trees import keystream
+from tests.support.content.content_trees import keystream
 
 STREAM = keystream("chunking-property", 9 * MIB + 4321)
 VECTOR = json.loads((Path(__file__).parent.parent / "vectors" / "fastcdc.json").read_text())
@@ -96,3 +97,17 @@ def test_memory_of_a_content_defined_chunker_stays_bounded() -> None:
 def test_an_unknown_chunker_is_refused_by_name() -> None:
     with pytest.raises(InputError, match="rabin"):
         make_chunker("rabin")
+
+
+def test_fastcdc_without_its_compiled_part_cuts_the_same_and_prints_nothing(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def cut() -> list[bytes]:
+        chunker = make_chunker("fastcdc")
+        return chunker.feed(random.Random(1).randbytes(1_200_000)) + chunker.finish()
+
+    compiled = cut()
+    monkeypatch.delitem(sys.modules, "fastcdc")
+    monkeypatch.setitem(sys.modules, "fastcdc.fastcdc_cy", None)
+    assert cut() == compiled and len(compiled) > 1
+    assert sys.modules["fastcdc"].fastcdc.__name__ == "fastcdc_py" and capsys.readouterr().out == ""

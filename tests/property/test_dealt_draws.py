@@ -21,7 +21,7 @@ from dds.ledger.rules.roster import PAGE_NODES
 from dds.ledger.state import State
 from dds.placement.explain import Drawing, Reason, explain, redo
 from dds.primitives.units import GIB, MIB
-from tests.dealt_network import WANTED, fill, genesis, network
+from tests.support.ledger.dealt_network import WANTED, fill, genesis, network
 
 NODES = 400
 DRAWS = 300

@@ -14,7 +14,7 @@ from dds.node.peers.host import format_bootstrap, parse_bootstrap
 from dds.primitives.errors import FormatError, InputError
 from dds.protocol.discovery import Sieve, select_records
 from dds.protocol.peers import FROM_DHT, PeerTable, Verdict
-from dds.storage.announce_queue import AnnounceQueue
+from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.wire.codec import decode, encode
 from dds.wire.discovery import (
     CONTENT_ANNOUNCE,
@@ -30,7 +30,7 @@ from dds.wire.discovery import (
     seal,
 )
 from dds.wire.signed import Signed, sign
-from tests.discovery_samples import (
+from tests.support.network.discovery_samples import (
     CONTENT,
     NETWORK,
     NOW_MS,

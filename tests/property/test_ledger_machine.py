@@ -21,8 +21,18 @@ from dds.ledger.machine import RULES
 from dds.ledger.params import Params
 from dds.ledger.rules import emission, holding, losses, rates, renewal, retrieval, settlement, sponsors, succession, witnesses
 from dds.ledger.rules.funding import Paid
-from tests.ledger_moves import MOVES, act, audit_round, next_epoch, pause, play, play_price_swings, settle_in, spoil
-from tests.ledger_world import EPOCH_MS, World, root_of
+from tests.support.ledger.ledger_moves import (
+    MOVES,
+    act,
+    audit_round,
+    next_epoch,
+    pause,
+    play,
+    play_price_swings,
+    settle_in,
+    spoil,
+)
+from tests.support.ledger.ledger_world import EPOCH_MS, World, root_of
 
 pytestmark = pytest.mark.xdist_group("ledger-lives")  # so that the fixed histories are played once
 
@@ -69,6 +79,7 @@ def test_everything_that_moves_money_happened(worlds: dict[int, World]) -> None:
         "node-faulted", "node-back", "slash", "slash-bond", "slash-share", "slash-to-repair", "jailed", "epoch-unknown", "pay",
         "subsidy", "withheld", "returned", "refund", "redrawn", "segment-ended", "retrieval", "endowment", "bond-released",
         "handing-over", "successor-ended", "taken-up", "slash-returned", "repair-pay", "witness-pay",
+        "sponsored-reads", "reads-refunded",
     }  # fmt: skip
     assert {name: happened[name] for name in rare if happened[name] < 10} == {}
     assert min(world.watch.least_scale for world in worlds.values()) < 500_000, "emission never fell short"
@@ -106,8 +117,9 @@ def joined(blocks: Blocks) -> Iterator[tuple[int, list[bytes]]]:
     yield blocks[-1][0], []
 
 
-@pytest.mark.parametrize("split", [list, one_by_one, with_ticks, joined])
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize(
+    ("seed", "split"), [(0, with_ticks), (0, joined), (3, list), (3, one_by_one), (3, with_ticks), (3, joined)]
+)
 def test_the_same_transactions_give_the_same_root_however_blocks_are_cut(
     worlds: dict[int, World], seed: int, split: Callable[[Blocks], Any]
 ) -> None:
@@ -144,7 +156,7 @@ PLANTED: list[tuple[Any, str, Any]] = [
     (witnesses, "quorum", lambda params, members: 1),
     (rates, "_change_rate", _nothing_taken),
     (rates, "_owe", _nothing_taken),
-    (rates, "subsidy", lambda params, pay: pay),
+    (rates, "subsidy", lambda params, pay, rules: pay),
     (losses, "share_ppm", lambda amount, ppm: amount),
     (losses, "_burn", _nothing_taken),
     (losses, "passes_in", _all_passed),

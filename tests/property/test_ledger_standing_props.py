@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dds.ledger.records import RUNS_MAX, Node, Standing
 from dds.ledger.rules.standing import is_suspended, is_vetted, passes_in, record_miss, record_pass, score_ppm
-from tests.ledger_committee import Ledger, small_params
+from tests.support.ledger.ledger_committee import Ledger, small_params
 
 NUMBER = 0
 Verdict = tuple[int, bool, int]  # epoch, passed, scale in ppm

@@ -28,8 +28,8 @@ from dds.wire.ledger import (
     Sponsor,
     Unsponsor,
 )
-from tests.ledger_committee import small_params
-from tests.ledger_storage import SLOT, Storage
+from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_storage import SLOT, Storage
 
 names = st.sampled_from([b"one", b"two", b"three"])
 publishers = st.sampled_from([0, 1])

@@ -10,9 +10,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dds.primitives.errors import FormatError
-from dds.storage.fileops import FileOps
-from dds.storage.journal import Close, Stage, decode_ops
-from dds.storage.packs import PACK_HEAD_BYTES, Damage, PackLog, Record, Torn
+from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments.journal import Close, Stage, decode_ops
+from dds.storage.fragments.packs import PACK_HEAD_BYTES, Damage, PackLog, Record, Torn
 
 SALT = b"saltsalt"
 

@@ -13,13 +13,23 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from dds.primitives.errors import IntegrityError, NotFoundError
 from dds.primitives.ids import FragmentRoot
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.fsck import fsck, rebuild_index
-from dds.storage.image import build_image
-from dds.storage.manifest_index import Rank, rank_of
-from dds.storage.upkeep import Upkeep
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.fsck import fsck, rebuild_index
+from dds.storage.fragments.image import build_image
+from dds.storage.fragments.manifest_index import Rank, rank_of
+from dds.storage.fragments.upkeep import Upkeep
 from dds.wire.api import MANIFESTS_PER_CONTENT_MAX
-from tests.store_kit import SMALL, Clock, content_of, fast_directory, let_pass, manifest_of, open_store, raw_of, segment_of
+from tests.support.storage.store_kit import (
+    SMALL,
+    Clock,
+    content_of,
+    fast_directory,
+    let_pass,
+    manifest_of,
+    open_store,
+    raw_of,
+    segment_of,
+)
 
 TTL_MS, WINDOW_MS = 40, 60
 CONFIG = replace(SMALL, pack_bytes=10_000, packed_bytes_max=3000, staged_ttl_ms=TTL_MS, trash_window_ms=WINDOW_MS)

@@ -27,6 +27,7 @@ from dds.wire.audit import LeafStatement, open_message, sign_answer
 from dds.wire.codec import encode
 from dds.wire.evidence import InvalidAnswer, encode_evidence
 from dds.wire.ledger import (
+    AcceptRules,
     CancelContract,
     CollectPay,
     Deposit,
@@ -42,6 +43,7 @@ from dds.wire.ledger import (
     RequestWithdrawal,
     Reserve,
     SetAsk,
+    SetRenewing,
     Settle,
     SpendEndowment,
     Sponsor,
@@ -53,11 +55,12 @@ from dds.wire.ledger import (
     WitnessReport,
 )
 from dds.wire.vouchers import Voucher, sign_voucher
-from tests.ledger_arena import BOND, FUNDS, NETWORK, PRICE, PRICE_MAX, WITNESSES, Arena, arena_params, key_of
+from tests.support.ledger.ledger_arena import BOND, FUNDS, NETWORK, PRICE, PRICE_MAX, WITNESSES, Arena, arena_params, key_of
 
 # -- what is left to an attacker --------------------------------------------------------------------------------------------
 
-SELF_DEAL_LOSS_PPM = 11_000  # of the rent, at least: the fee of 2 % less the subsidy, at most 90 % of its burned half
+SELF_DEAL_LOSS_PPM = 5_600  # of the rent, at least: the fee of 2 % less the subsidy, at most 90 % of its burned four fifths
+WITH_WITNESSES_LOSS_PPM = 1_600  # the same for one who is also paid the whole treasury
 SYBIL_PPM = 1_200_000  # of its share of the weights: draws are without replacement, so many small ones are drawn more often
 CARTEL_FACTOR = PRICE_MAX // PRICE  # who is among the 16 that must be had sets the price, up to the creators' own limits
 OWN_REPORT_PPM = 200_000  # of what a fault costs: another account of the same person is not known for one
@@ -99,6 +102,28 @@ def test_who_stores_on_its_own_nodes_loses_most_of_the_fee(term: int, kept: int,
 
     paid = 4 * 3 * PRICE * term  # rent of four segments for the first term, whatever comes after
     assert profit(deal, MALLORY, owners=ALL_HERS) <= -paid * SELF_DEAL_LOSS_PPM // MILLION
+
+
+@pytest.mark.parametrize("began_under", [6, 7])
+def test_junk_earns_the_full_capacity_reward_and_still_loses_when_every_node_and_witness_is_ones_own(began_under: int) -> None:
+    """With rules 6 first, the junk is prepaid when less of the fee was burned, and rewarded at the higher rate."""
+    owners = dict.fromkeys(range(WITNESSES + 6), "publisher 0")
+    arena = Arena(owners=owners, rules=began_under)
+    arena.tick()
+    before, rent = arena.wealth(MALLORY), 4 * 3 * PRICE * 40
+    arena.open(MALLORY, term=40)
+    arena.ok(MALLORY, SetRenewing(arena.contract_id(MALLORY), False))
+    arena.store(MALLORY, 4)
+    arena.do(MALLORY, AcceptRules(7))
+    arena.turn(50)
+    for number in arena.storing:
+        arena.do(MALLORY, CollectPay(number))
+    arena.close_out(MALLORY)
+    arena.assert_sound()
+    assert arena.state.rules == 7
+    assert arena.state.chain.minted == pytest.approx(rent * (0.0144 if began_under == 7 else 0.009), rel=0.001)
+    loss_ppm = WITH_WITNESSES_LOSS_PPM if began_under == 7 else 1_000
+    assert arena.wealth(MALLORY) + arena.state.chain.treasury - before <= -rent * loss_ppm // MILLION
 
 
 @pytest.mark.parametrize(("term", "pause", "reserve_only"), list(product((1, 3, 30), (0, 1, 3), (False, True))))

@@ -1,11 +1,12 @@
-"""Whole histories of a ledger, one a seed: every kind of transaction, watched step by step (tests/ledger_watch.py)."""
+"""Whole histories of a ledger, one a seed: every kind of transaction, watched step by step
+(tests/support/ledger/ledger_watch.py)."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.ledger_moves import play
-from tests.ledger_world import root_of
+from tests.support.ledger.ledger_moves import play
+from tests.support.ledger.ledger_world import root_of
 
 
 @pytest.mark.seeds(8)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from dds.apps import simulate
-from dds.apps.cli import exits
-from dds.sim.life.envelope import EPOCH_S, Envelope
-from dds.sim.life.life import Life, play
+from dds.apps.cli.common import exits
+from dds.harness import simulate
+from dds.harness.sim.life.envelope import EPOCH_S, Envelope
+from dds.harness.sim.life.life import Life, play
 
 SHORT = Envelope(epochs=12)
 
@@ -20,7 +20,11 @@ def test_a_life_keeps_every_promise(seed: int) -> None:
 
 @pytest.mark.parametrize(
     "rare",
-    [pytest.param(6549, id="a failed audit, nothing to prove, silence"), pytest.param(6204, id="a leave whose answer is lost")],
+    [
+        pytest.param(443, id="no archive node is free"),
+        pytest.param(6549, id="a failed audit, nothing to prove, silence"),
+        pytest.param(6204, id="a leave whose answer is lost"),
+    ],
 )
 def test_a_rare_life_keeps_every_promise(rare: int) -> None:
     assert not play(rare).broken
@@ -55,7 +59,7 @@ def test_many_seeds_run_from_the_first_one_on(capsys: pytest.CaptureFixture[str]
 def test_a_broken_promise_is_named_and_fails_the_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dds.sim.life.sites.matches_record", lambda record, fragment: True)
+    monkeypatch.setattr("dds.harness.sim.life.sites.matches_record", lambda record, fragment: True)
     codes = {simulate.main(["--seed", str(seed)]) for seed in range(3)}
     assert exits.FAILED in codes
     assert "a reader was given other bytes" in capsys.readouterr().out

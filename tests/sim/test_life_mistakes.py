@@ -14,17 +14,17 @@ from typing import Any, Final, NamedTuple
 import pytest
 from msgspec.structs import replace
 
+from dds.harness.sim.life.life import play
 from dds.ledger.records import Course, NodeStatus
 from dds.ledger.rules.standing import standing_of
 from dds.placement.draw import Rules
 from dds.protocol.letting_go import Fate
 from dds.protocol.repair.policy import Levels, Urgency
-from dds.sim.life.life import play
 
 SEEDS_MAX: Final = 10
 RULES: Final = "dds.ledger.rules"
 REPAIR: Final = "dds.protocol.repair"
-LIFE: Final = "dds.sim.life"
+LIFE: Final = "dds.harness.sim.life"
 
 Wrong = Callable[[Any], Any]  # from the right function to the wrong one
 
@@ -126,7 +126,7 @@ MISTAKES: Final = (
         "as if it were away for long",
         {
             f"{RULES}.holding.is_away": always(is_away_at_once),
-            "dds.sim.repair.assigned_of": lambda right: (
+            "dds.harness.sim.repair.assigned_of": lambda right: (
                 lambda name, entry, epoch, params, *more: right(name, entry, epoch, replace(params, down_epochs=1), *more)
             ),
         },

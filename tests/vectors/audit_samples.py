@@ -13,7 +13,7 @@ from dds.wire.audit import AuditMessage, AuditReply, statement_digest
 from dds.wire.codec import decode, encode
 from dds.wire.evidence import ConflictingStatements, InvalidAnswer, WitnessEquivocation, encode_evidence
 from dds.wire.ledger import WitnessReport, sign_tx
-from tests.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, answer, sample
+from tests.support.network.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, answer, sample
 
 WITNESS = SigningKey(b"w" * 32)
 SEED = audit_seed(BEACON, HOLDER.public, b"\x1b" * 32)

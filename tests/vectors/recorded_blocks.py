@@ -53,7 +53,7 @@ def applied(raw_genesis: bytes, blocks: Iterable[tuple[int, list[bytes]]]) -> It
 
 
 def record(seed: int, path: Path) -> None:
-    from tests.ledger_moves import play, play_price_swings
+    from tests.support.ledger.ledger_moves import play, play_price_swings
 
     world = (play_price_swings if "-swings." in path.name else play)(seed, STEPS)
     genesis = genesis_bytes(world.genesis)

@@ -11,7 +11,7 @@ import pytest
 from dds.proofs.audit import verify
 from dds.proofs.challenge import SegmentFacts
 from dds.proofs.evidence import verify_evidence
-from tests.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, sample
+from tests.support.network.audit_kit import BEACON, EPOCH, HOLDER, NETWORK, sample
 from tests.vectors.audit_samples import SEED, derived, samples
 
 FROZEN = json.loads(Path(__file__).with_name("audit.json").read_text())

@@ -7,7 +7,7 @@ import hashlib
 from dds.ledger.records import ROSTERS
 from dds.ledger.rules.draws import Draws
 from dds.primitives.units import GIB
-from tests.dealt_network import WANTED, network
+from tests.support.ledger.dealt_network import WANTED, network
 
 ROSTER = "c7912a89e7ce16220326d7c1beeaeb61be01075a11c1c678d83a55e82a211bba"  # SHA-256 of its entries, by key
 DRAWN = "ffff7ca59529aa637f65d3980c2b1176cb3e79f4461f4b1691125542c40d789d"  # of the nodes of three draws, spares too

@@ -32,7 +32,7 @@ from dds.wire.discovery import (
     unseal,
 )
 from dds.wire.signed import Signed
-from tests.discovery_samples import (
+from tests.support.network.discovery_samples import (
     CONTENT,
     NETWORK,
     SEGMENT,

@@ -11,8 +11,8 @@ from dds.ledger.tree import BucketTree
 from dds.primitives.hashing import sha256
 from dds.wire.codec import encode
 from dds.wire.ledger import AddReceipts, Loss, LossFound, Redraw, ReportLoss, RetireNode, SetAsk
-from tests.ledger_committee import small_params
-from tests.ledger_storage import SLOT, Storage
+from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_storage import SLOT, Storage
 
 EPOCHS = 45
 PAUSE = {20: 3, 31: 9}  # epochs that go by without a block, from that one on

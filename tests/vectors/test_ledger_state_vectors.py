@@ -12,8 +12,8 @@ from dds.primitives.keys import SigningKey
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import AddReceipts, Loss, LossFound, Redraw, ReportLoss
 from dds.wire.ledger_api import Head, Proof, open_head, sign_head
-from tests.ledger_committee import small_params
-from tests.ledger_storage import Storage
+from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_storage import Storage
 
 ENTRIES = {b"a": b"1", b"ab": b"", b"\x00" * 128: b"\xff" * 300}
 EMPTY_ROOT = "d83389ac9a207fb7dbdc492fbb56b9482f19170699e224be64694cc885a3a2a2"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from dds.storage.fileops import FileOps
-from dds.storage.image import build_image
-from dds.storage.journal import (
+from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments.image import build_image
+from dds.storage.fragments.journal import (
     Close,
     DropManifest,
     Encoding,
@@ -23,7 +23,7 @@ from dds.storage.journal import (
     decode_ops,
     encode_ops,
 )
-from dds.storage.packs import PackLog, Record
+from dds.storage.fragments.packs import PackLog, Record
 
 ROOT, SEGMENT, SEGMENT_ROOT, CID = b"r" * 32, b"s" * 32, b"t" * 32, b"c" * 36
 OPERATIONS: list[Op] = [

@@ -1,1 +1,1 @@
-"""What Python programs use: a client for asyncio, one without it, and a file system for fsspec. `from dds import Client`."""
+"""The public Python API: an asyncio client, a blocking client and an fsspec file system. Import its names from `dds`."""

@@ -1,53 +1,69 @@
-"""The client for programs: what the `dds` command does, with the same home, configuration, money and limits.
+"""The asyncio client. It shares the home, configuration, account and limits of the `dds` command.
 
     async with Client() as client:
         stored = await client.put("site")
         async with client.open(f"{stored.content}/index.html") as file:
             print(await file.read())
 
-Contents are named as people name them: a ContentID, CONTENTID/PATH, or a link that was pasted. Decides how all this looks in
-Python; everything else is client/client.py's. The same without asyncio: sync.py.
+A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site may
+replace the ContentID. This module is a thin layer over client/client.py; sync.py wraps it for programs without asyncio.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
-from contextlib import AsyncExitStack, aclosing
+import os
+import warnings
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Sequence
+from contextlib import AsyncExitStack, aclosing, suppress
+from numbers import Integral
 from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Self, TypedDict, Unpack
 
+from dds.api import patrons
+from dds.api.ending import abandon
 from dds.api.file import File
-from dds.api.incoming import Source, as_path
+from dds.api.incoming import Source, as_path, local_path
 from dds.api.results import (
+    Audited,
+    Endowed,
     Entry,
     HomeContent,
+    Moved,
+    Published,
     Quote,
     Renewed,
+    Repaired,
+    Sponsorship,
     Stat,
     Stored,
-    entry_of,
+    audited_of,
     home_content_of,
+    moved_of,
+    published_of,
     quote_of,
     renewed_of,
+    repaired_of,
     stat_of,
     stored_of,
 )
 from dds.client import client as core
-from dds.client.links import parse_link
+from dds.client.links import link_text, parse_path
+from dds.client.named_links import find_name
+from dds.client.read.opened import OpenedContent
 from dds.client.results import Progress, PutOptions
 from dds.content.names import default_name
-from dds.primitives.amounts import parse_rate
+from dds.primitives.amounts import minutes_warning, parse_rate
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.errors import ConfigError, InputError, PrivateError
 from dds.primitives.money import format_tokens, parse_tokens
-from dds.storage.home import Home, home_path
+from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
 
 
 class Options(TypedDict, total=False):
-    """What `dds put` has options for, by the names of PutOptions."""
+    """Keyword options of `put` and `quote`; they match those of `dds put`."""
 
     class_name: str
     k: int | None
@@ -60,37 +76,56 @@ class Options(TypedDict, total=False):
     term: str
     exclude: Sequence[str]
     sealed: bool
+    segment: bool
     private: bool
     key_of: str | None
 
 
+_OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
+    **dict.fromkeys(("class_name", "chunker", "ack", "dedup", "key_of"), (str, "a string")),
+    **dict.fromkeys(("k", "m"), (Integral, "an integer")),
+    "exclude": (Iterable, "a list of patterns"),
+}
+
+
 def _silent(progress: Progress) -> None:
-    """Nobody is watching."""
+    """The default progress callback."""
 
 
 class Client:
-    """One session with the network: `async with Client() as client`. What it does may run side by side."""
+    """A session with the network: `async with Client() as client`. Its methods may run concurrently."""
 
     def __init__(
         self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
     ) -> None:
-        """`home`: where keys and settings lie, else $DDS_HOME, else ~/.dds. `region`: read as from there. `grant`: a signed
-        one, whose sponsor pays for what is read. `limit_rate`: bytes a second in each direction, or a text such as "2Mbit"."""
+        """
+        Args:
+            home: the directory with keys and settings; defaults to $DDS_HOME, then ~/.dds.
+            region: prefer nodes in this region for reads.
+            grant: a signed grant whose sponsor pays for reads.
+            limit_rate: bytes per second in each direction, or a string such as "2Mbit".
+        """
         self._root = home_path(None if home is None else Path(home))
         self._region, self._grant, self._bytes_per_s_max = region, grant, parse_rate(limit_rate)
-        self._stack = AsyncExitStack()
+        self._stack, self._process = AsyncExitStack(), os.getpid()
         self._core: core.Client | None = None
         self._home: Home | None = None
 
     async def __aenter__(self) -> Self:
-        """
+        """Connect.
+
         Raises:
-            ConfigError: the home is not set up. UnavailableError: the network does not answer.
+            ConfigError: the home is not set up.
+            UnavailableError: the network is unreachable.
         """
+        self._leave_to_parent()
         if self._core is not None:
-            raise InputError("this client is open already", hint="make another one: Client()")
+            raise InputError("this client is already open", hint="create another one: Client()")
         if not self._root.exists():
-            raise ConfigError(f"{self._root} is not connected to a network: there is no such directory", hint=CONNECT_HINT)
+            raise ConfigError(
+                f"{self._root} is not connected to a network: the directory does not exist",
+                hint=setup_hint(self._root, CONNECT_HINT),
+            )
         self._home = Home.open(self._root)
         self._core = await self._stack.enter_async_context(core.open_client(self._home, region=self._region, grant=self._grant))
         self._core.network.client.limit_rate(self._bytes_per_s_max)
@@ -102,8 +137,15 @@ class Client:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._leave_to_parent()
         self._core = None
         await self._stack.aclose()
+
+    def _leave_to_parent(self) -> None:
+        """In a forked child the client counts as not yet opened."""
+        if self._process != os.getpid():
+            abandon(self._stack, self._core)
+            self._stack, self._core, self._process = AsyncExitStack(), None, os.getpid()
 
     # -- storing ----------------------------------------------------------------------------------------------------------
 
@@ -116,30 +158,59 @@ class Client:
         progress: Callable[[Progress], None] = _silent,
         **options: Unpack[Options],
     ) -> Stored:
-        """Store a file or directory by its path, or bytes, an open binary file or an asynchronous stream, which `dds list` then
-        shows as `name`. Returns when the network has it.
+        """Store a path, bytes, an open binary file or an asynchronous stream. Returns once the network has stored it.
 
-        Where storing is paid for it costs at most `max_cost`: "0.5" is in tokens, an integer as quotes have it. Without it the
-        home's setting decides (accept_quotes in config.toml), and what is refused says its price. `quote` tells it before.
+        Args:
+            name: what `list` calls bytes or a stream.
+            max_cost: the most to pay, as a string in tokens ("0.5") or an integer in base units (`Quote.cost`). Without it,
+                a paid put needs accept_quotes in config.toml.
 
         Raises:
-            InputError: about the source or the options, or it costs more.
-            NotEnoughNodes: too few nodes took their part; the same put again goes on where this one stopped.
+            InputError: the source or an option is invalid, or the price is not accepted.
+            NotEnoughNodes: too few nodes accepted their fragments. Repeat the put to resume it.
         """
         client, home = self._opened()
-        if isinstance(source, str | PathLike):  # other sources are gone when this returns
+        if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
             options.setdefault("ack", home.client_config().ack)
-        elif not name:  # nothing says that it is a version of what was private
+        elif not name:  # unnamed data cannot be a new version of private content
             options.setdefault("private", False)
         chosen = _put_options(options)
         async with as_path(source, home.spool_dir, name) as path:
             return stored_of(await client.put(path, chosen, progress, confirm=self._accepts(max_cost, "storing")))
 
-    async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
-        """What `put` would store of it, and what that costs at most. Stores nothing; a stream is read to its end for it.
+    async def publish(
+        self,
+        source: str | PathLike[str],
+        name: str,
+        *,
+        keep: int | None = None,
+        ttl_s: int | None = None,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = _silent,
+        **options: Unpack[Options],
+    ) -> Published:
+        """Store a directory or file as the newest version of the site `name`, whose address never changes.
+
+        Args:
+            keep: how many versions to keep; older ones are removed. Default: as before, or 10.
+            ttl_s: how long readers may cache the address. Default: as before, or 60.
 
         Raises:
-            InputError: about the source or the options, or this home cannot pay for it.
+            As `put`. UnavailableError: too few holders of the name answer. Repeating the call is safe.
+        """
+        from dds.client.sites.sites import publish
+
+        client, _ = self._opened()
+        chosen, confirm = _put_options({**options, "segment": True}), self._accepts(max_cost, "publishing")
+        return published_of(
+            await publish(client, local_path(source), name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm)
+        )
+
+    async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
+        """The size and the highest cost of a `put`. Stores nothing, but consumes a stream.
+
+        Raises:
+            InputError: the source or an option is invalid, or the account cannot pay.
         """
         client, home = self._opened()
         async with as_path(source, home.spool_dir, "") as path:
@@ -149,31 +220,116 @@ class Client:
         return quote_of(found)
 
     async def renew(self, *contents: str, term: str = "", max_cost: str | int | None = None) -> list[Renewed]:
-        """Pay for contents longer, each from its present end: `term` is "90d" or "5y", 30 days without it. What others have
-        published is this home's to keep from then on. `max_cost`: for all of them together, as of `put`.
+        """Extend each object's paid term by `term` ("90d", "5y"; default 30 days). Content that others published is added to
+        this home. `max_cost` limits the total, as in `put`. A failure of one object is reported in `Renewed.problem`.
 
         Raises:
-            InputError: nobody pays on this network, or it costs more. Why one could not be renewed is told in its row.
+            InputError: the network is unpaid, or the price is not accepted.
         """
         client, _ = self._opened()
         wanted = [_whole(text) for text in contents]
-        result = await client.renew(wanted, term, confirm=self._accepts(max_cost, "renewing"), adopt=True)
+        result = await client.renew(wanted, _term(term), confirm=self._accepts(max_cost, "renewing"), adopt=True)
         return [renewed_of(row) for row in result.contents]
 
-    async def remove(self, *contents: str) -> None:
-        """Stop paying for contents of this home and forget them in it: nodes then let go of them. Files on this machine stay.
+    async def remove(self, *contents: str, force: bool = False) -> None:
+        """Stop paying for content and remove it from this home's list. Nodes then delete it; local files are not touched.
 
         Raises:
-            InputError: not put from this home.
+            InputError: this home did not store it; or it is a site's live version or address, and `force` is not set.
+        """
+        from dds.client.sites.site_parts import removal_harm
+
+        client, _ = self._opened()
+        chosen = [_whole(text) for text in contents]
+        if not force and (harm := await removal_harm(client, chosen)):
+            raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass force=True")
+        await client.remove(chosen)
+
+    # -- paying for anybody's content -------------------------------------------------------------------------------------
+
+    async def sponsor(
+        self,
+        content: str,
+        amount: str | int,
+        *,
+        over: str = "",
+        max_price: int | None = None,
+        edges: Sequence[str] = (),
+        edge_share: int = 50,
+    ) -> Sponsorship:
+        """Pay for everybody's reads of an object, up to `amount`: tokens as a string, or base units. A second call adds more.
+
+        Args:
+            over: the term in which the amount is released evenly; default "30d".
+            max_price: base units per KiB; default: the network's usual price.
+            edges: NodeIDs of edge caches, which share `edge_share` percent of the amount.
+
+        Raises:
+            InputError: the network is unpaid, or an argument is invalid. LedgerRefused: the account cannot pay.
+        """
+        return await patrons.sponsor(self._opened()[0], _whole(content), amount, _term(over), max_price, edges, edge_share)
+
+    async def sponsorship(self, content: str) -> Sponsorship:
+        """What this account's sponsorship has spent. Raises NotFoundError if there is none."""
+        return await patrons.sponsorship(self._opened()[0], _whole(content))
+
+    async def stop_sponsoring(self, content: str) -> Sponsorship:
+        """Stop paying for reads. Called again from `refund_epoch` on, it takes the rest back; the state is then "closed"."""
+        return await patrons.stop_sponsoring(self._opened()[0], _whole(content))
+
+    async def endow(self, content: str, amount: str | int) -> Endowed:
+        """Give money that pays this object's rent and nothing else. It cannot be withdrawn. Raises as `sponsor`."""
+        return await patrons.endow(self._opened()[0], _whole(content), amount)
+
+    # -- maintenance ------------------------------------------------------------------------------------------------------
+
+    async def audit(self, content: str, *, read: bool = False, progress: Callable[[Progress], None] = _silent) -> Audited:
+        """Ask every node that holds the content to prove that it has every byte. With `read`, download and verify all
+        fragments instead. Missing or damaged data is reported in the result.
+
+        Raises:
+            UnavailableError: the content cannot be found.
+            RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        await client.remove([_whole(text) for text in contents])
+        return audited_of(await client.audit(_whole(content), read=read, progress=progress))
+
+    async def repair(self, *contents: str, progress: Callable[[Progress], None] = _silent) -> list[Repaired]:
+        """Rebuild lost fragments on other nodes. Anyone may repair any content. Each result says what is still wrong.
+
+        Raises:
+            RemoteError: the ledger is unreachable.
+        """
+        client, _ = self._opened()
+        return [repaired_of(row) for row in (await client.repair([_whole(text) for text in contents], progress)).contents]
+
+    async def move(
+        self,
+        content: str,
+        class_name: str,
+        *,
+        k: int | None = None,
+        m: int | None = None,
+        term: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = _silent,
+    ) -> Moved:
+        """Move content to the storage class "standard", "hot", "archive" or "custom" (with `k` and `m`). It keeps its
+        ContentID and stays readable. `term` and `max_cost` are as in `put`.
+
+        Raises:
+            InputError: this home did not store it, others also pay for it, or the price is not accepted.
+            UnavailableError: nodes or the ledger failed. The content is intact; repeat the move to resume it.
+        """
+        client, _ = self._opened()
+        confirm, term = self._accepts(max_cost, "moving"), _term(term)
+        return moved_of(await client.move(_whole(content), class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
 
     def _accepts(self, max_cost: str | int | None, what: str) -> Callable[[Any], bool]:
-        """Whether a quote is accepted, of a put or a renewal. One that is not says what it was."""
+        """A callback that accepts a quote, or raises an error that states the price."""
         _, home = self._opened()
-        if not isinstance(max_cost, str | int | None):
-            raise InputError("max_cost is a text, in tokens", hint='max_cost="0.5", or the cost of a quote as it is')
+        if isinstance(max_cost, bool) or not isinstance(max_cost, str | int | None):
+            raise InputError("max_cost must be a string or an integer", hint='max_cost="0.5" (tokens), or max_cost=quote.cost')
         limit = parse_tokens(max_cost) if isinstance(max_cost, str) else max_cost
 
         def confirm(offer: Any) -> bool:
@@ -181,9 +337,11 @@ class Client:
             if cost <= limit if limit is not None else home.client_config().accept_quotes:
                 return True
             price = format_tokens(cost)
+            unit = "an integer is in base units (10^-12 token) and a string in tokens: " if isinstance(max_cost, int) else ""
             raise InputError(
                 f"{what} it costs at most {price}" + ("" if limit is None else f", and max_cost is {format_tokens(limit)}"),
-                hint=f'max_cost="{price.split()[0]}" accepts that; accept_quotes = true in config.toml accepts every price',
+                hint=f'{unit}max_cost="{price.split()[0]}" accepts that; '
+                "accept_quotes = true in config.toml accepts every price",
                 cost=cost,
             )
 
@@ -191,18 +349,45 @@ class Client:
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 
-    def open(self, content: str) -> Opening:
-        """A file, to be read a piece at a time, in any order: `async with client.open(...) as file`, or `await` it.
+    async def resolve(self, content: str) -> str:
+        """The present ContentID of a site, given by its address or by its name in this home; CONTENTID/PATH if the address
+        has a path. Use it to read several files of one version. A ContentID is returned as it is. The reading methods resolve
+        addresses by themselves, and cache the result for the site's TTL.
 
-        Raises (when it is awaited):
-            InputError: not a ContentID, or no such path. NotFoundError, UnavailableError: nobody has it, or not now.
+        Raises:
+            InputError: neither a site nor a ContentID.
+            NotFoundError: nothing is published there. UnavailableError: too few holders of the name answer.
         """
-        return Opening(self, content)
+        from dds.client.sites.site_head import label_of
+        from dds.client.sites.sites import site_names
+
+        client, _ = self._opened()
+        if "/" not in content and content in await site_names(client):
+            content = client.heads.key(label_of(content)).name
+        text, named = await self._follow(content), find_name(content)
+        link = parse_path(text)
+        if named is None or not (named.before or named.host):
+            return text
+        return link_text(link.cid, link.key) + (f"/{link.path}" if link.path else "")
+
+    async def _follow(self, content: str) -> str:
+        """The same link, with a ContentID in place of the address of a site."""
+        client, _ = self._opened()
+        named = find_name(content)
+        return content if named is None else await client.heads.names.follow(named)
+
+    def open(self, content: str, *, follow_symlinks: bool = True) -> Opening:
+        """Open a file for random access: `async with client.open(...) as file`, or `await` it.
+
+        Raises (when awaited):
+            InputError: not a ContentID. NoEntryError: the path does not exist.
+            UnavailableError: the content cannot be fetched now; NotFoundError if no node has it.
+        """
+        return Opening(self, content, follow_symlinks=follow_symlinks)
 
     async def read(self, content: str, start: int = 0, stop: int | None = None) -> bytes:
-        """A file's bytes, all of them or [start, stop), at once; (-500, None) are the last 500."""
-        client, _ = self._opened()
-        return await (await client.open(*await self._find(content))).read(start, stop)
+        """A file's bytes, or the range [start, stop). `start=-500` gives the last 500. Raises as `open`."""
+        return await (await self._open(content, follow_symlinks=True)).read(start, stop)
 
     async def get(
         self,
@@ -210,77 +395,88 @@ class Client:
         out: str | Path | None = None,
         *,
         overwrite: bool = False,
+        follow_symlinks: bool = False,
         progress: Callable[[Progress], None] = _silent,
     ) -> Path:
-        """Fetch a file or directory to `out`, or here by its own name; returns where it is. Into a directory that is there goes
-        a file by its name, and what a directory has.
+        """Download a file or directory to `out` (default: its own name) and return its path. If `out` is an existing
+        directory, the file or the directory's entries go into it. `follow_symlinks` applies to the path in `content`; symbolic
+        links below it are always written as links.
 
         Raises:
-            InputError: something is in the way, and not to be replaced.
+            InputError: a file exists and `overwrite` is not set. Otherwise as `open`.
         """
         client, _ = self._opened()
         cid, path, key = await self._find(content)
         name = (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
-        target = Path(out if out is not None else name)
+        if follow_symlinks:
+            path = (await client.open(cid, path, key, follow_symlinks=True)).path
+        target = Path(name) if out is None else local_path(out)
         is_into = target.is_dir()
         result = await client.get(cid, target, path=path, name=name, overwrite=overwrite, progress=progress, key=key)
         return target / name if is_into and result.kind != "directory" else target
 
     async def ls(self, content: str) -> AsyncGenerator[Entry, None]:
-        """A directory's entries, as they come: `async for entry in client.ls(...)`. A file shows as itself."""
-        client, _ = self._opened()
-        opened = await client.open(*await self._find(content))
-        async with aclosing(opened.entries()) as entries:
+        """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself."""
+        async with aclosing(File(await self._open(content, follow_symlinks=False)).entries()) as entries:
             async for entry in entries:
-                yield entry_of(entry)
+                yield entry
 
     async def block(self, cid: str, *, within: str | None = None) -> bytes:
-        """One block as it is, for programs that speak of blocks. `within`: the content that it is a part of; not needed for its
-        root, nor for what is linked from a block that was asked for before."""
+        """One raw block. `within` names the content that has it; omit it for a root, or for a block that an earlier one
+        links to."""
         client, _ = self._opened()
         return await client.block(_whole(cid), within=None if within is None else _whole(within))
 
     async def stat(self, content: str) -> Stat:
-        """Sizes, safety and term of a whole content."""
+        """Size, redundancy and paid term of the content."""
         client, _ = self._opened()
-        return stat_of(await client.stat(_whole(content)))
+        return stat_of(await client.stat(_whole(await self._follow(content))))
 
     async def link(self, content: str) -> str:
-        """The link, with its key, of a private content that this home's identity has put."""
+        """The link, including the key, of private content stored with this home's identity."""
         client, _ = self._opened()
         return await client.link(_whole(content))
 
     async def list(self) -> list[HomeContent]:
-        """Everything that was put from this home, the soonest end first."""
+        """Everything stored from this home, earliest expiry first."""
         client, _ = self._opened()
         return [home_content_of(row) for row in (await client.contents()).contents]
 
     # -- shared -----------------------------------------------------------------------------------------------------------
 
     def _opened(self) -> tuple[core.Client, Home]:
+        self._leave_to_parent()
         if self._core is None or self._home is None:
-            raise InputError("this client is not open", hint="async with Client() as client: ...")
+            raise InputError("this client is not open in this process", hint="async with Client() as client: ...")
         return self._core, self._home
 
-    async def _find(self, text: str) -> tuple[CID, str, bytes]:
-        """ContentID, path and key. Where the path can be read in two ways, the network is asked which is there."""
+    async def _open(self, content: str, *, follow_symlinks: bool) -> OpenedContent:
         client, _ = self._opened()
-        link = parse_link(text)
+        return await client.open(*await self._find(content), follow_symlinks=follow_symlinks)
+
+    async def _find(self, text: str) -> tuple[CID, str, bytes]:
+        """ContentID, path and key."""
+        client, _ = self._opened()
+        text = await self._follow(text)
+        link, public = parse_path(text), parse_path(text, is_public=True)
+        if link != public:  # CID/path#KEY, or a name that only looks so
+            with suppress(PrivateError):
+                await client.open(link.cid)
+                link = public
         if link.other_path is None:
             return link.cid, link.path, link.key
-        return link.cid, await client.first_path(link.cid, [link.path, link.other_path], link.key), link.key
+        return link.cid, await client.first_path(link.cid, link.paths, link.key), link.key
 
 
 class Opening:
-    """A file that is about to be open: awaited, or entered."""
+    """The result of `Client.open`: await it, or use it with `async with`."""
 
-    def __init__(self, client: Client, content: str) -> None:
-        self._client, self._content = client, content
+    def __init__(self, client: Client, content: str, *, follow_symlinks: bool = True) -> None:
+        self._client, self._content, self._follow_symlinks = client, content, follow_symlinks
         self._file: File | None = None
 
     async def _open(self) -> File:
-        client, _ = self._client._opened()
-        return File(await client.open(*await self._client._find(self._content)))
+        return File(await self._client._open(self._content, follow_symlinks=self._follow_symlinks))
 
     def __await__(self) -> Generator[Any, None, File]:
         return self._open().__await__()
@@ -297,23 +493,44 @@ class Opening:
 def _put_options(options: Options) -> PutOptions:
     """
     Raises:
-        InputError: there is no such option.
+        InputError: an option is unknown, or of the wrong type.
     """
     unknown = sorted(set(options) - set(Options.__annotations__))
     if unknown:
-        raise InputError(f"no such option: {', '.join(unknown)}", hint="there are " + ", ".join(Options.__annotations__))
-    given: dict[str, Any] = {**options, "exclude": tuple(options.get("exclude", ()))}
+        raise InputError(f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(Options.__annotations__))
+    for name, value in options.items():
+        kind, what = _OPTION_TYPES.get(name, (object, ""))
+        if value is not None and not isinstance(value, kind):
+            raise InputError(f"{name} must be {what}, not {value!r:.40}")
+    exclude = options.get("exclude") or ()
+    given: dict[str, Any] = {**options, "exclude": (exclude,) if isinstance(exclude, str) else tuple(exclude)}
+    given["term"] = _term(options.get("term", ""))
     if (other := options.get("key_of")) is not None:
         given["key_of"] = _whole(other)
+    given["log"] = False if (segment := given.pop("segment", None)) else None if segment is None else True
     return PutOptions(**given)
+
+
+def _term(term: object) -> str:
+    """
+    Raises:
+        InputError: not a string.
+    """
+    if term is None:
+        return ""
+    if not isinstance(term, str):
+        raise InputError(f"term must be a string, not {term!r:.40}", hint='for example term="30d", "6 months" or "1y"')
+    if warning := minutes_warning(term):
+        warnings.warn(warning, stacklevel=2)
+    return term
 
 
 def _whole(text: str) -> CID:
     """
     Raises:
-        InputError: no ContentID, or one with a path behind it.
+        InputError: not a ContentID, or it has a path.
     """
-    link = parse_link(text)
+    link = parse_path(text)
     if link.path:
-        raise InputError("a ContentID is wanted here, without a path", hint=f"the whole content is {cid_text(link.cid)}")
+        raise InputError("expected a ContentID without a path", hint=f"the whole content is {cid_text(link.cid)}")
     return link.cid

@@ -1,4 +1,4 @@
-"""An open file of a content, as Python programs know files: read, seek, tell, and pieces as they come."""
+"""An open file for asyncio programs: read, seek, tell, and streaming of ranges."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
+from dds.api.results import Entry, entry_of
 from dds.client.read.opened import OpenedContent
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
@@ -15,37 +16,48 @@ WHENCE: Final = (io.SEEK_SET, io.SEEK_CUR, io.SEEK_END)
 
 
 class File:
-    """`kind`: "file", "directory" or "symlink"; `size`: in bytes; `content`: its own ContentID; `path`: below the one opened.
+    """What `Client.open` returns. Calls of `read_range` may run concurrently; `read` and `seek` share one position.
 
-    `read_range` may run any number of times side by side; `read` and `seek` move one place, as everywhere."""
+    Attributes:
+        kind: "file", "directory" or "symlink".
+        size: in bytes.
+        content: its own ContentID.
+        path: its path inside the content that was opened.
+    """
 
     def __init__(self, opened: OpenedContent) -> None:
         self.kind, self.size, self.path = opened.kind, opened.size, opened.path
         self.content = cid_text(opened.cid)
         self._opened = opened
         self._at = 0
-        self._rest = memoryview(b"")  # came with a piece, and was not asked for yet
+        self._rest = memoryview(b"")  # the unread part of the current piece
         self._pieces: AsyncGenerator[bytes, None] | None = None
 
     async def read_range(self, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
-        """Bytes [start, stop), verified, in pieces as they come; (-500, None) are the last 500. The next are fetched while one
-        is used, and no more than the reader keeps up with.
+        """Stream the verified bytes [start, stop); `start=-500` gives the last 500. Read-ahead follows the consumer's pace.
 
         Raises:
-            InputError: it is a directory. NotFoundError, UnavailableError: nobody gives what comes next.
+            InputError: this is not a file.
+            UnavailableError: the next block cannot be fetched.
         """
         async with aclosing(self._opened.read_range(start, stop)) as pieces:
             async for piece in pieces:
                 yield piece
 
+    async def entries(self) -> AsyncGenerator[Entry, None]:
+        """A directory's entries; anything else is listed as itself."""
+        async with aclosing(self._opened.entries()) as entries:
+            async for entry in entries:
+                yield entry_of(entry)
+
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self.read_range(self._at)
 
     async def read(self, size: int = -1) -> bytes:
-        """The next `size` bytes, fewer only at the end; all that are left without it."""
+        """The next `size` bytes, or fewer at the end of the file. By default, all that remain."""
         try:
             return await self._read(max(0, self.size - self._at) if size < 0 else size)
-        except BaseException:  # of a generator that has failed nothing more comes: it would look like the file's end
+        except BaseException:  # a failed generator yields nothing more, which would look like the end of the file
             await self._forget(keep=False)
             raise
 
@@ -70,12 +82,12 @@ class File:
         return bool(piece)
 
     async def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
-        """Go to a place, counted as of any file; where it is now. Reading on from there begins anew."""
+        """Set the position, like `io.IOBase.seek`, and return it."""
         if whence not in WHENCE:
-            raise InputError(f"not a way to count places: {whence}", hint="io.SEEK_SET, io.SEEK_CUR or io.SEEK_END")
+            raise InputError(f"invalid whence: {whence}", hint="use io.SEEK_SET, io.SEEK_CUR or io.SEEK_END")
         at = offset + (0, self._at, self.size)[whence]
         if at < 0:
-            raise InputError(f"a place before the beginning: {at}")
+            raise InputError(f"cannot seek before the beginning of the file: {at}")
         if at != self._at:
             ahead = at - self._at
             await self._forget(keep=0 <= ahead <= len(self._rest))
@@ -87,7 +99,7 @@ class File:
         return self._at
 
     async def close(self) -> None:
-        """End what is under way for `read`."""
+        """Stop the read-ahead that `read` started."""
         await self._forget(keep=False)
 
     async def _forget(self, *, keep: bool) -> None:

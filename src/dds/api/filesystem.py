@@ -1,11 +1,13 @@
-"""`dds://CONTENTID/path` for whatever reads through fsspec: pandas, duckdb, zarr and others. Read-only.
+"""A read-only fsspec file system: `dds://CONTENTID/path` for pandas, pyarrow, duckdb, zarr and others.
 
     pandas.read_csv("dds://CONTENTID/table.csv")
     fsspec.filesystem("dds", home="...")
 
-A path that leads nowhere is a FileNotFoundError. What the network does not give now is the DDSError that it is: zarr takes what
-is not found for data that was never written. Content never changes, so what lies at a path is looked up once. Blocks are
-kept by the client; an open file only adds the piece that it is at.
+The address of a site, `k51...`, may replace the ContentID.
+Paths are exact, and symbolic links inside the content are followed. A missing path raises FileNotFoundError. A network failure
+raises a DDSError instead, because zarr treats a missing file as data that was never written.
+
+The client always runs on fsspec's I/O loop. fsspec caches file system instances, so one can outlive its caller's event loop.
 """
 
 from __future__ import annotations
@@ -13,158 +15,240 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+from collections.abc import Coroutine
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from fsspec.asyn import AsyncFileSystem, sync
+from fsspec.asyn import AsyncFileSystem, get_loop, sync
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.spec import AbstractBufferedFile
 
 from dds.api.client import Client
 from dds.api.ending import at_end
 from dds.api.file import File
+from dds.client.links import link_text, parse_path
+from dds.client.named_links import find_name
 from dds.primitives.errors import NoEntryError
 from dds.primitives.units import CHUNK_BYTES
 
-FILES_KNOWN_MAX: Final = 4096
-CLOSING_S: Final = 10.0  # at the end of a program
+T = TypeVar("T")
+
+FILES_KNOWN_MAX: Final = 4096  # cached path lookups; content never changes
+CLOSING_S: Final = 10.0  # at program exit
 NEVER: Final = datetime.fromtimestamp(0, UTC)
 TYPES: Final = {"file": "file", "directory": "directory", "symlink": "link"}
 
 
-class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no types
-    """One client, connected at the first use. Options are those of `Client`."""
+class _Session:
+    """One client, connected on first use. Every method runs on `loop`."""
 
-    protocol = "dds"
-    root_marker = ""
-
-    def __init__(self, home: str | Path | None = None, region: str | None = None, **options: Any) -> None:
-        super().__init__(**options)
-        self._made = Client(home, region=region)
+    def __init__(self, client: Client) -> None:
+        self.loop: asyncio.AbstractEventLoop = get_loop()
+        self._client = client
         self._connected: asyncio.Task[Client] | None = None
-        self._files: dict[str, File] = {}
+        self._files: dict[str, File] = {}  # most recently used last
 
-    async def _client(self) -> Client:
+    async def _connect(self) -> Client:
         if self._connected is None:
-            self._connected = asyncio.create_task(self._made.__aenter__())
-            _open[self] = asyncio.get_running_loop()  # fsspec's own, or that of a program such as zarr
+            self._connected = asyncio.create_task(self._client.__aenter__())
+            _open.add(self)
         try:
             return await asyncio.shield(self._connected)
         except Exception:
-            self._connected = None  # the network may answer the next time
+            self._connected = None  # the network may answer next time
             raise
 
     async def close(self) -> None:
-        """Leave the network; it is done at the program's end, too."""
         connected, self._connected = self._connected, None
-        _open.pop(self, None)
+        _open.discard(self)
         self._files.clear()
         if connected is not None:
             await (await connected).__aexit__()
 
-    async def _file(self, path: str) -> File:
-        path = self._strip_protocol(path)
-        file = self._files.pop(path, None)
-        if file is None:
-            file = await self._opened(path)
-        self._files[path] = file
+    async def open(self, path: str) -> File:
+        """A file with a position of its own."""
+        if not path:
+            raise FileNotFoundError(errno.ENOENT, "a path must start with a ContentID", path)
+        try:
+            return await (await self._connect()).open(path)
+        except NoEntryError as error:
+            raise FileNotFoundError(errno.ENOENT, error.message, path) from error
+
+    async def _resolve(self, path: str) -> str:
+        return path if find_name(path) is None else await (await self._connect()).resolve(path)
+
+    async def lookup(self, path: str) -> File:
+        path = await self._resolve(path)
+        file = self._files[path] = self._files.pop(path) if path in self._files else await self.open(path)
         if len(self._files) > FILES_KNOWN_MAX:
             del self._files[next(iter(self._files))]
         return file
 
-    async def _opened(self, path: str) -> File:
-        client = await self._client()
-        try:
-            return await client.open(path)
-        except NoEntryError as error:
-            raise FileNotFoundError(errno.ENOENT, error.message, path) from error
-
-    async def _info(self, path: str, **_: Any) -> dict[str, Any]:
-        file = await self._file(path)
-        return {"name": self._strip_protocol(path), "size": file.size, "type": TYPES[file.kind], "content": file.content}
-
-    def modified(self, path: str) -> datetime:
-        """When a file changed last, which decides whether a copy of it is stale (duckdb asks): never."""
-        return NEVER
-
-    created = modified
-
-    async def _ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        path = self._strip_protocol(path)
-        if (await self._file(path)).kind != "directory":
-            return [await self._info(path)] if detail else [path]
-        rows: list[dict[str, Any]] = []
-        async with aclosing((await self._client()).ls(path)) as entries:
+    async def ls(self, path: str) -> list[dict[str, Any]]:
+        file = await self.lookup(path)
+        if file.kind != "directory":
+            return [_row(path, file.kind, file.size, file.content)]
+        rows = []
+        async with aclosing(file.entries()) as entries:
             async for entry in entries:
-                kind = TYPES.get(entry.kind, "other")
-                rows.append({"name": f"{path}/{entry.name}", "size": entry.size, "type": kind, "content": entry.content})
-        return rows if detail else [row["name"] for row in rows]
+                name = f"{path}/{entry.name}"
+                shown = (await self._target(name) if entry.kind == "symlink" else None) or entry
+                rows.append(_row(name, shown.kind, shown.size, shown.content))
+        return rows
 
-    async def _cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
-        file = await self._file(path)
+    async def _target(self, path: str) -> File | None:
+        """What a symbolic link is listed as; None for a directory above it, which would make a recursive listing endless."""
+        target = await self.lookup(path)
+        if target.kind == "directory":
+            link = parse_path(await self._resolve(path))
+            names = [link_text(link.cid, link.key), *link.path.split("/")]
+            for depth in range(1, len(names)):
+                if (await self.lookup("/".join(names[:depth]))).content == target.content:
+                    return None
+        return target
+
+    async def cat(self, path: str, start: int | None, end: int | None) -> bytes:
+        file = await self.lookup(path)
         _check_file(file, path)
         begin, stop = slice(start, end).indices(file.size)[:2]
         async with aclosing(file.read_range(begin, max(begin, stop))) as pieces:
             return b"".join([piece async for piece in pieces])
 
-    async def _get_file(self, rpath: str, lpath: str, callback: Any = DEFAULT_CALLBACK, **_: Any) -> None:
-        file = await self._file(rpath)
+    async def get(self, path: str, out: Path, callback: Any) -> None:
+        file = await self.lookup(path)
         if file.kind == "directory":
-            os.makedirs(lpath, exist_ok=True)
+            out.mkdir(parents=True, exist_ok=True)
             return
         callback.set_size(file.size)
-        os.makedirs(os.path.dirname(os.path.abspath(lpath)), exist_ok=True)
-        client = await self._client()
-        path = self._strip_protocol(rpath)
-        await client.get(path, lpath, overwrite=True, progress=lambda now: callback.absolute_update(now.done_bytes))
+        out.parent.mkdir(parents=True, exist_ok=True)
+        if file.kind == "file" and file.size <= CHUNK_BYTES:  # a resumable download would locate the content again
+            await asyncio.to_thread(out.write_bytes, await self.cat(path, None, None))
+            callback.absolute_update(file.size)
+        else:
+            await self._client.get(
+                path, out, overwrite=True, follow_symlinks=True, progress=lambda now: callback.absolute_update(now.done_bytes)
+            )
+
+
+class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no types
+    """Takes the options of `Client`, and connects on first use."""
+
+    protocol = "dds"
+    root_marker = ""
+
+    def __init__(
+        self,
+        home: str | Path | None = None,
+        region: str | None = None,
+        *,
+        grant: bytes = b"",
+        limit_rate: str | float = 0,
+        **options: Any,
+    ) -> None:
+        super().__init__(**options)
+        self._process = os.getpid()
+        self._session = _Session(Client(home, region=region, grant=grant, limit_rate=limit_rate))
+
+    async def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Await `work` on the session's loop, from any loop."""
+        if os.getpid() != self._process:
+            work.close()
+            raise RuntimeError("this file system was created before a fork; call fsspec.filesystem('dds') again")
+        if asyncio.get_running_loop() is self._session.loop:
+            return await work
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._session.loop))
+
+    async def close(self) -> None:
+        """Disconnect. This also happens at program exit; a later call connects again."""
+        await self._run(self._session.close())
+
+    async def _info(self, path: str, **_: Any) -> dict[str, Any]:
+        path = self._strip_protocol(path)
+        file = await self._run(self._session.lookup(path))
+        return _row(path, file.kind, file.size, file.content)
+
+    async def _isfile(self, path: str) -> bool:
+        """Unlike fsspec's default, a network failure is raised and not reported as a missing file."""
+        try:
+            return bool((await self._info(path))["type"] == "file")
+        except FileNotFoundError:
+            return False
+
+    def modified(self, path: str) -> datetime:
+        """duckdb uses it to validate its cache: constant for content, which never changes, and now for a site, which may."""
+        return NEVER if find_name(path) is None else datetime.now(UTC)
+
+    created = modified
+
+    async def _ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
+        rows = await self._run(self._session.ls(self._strip_protocol(path)))
+        return rows if detail else [row["name"] for row in rows]
+
+    async def _cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
+        return await self._run(self._session.cat(self._strip_protocol(path), start, end))
+
+    async def _get_file(self, rpath: str, lpath: str, callback: Any = DEFAULT_CALLBACK, **_: Any) -> None:
+        await self._run(self._session.get(self._strip_protocol(rpath), Path(lpath), callback))
 
     def _open(
         self, path: str, mode: str = "rb", block_size: int | None = None, cache_options: Any = None, **options: Any
     ) -> OpenFile:
         if mode != "rb":
-            raise OSError(errno.EROFS, "content does not change: store a new one with `dds put`", path)
-        file = sync(self.loop, self._opened, self._strip_protocol(path))
+            raise OSError(errno.EROFS, "content does not change: store a new version with `dds put`", path)
+        file = sync(self.loop or self._session.loop, self._run, self._session.open(self._strip_protocol(path)))
         _check_file(file, path)
-        block_size = block_size or CHUNK_BYTES
-        return OpenFile(file, self, path, mode, block_size, cache_options=cache_options, size=file.size, **options)
+        options["size"] = file.size  # caches and unpickling pass their own
+        return OpenFile(file, self, path, mode, block_size or CHUNK_BYTES, cache_options=cache_options, **options)
 
 
 class OpenFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no types
-    """What was read ahead comes from the client as long as one range follows the other."""
+    """Consecutive ranges continue one stream, so the client reads ahead."""
 
-    def __init__(self, file: File, *args: Any, **options: Any) -> None:
-        self._file = file
-        super().__init__(*args, **options)
+    def __init__(self, file: File, system: DDSFileSystem, *args: Any, **options: Any) -> None:
+        self._file, self._loop, self._process = file, system._session.loop, os.getpid()
+        self._turn = asyncio.Lock()  # the background cache fetches from a second thread
+        super().__init__(system, *args, **options)
 
     def _fetch_range(self, start: int, end: int) -> bytes:
-        data: bytes = sync(self.fs.loop, self._read, start, end - start)
+        data: bytes = sync(self.fs.loop or self._loop, self.fs._run, self._read(start, end - start))
         return data
 
     def close(self) -> None:
-        if not self.closed and self.fs.loop.is_running():
-            asyncio.run_coroutine_threadsafe(self._file.close(), self.fs.loop)
+        if not self.closed and self._loop.is_running() and os.getpid() == self._process:
+            asyncio.run_coroutine_threadsafe(self._close(), self._loop)
         super().close()
 
     async def _read(self, start: int, size: int) -> bytes:
-        await self._file.seek(start)
-        return await self._file.read(size)
+        async with self._turn:
+            await self._file.seek(start)
+            return await self._file.read(max(0, size))
+
+    async def _close(self) -> None:
+        async with self._turn:
+            await self._file.close()
+
+
+def _row(path: str, kind: str, size: int, content: str) -> dict[str, Any]:
+    return {"name": path, "size": size, "type": TYPES.get(kind, "other"), "content": content}
 
 
 def _check_file(file: File, path: str) -> None:
     if file.kind == "directory":
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+    if file.kind == "symlink":
+        raise FileNotFoundError(errno.ENOENT, "the target of this symbolic link is not in the content", path)
 
 
-_open: dict[DDSFileSystem, asyncio.AbstractEventLoop] = {}
+_open: set[_Session] = set()
 
 
 def _close_all() -> None:
-    for system, loop in list(_open.items()):
-        if loop.is_running():
+    for session in list(_open):
+        if session.loop.is_running():
             with suppress(Exception):
-                asyncio.run_coroutine_threadsafe(system.close(), loop).result(CLOSING_S)
+                asyncio.run_coroutine_threadsafe(session.close(), session.loop).result(CLOSING_S)
 
 
-at_end(_close_all)
+at_end(_close_all, _open)

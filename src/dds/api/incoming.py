@@ -1,7 +1,7 @@
-"""What a program gives to be stored, as a path: bytes and streams are written to a file of the home first.
+"""Turns the source of a put into a path: bytes and streams are first written to a temporary file in the home.
 
-So the price is known before anything is paid, an interrupted put can be resumed, and memory does not grow with a stream. The
-file is gone when the put is over (storage/scratch.py).
+That makes the price known before anything is paid, and keeps memory use constant. The file is deleted after the put
+(storage/disk/scratch.py).
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from typing import Any, BinaryIO, Final, Protocol, cast
 
 from dds.primitives.errors import DiskFullError, InputError, StorageError
 from dds.primitives.units import MIB
-from dds.storage.scratch import make_scratch
+from dds.storage.disk.scratch import make_scratch
 
 NAME: Final = "bytes"
 
 
 class AsyncReadable(Protocol):
-    """As an aiohttp.StreamReader."""
+    """For example, an aiohttp.StreamReader."""
 
     async def read(self, size: int, /) -> bytes: ...
 
@@ -32,22 +32,29 @@ class AsyncReadable(Protocol):
 Source = str | os.PathLike[str] | bytes | bytearray | memoryview | BinaryIO | AsyncReadable | AsyncIterable[bytes]
 
 
+def local_path(given: str | os.PathLike[str]) -> Path:
+    """With a leading `~` expanded, unless the current directory has an entry of that very name."""
+    path = Path(given)
+    return path if path.parts and os.path.lexists(path.parts[0]) else Path(os.path.expanduser(path))
+
+
 @asynccontextmanager
 async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[Path]:
-    """`source` as a path; a file made for it is called `name` and lies in `directory`.
+    """`source` as a path. A temporary file is called `name` and is created under `directory`.
 
     Raises:
-        InputError: it is nothing that can be stored. DiskFullError, StorageError: there is no room for it.
+        InputError: this kind of source cannot be stored.
+        StorageError: the temporary file cannot be written.
     """
     if isinstance(source, str | os.PathLike):
         if name:
-            raise InputError("a path has a name already", hint="name= is for bytes and streams")
+            raise InputError("name= cannot be used with a path", hint="it is only for bytes and streams")
         if source == "":
-            raise InputError("a path is empty", hint='the present directory is "."')
-        yield Path(source)
+            raise InputError("the path is empty", hint='use "." for the current directory')
+        yield local_path(source)
         return
     if name and (os.path.basename(name) != name or name in (".", "..") or "\0" in name):
-        raise InputError(f"not a name of a file: {name[:80]!r}")
+        raise InputError(f"invalid file name: {name[:80]!r}")
     read = _reader_of(source)
     made = await asyncio.to_thread(make_scratch, directory)
     try:
@@ -59,7 +66,7 @@ async def as_path(source: Source, directory: Path, name: str) -> AsyncIterator[P
 
 
 def _reader_of(source: object) -> Callable[[], Any]:
-    """What gives the next bytes, at once or as an awaitable; none at the end."""
+    """A function that returns the next bytes or an awaitable of them; empty at the end."""
     if isinstance(source, bytes | bytearray | memoryview):
         rest = [bytes(source)]
         return lambda: rest.pop() if rest else b""
@@ -77,7 +84,7 @@ def _reader_of(source: object) -> Callable[[], Any]:
     if read is None:
         raise InputError(
             f"{type(source).__name__} cannot be stored",
-            hint="a path, bytes, an open binary file or an asynchronous stream of bytes can",
+            hint="pass a path, bytes, an open binary file or an asynchronous stream of bytes",
         )
     if inspect.iscoroutinefunction(read):
         return lambda: read(MIB)
@@ -93,7 +100,7 @@ async def _write(path: Path, read: Callable[[], Any]) -> None:
             if not data:
                 return
             if not isinstance(data, bytes | bytearray | memoryview):
-                raise InputError("the stream gives text, not bytes", hint='open the file with mode "rb"')
+                raise InputError("the stream returns text, not bytes", hint='open the file with mode "rb"')
             try:
                 await asyncio.to_thread(file.write, data)
             except OSError as error:

@@ -1,50 +1,69 @@
-"""What the Python API gives back: plain data, with ContentIDs as text, times as aware datetimes, sizes in bytes and money in
-units of 10^-12 token, as in the command line's JSON."""
+"""Result types of the Python API. Identifiers are strings, times are aware datetimes, sizes are bytes, and money is an integer
+in base units (10^-12 token), as in the command line's JSON."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
-from dds.client import results as core
-from dds.client.class_choice import Explanation
-from dds.client.pay.home_list import ContentRow
-from dds.client.pay.renewal import Renewed as CoreRenewed
 from dds.primitives.cid import cid_text
+from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client import results as core
+    from dds.client.check.content import AuditResult
+    from dds.client.class_choice import Explanation
+    from dds.client.move.tiering import MoveResult
+    from dds.client.pay.home_list import ContentRow
+    from dds.client.pay.renewal import Renewed as CoreRenewed
+    from dds.client.repair.results import RepairedContent
+    from dds.client.sites.sites import Publication
 
 
 @dataclass(frozen=True, slots=True)
 class Quote:
-    """What a put costs at most. `str()` says it for people."""
+    """The highest cost of a put. `str()` formats it for people."""
 
-    cost: int  # 0 where nobody pays
+    cost: int  # 0 on an unpaid network
     size: int  # of the files
     stored_bytes: int  # on all nodes together
     class_name: str
-    days: float | None  # that it is paid for; None where nobody pays
+    days: float | None  # the paid term; None on an unpaid network
 
     def __str__(self) -> str:
         stored = f"{human_bytes(self.stored_bytes)} on the nodes"
         if self.days is None:
-            return f"nobody pays on this network: {stored}"
+            return f"free on this network: {stored}"
         return f"at most {format_tokens(self.cost)} for {stored}, {self.days:.3g} days"
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a put has stored."""
+    """The result of a put."""
 
     content: str  # the ContentID
     kind: str  # "file", "directory" or "symlink"
     size: int  # of the files
     sent_bytes: int
-    cost: int  # 0 where nobody pays
+    cost: int  # 0 on an unpaid network
     paid_until: datetime | None
-    on_network: bool  # False where the home's daemon has it and will send it (ack = "local")
+    on_network: bool  # False: the home's daemon has it and uploads it later (ack="local")
     notes: list[str] = field(default_factory=list)
-    link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
+    link: str = field(default="", repr=False)  # to share: the ContentID, followed by "#KEY" for private content
+
+
+@dataclass(frozen=True, slots=True)
+class Published:
+    """The result of publishing a site."""
+
+    address: str  # /ipns/k51...; the same for every version
+    version: int
+    stored: Stored
+    removed: list[str]  # ContentIDs of versions that the site no longer keeps
+    notes: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,31 +71,31 @@ class Entry:
     """One entry of a directory."""
 
     name: str
-    kind: str  # "file", "directory", "symlink"; "missing" where nobody has it
-    size: int  # of a file; of all else, with everything below it
-    path: str  # below the ContentID that was listed
-    content: str  # its own ContentID; it is found by `path`, unless it was put by itself as well
+    kind: str  # "file", "directory", "symlink"; "missing" if no node has it
+    size: int  # of a file; for a directory, of all blocks below it
+    path: str  # relative to the ContentID that was listed
+    content: str  # its own ContentID; other homes must read it by `path`, unless it was also stored on its own
     problem: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Stat:
-    """What is known of a content."""
+    """Size, redundancy and paid term of one object."""
 
     content: str
     kind: str
     size: int  # of the files
     class_name: str
-    stored_bytes: int  # on all nodes together: its share of what they keep
+    stored_bytes: int  # its share of the space on all nodes together
     nodes: int
-    losses_survived: int  # how many more nodes of its weakest part may go
+    losses_survived: int  # further node failures that its weakest segment tolerates
     paid_until: datetime | None
-    renews: bool | None  # the ledger renews it when its term ends; None: nobody pays, or it is not known
+    renews: bool | None  # whether the ledger renews it automatically; None: unpaid network, or unknown
 
 
 @dataclass(frozen=True, slots=True)
 class HomeContent:
-    """One content that was put from this home."""
+    """One object that this home stores."""
 
     content: str
     name: str
@@ -90,16 +109,105 @@ class HomeContent:
 
 @dataclass(frozen=True, slots=True)
 class Renewed:
-    """What became of one content's term."""
+    """The result of renewing one object."""
 
     content: str
     name: str
     paid_until: datetime | None
-    problem: str | None = None  # why it is as before
+    problem: str | None = None  # why the term was not extended
+
+
+@dataclass(frozen=True, slots=True)
+class Sponsorship:
+    """What this account pays for everybody's reads of one object."""
+
+    content: str
+    given: int
+    spent: int  # claimed by nodes
+    left: int
+    available: int  # of what is left: released already, so nodes can claim it now
+    returned: int  # to the account
+    operator_share_max: int  # the most that the present nodes of one operator can still claim
+    state: str  # "running", "stopped" or "closed"
+    refund_epoch: int | None = None  # of a stopped one: from when on the rest can be taken back
+
+
+@dataclass(frozen=True, slots=True)
+class Endowed:
+    """The endowment of one object, with the gifts of everybody."""
+
+    content: str
+    contract: str
+    given: int
+    spent: int
+    pool: int  # what is left
+
+
+@dataclass(frozen=True, slots=True)
+class Repaired:
+    """The result of repairing one object. `live`, `needed` and `fragments` describe its weakest segment; None: unknown."""
+
+    content: str
+    name: str
+    state: str  # "whole", "repaired", "waiting" (readable but degraded), "hopeless" (too few fragments), "unknown"
+    rebuilt: int  # fragments
+    live: int | None
+    needed: int | None
+    fragments: int | None
+    problem: str | None = None
+    hint: str | None = None
+
+    @property
+    def ok(self) -> bool:
+        """Whether every fragment is stored now."""
+        return self.state in ("whole", "repaired")
+
+
+@dataclass(frozen=True, slots=True)
+class AuditProblem:
+    """A share (one node's fragments of a segment), or a whole segment, that failed an audit."""
+
+    segment: str
+    found: str  # "silent" (unreachable), "missing", "wrong", "misencoded", "unknown"
+    index: int | None  # of the share
+    node: str | None
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Audited:
+    """The result of an audit."""
+
+    content: str
+    shares: int
+    proven: int  # shares
+    proven_bytes: int
+    losses_survived: int | None  # spare fragments of the weakest audited segment; negative: it is unreadable
+    cost: int  # for fragments that were downloaded
+    problems: list[AuditProblem]
+
+    @property
+    def ok(self) -> bool:
+        """Whether every share was proven."""
+        return not self.problems
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    """The result of a move to another storage class."""
+
+    content: str
+    class_name: str
+    segments: int
+    moved: int  # segments; the others were already in that class
+    sent_bytes: int
+    stored_bytes: int  # on all nodes together, after the move
+    cost: int  # 0 on an unpaid network
+    notes: list[str] = field(default_factory=list)
 
 
 def moment(time_ms: int | None) -> datetime | None:
-    """0 is said where it is not known."""
+    """0 and None mean unknown."""
     return datetime.fromtimestamp(time_ms / 1000, UTC) if time_ms else None
 
 
@@ -108,6 +216,12 @@ def quote_of(found: Explanation) -> Quote:
     days = None if offer is None else offer.quote.term_epochs * offer.epoch_ms / 86_400_000
     cost = 0 if offer is None else offer.quote.total
     return Quote(cost, found.content_bytes, found.stored_bytes, found.class_name, days)
+
+
+def published_of(done: Publication) -> Published:
+    assert done.stored is not None
+    removed = [cid_text(each) for each in done.removed]
+    return Published(done.site.path, done.site.versions[0].number, stored_of(done.stored), removed, done.notes)
 
 
 def stored_of(result: core.PutResult) -> Stored:
@@ -153,6 +267,33 @@ def home_content_of(row: ContentRow) -> HomeContent:
         row.health,
         moment(row.paid_until_ms),
         row.private,
+    )
+
+
+def repaired_of(row: RepairedContent) -> Repaired:
+    content = cid_text(row.content)
+    return Repaired(content, row.name, row.state, row.made, row.live, row.needed, row.fragments, row.problem, row.hint)
+
+
+def audited_of(result: AuditResult) -> Audited:
+    problems = [
+        AuditProblem(id_text(each.segment), str(each.found), each.index, id_text(each.node) if each.node else None, each.why)
+        for each in result.problems
+    ]
+    content = cid_text(result.content)
+    return Audited(content, result.shares, result.proven, result.proven_bytes, result.to_spare, result.paid, problems)
+
+
+def moved_of(result: MoveResult) -> Moved:
+    return Moved(
+        content=cid_text(result.content),
+        class_name=result.class_name,
+        segments=result.segments,
+        moved=result.moved,
+        sent_bytes=result.sent_bytes,
+        stored_bytes=result.after.stored_bytes,
+        cost=0 if result.payment is None else result.payment.total,
+        notes=list(result.notes),
     )
 
 

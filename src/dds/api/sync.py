@@ -1,11 +1,10 @@
-"""The client without asyncio: for scripts and notebooks, where an event loop may run already.
+"""The blocking client, for scripts and notebooks. It also works where an event loop is already running.
 
     with SyncClient() as client:
         stored = client.put("site")
         print(client.read(f"{stored.content}/index.html"))
 
-Its methods are those of `Client`, which runs on a loop in a thread of its own; any thread may call them. Decides how work is
-handed over and broken off (Ctrl-C cancels it), and nothing of what is done.
+It runs a `Client` on an event loop in a background thread. Any thread may call its methods, and Ctrl-C cancels a call.
 """
 
 from __future__ import annotations
@@ -14,18 +13,33 @@ import asyncio
 import io
 import os
 import threading
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
 import uvloop
 
 from dds.api.client import Client, Options
-from dds.api.ending import at_end
-from dds.api.results import Entry, HomeContent, Quote, Renewed, Stat, Stored
+from dds.api.ending import abandon, at_end
+from dds.api.results import (
+    Audited,
+    Endowed,
+    Entry,
+    HomeContent,
+    Moved,
+    Published,
+    Quote,
+    Renewed,
+    Repaired,
+    Sponsorship,
+    Stat,
+    Stored,
+)
 from dds.primitives.errors import InputError
 from dds.primitives.units import KIB
+from dds.storage.homes.home import home_path
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -36,13 +50,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-BUFFER_BYTES: Final = 256 * KIB  # of an open file, so that lines cost no trip to the loop
+BUFFER_BYTES: Final = 256 * KIB  # per open file, so that reading a line rarely involves the loop
 
 
 class _Call(Generic[T]):
-    """Work that one thread waits for while another does it. An interrupt may come between any two steps of the first."""
+    """A coroutine that runs on the loop while the caller waits. The caller may be interrupted between any two steps."""
 
-    WAKE_S: Final = 0.1  # a signal that comes just before a wait begins does not end it
+    WAKE_S: Final = 0.1  # a signal that arrives just before a wait does not interrupt it
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
         self._work, self._has_ended = work, False
@@ -90,15 +104,15 @@ class LoopThread:
         self._loop.close()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """What `work` gives. An interrupt cancels it, and is raised when it has ended."""
+        """Return the result of `work`. An interrupt cancels it and is re-raised once it has ended."""
         if os.getpid() != self._process:
             work.close()
-            raise InputError("this client belongs to another process", hint="make one in each process, after it was forked")
+            raise InputError("this file was opened before a fork", hint="open it again in this process")
         if self._loop.is_closed() or threading.current_thread() is self._thread:
             work.close()
             if self._loop.is_closed():
-                raise InputError("this client is closed", hint="make another one: SyncClient()")
-            raise InputError("a function that reports progress cannot use the client that calls it")
+                raise InputError("this client is closed", hint="create another one: SyncClient()")
+            raise InputError("a progress callback cannot use the client that calls it")
         call = _Call(work)
         try:
             self._loop.call_soon_threadsafe(call.start)
@@ -110,7 +124,7 @@ class LoopThread:
         return call.result()
 
     def later(self, work: Coroutine[Any, Any, None]) -> None:
-        """Clean up without waiting for it: the garbage collector may call from any thread, the loop's own too."""
+        """Schedule cleanup without waiting: the garbage collector may call this from any thread, including the loop's."""
         if self._loop.is_closed() or os.getpid() != self._process:
             work.close()
         else:
@@ -123,24 +137,54 @@ class LoopThread:
 
 
 class SyncClient:
-    """Connected when it is made, until `close` or the end of `with`."""
+    """Connects when it is created, and disconnects at `close`, at the end of `with`, or at program exit.
+
+    A forked child may go on using it: it makes connections of its own at its first call.
+    """
 
     def __init__(
         self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
     ) -> None:
-        """As of `Client`.
+        """Takes the arguments of `Client`.
 
         Raises:
-            ConfigError: the home is not set up. UnavailableError: the network does not answer.
+            ConfigError: the home is not set up.
+            UnavailableError: the network is unreachable.
         """
-        client = Client(home, region=region, grant=grant, limit_rate=limit_rate)
-        self._client, self._thread = client, LoopThread()
+        root = home_path(None if home is None else Path(home))
+        self._new_client = partial(Client, root, region=region, grant=grant, limit_rate=limit_rate)
+        self._is_closed = False
+        self._connecting: dict[int, threading.Lock] = {}  # by process: an inherited lock may be held for ever
+        self._connect()
+
+    def _connect(self) -> None:
+        client, thread = self._new_client(), LoopThread()
         try:
-            self._run(client.__aenter__())
+            thread.run(client.__aenter__())
         except BaseException:
-            self._thread.close()
+            thread.close()
             raise
+        self._session = client, thread
+        self._process = os.getpid()
         _open.add(self)
+
+    def _own_session(self) -> tuple[Client, LoopThread]:
+        if self._process != os.getpid():
+            with self._connecting.setdefault(os.getpid(), threading.Lock()):
+                if self._is_closed:
+                    raise InputError("this client is closed", hint="create another one: SyncClient()")
+                if self._process != os.getpid():
+                    abandon(self._session)
+                    self._connect()
+        return self._session
+
+    @property
+    def _client(self) -> Client:
+        return self._own_session()[0]
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._own_session()[1]
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         return self._thread.run(work)
@@ -152,7 +196,8 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """Leave the network. Open files give nothing more."""
+        """Disconnect. Open files become unreadable."""
+        self._is_closed = True
         if self in _open:
             _open.discard(self)
             try:
@@ -174,6 +219,22 @@ class SyncClient:
         """As `Client.put`; `progress` is called in another thread."""
         return self._run(self._client.put(source, name=name, max_cost=max_cost, progress=progress, **options))
 
+    def publish(
+        self,
+        source: str | os.PathLike[str],
+        name: str,
+        *,
+        keep: int | None = None,
+        ttl_s: int | None = None,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda _: None,
+        **options: Unpack[Options],
+    ) -> Published:
+        """As `Client.publish`; `progress` is called in another thread."""
+        return self._run(
+            self._client.publish(source, name, keep=keep, ttl_s=ttl_s, max_cost=max_cost, progress=progress, **options)
+        )
+
     def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
         """As `Client.quote`."""
         return self._run(self._client.quote(source, **options))
@@ -182,21 +243,78 @@ class SyncClient:
         """As `Client.renew`."""
         return self._run(self._client.renew(*contents, term=term, max_cost=max_cost))
 
-    def remove(self, *contents: str) -> None:
+    def remove(self, *contents: str, force: bool = False) -> None:
         """As `Client.remove`."""
-        self._run(self._client.remove(*contents))
+        self._run(self._client.remove(*contents, force=force))
+
+    # -- paying for anybody's content -------------------------------------------------------------------------------------
+
+    def sponsor(
+        self,
+        content: str,
+        amount: str | int,
+        *,
+        over: str = "",
+        max_price: int | None = None,
+        edges: Sequence[str] = (),
+        edge_share: int = 50,
+    ) -> Sponsorship:
+        """As `Client.sponsor`."""
+        return self._run(
+            self._client.sponsor(content, amount, over=over, max_price=max_price, edges=edges, edge_share=edge_share)
+        )
+
+    def sponsorship(self, content: str) -> Sponsorship:
+        """As `Client.sponsorship`."""
+        return self._run(self._client.sponsorship(content))
+
+    def stop_sponsoring(self, content: str) -> Sponsorship:
+        """As `Client.stop_sponsoring`."""
+        return self._run(self._client.stop_sponsoring(content))
+
+    def endow(self, content: str, amount: str | int) -> Endowed:
+        """As `Client.endow`."""
+        return self._run(self._client.endow(content, amount))
+
+    # -- maintenance ------------------------------------------------------------------------------------------------------
+
+    def audit(self, content: str, *, read: bool = False, progress: Callable[[Progress], None] = lambda _: None) -> Audited:
+        """As `Client.audit`; `progress` is called in another thread."""
+        return self._run(self._client.audit(content, read=read, progress=progress))
+
+    def repair(self, *contents: str, progress: Callable[[Progress], None] = lambda _: None) -> list[Repaired]:
+        """As `Client.repair`; `progress` is called in another thread."""
+        return self._run(self._client.repair(*contents, progress=progress))
+
+    def move(
+        self,
+        content: str,
+        class_name: str,
+        *,
+        k: int | None = None,
+        m: int | None = None,
+        term: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda _: None,
+    ) -> Moved:
+        """As `Client.move`; `progress` is called in another thread."""
+        return self._run(self._client.move(content, class_name, k=k, m=m, term=term, max_cost=max_cost, progress=progress))
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 
+    def resolve(self, content: str) -> str:
+        """As `Client.resolve`."""
+        return self._run(self._client.resolve(content))
+
     def open(self, content: str) -> SyncFile:
-        """A file, as Python's own `open(path, "rb")` gives it: with `read`, `seek` and lines, for whatever reads such a file.
+        """A buffered binary file, like the one from Python's `open(path, "rb")`. Symbolic links are followed.
 
         Raises:
-            InputError: no such path, or it is a directory. NotFoundError, UnavailableError: nobody has it, or not now.
+            InputError: it is not a file. Otherwise as `Client.open`.
         """
         file = self._run(_opened(self._client, content))
         if file.kind != "file":
-            raise InputError(f"{content} is a {file.kind}, not a file", hint="ls(...) gives what a directory has")
+            raise InputError(f"{file.path or file.content} is a {file.kind}, not a file", hint="use ls() to list a directory")
         return SyncFile(RawFile(file, self._thread))
 
     def read(self, content: str, start: int = 0, stop: int | None = None) -> bytes:
@@ -209,13 +327,15 @@ class SyncClient:
         out: str | Path | None = None,
         *,
         overwrite: bool = False,
+        follow_symlinks: bool = False,
         progress: Callable[[Progress], None] = lambda progress: None,
     ) -> Path:
         """As `Client.get`; `progress` is called in another thread."""
-        return self._run(self._client.get(content, out, overwrite=overwrite, progress=progress))
+        work = self._client.get(content, out, overwrite=overwrite, follow_symlinks=follow_symlinks, progress=progress)
+        return self._run(work)
 
     def ls(self, content: str) -> Iterator[Entry]:
-        """A directory's entries, as they come."""
+        """As `Client.ls`."""
         entries = self._client.ls(content)
         try:
             while (entry := self._run(_next(entries))) is not None:
@@ -241,7 +361,7 @@ class SyncClient:
 
 
 class RawFile(io.RawIOBase):
-    """What Python's buffered files stand on."""
+    """The unbuffered layer under `SyncFile`."""
 
     def __init__(self, file: File, thread: LoopThread) -> None:
         self.file, self._thread = file, thread
@@ -274,7 +394,7 @@ class RawFile(io.RawIOBase):
 
 
 class SyncFile(io.BufferedReader):
-    """An open file; `size` in bytes, `content` its own ContentID."""
+    """What `SyncClient.open` returns. `size` is in bytes; `content` is the file's own ContentID."""
 
     def __init__(self, raw: RawFile) -> None:
         super().__init__(raw, BUFFER_BYTES)
@@ -298,4 +418,4 @@ def _close_all() -> None:
             client.close()
 
 
-at_end(_close_all)
+at_end(_close_all, _open)

@@ -1,1 +1,1 @@
-"""What people start: the command line, the demo."""
+"""Programs that users start: the command line."""

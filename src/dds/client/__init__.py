@@ -1,1 +1,1 @@
-"""What programs and the command line use: `client.py` and its results. Below it, a room for each thing it does."""
+"""The client behind the Python API and the command line: `client.py`, its results, and one subpackage per task."""

@@ -1,7 +1,8 @@
-"""Which class a put gets, before anything else of it is done: the contract, the nodes and what is resumed depend on it.
+"""Chooses a put's storage class. This comes first, because the contract, the nodes and resumption depend on it.
 
-The one place where "auto" becomes a class, and the explanation of it (`dds put --explain`), which stores nothing. Does not
-decide by which rules (placement/policy.py, storage/policy_file.py). Source: docs/spec/policy.md.
+This is the only place where "auto" becomes a class. It also explains the choice without storing anything (`dds put --explain`).
+The rules are in placement/policy.py and storage/homes/policy_file.py.
+Source: docs/spec/policy.md.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
 from dds.placement.sizing import NODES_MIN, default_geometry
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
-from dds.storage.policy_file import is_built_in
-from dds.storage.source import SourceOptions, measure_dag
-from dds.storage.source_facts import STREAM, look_at
+from dds.storage.homes.policy_file import is_built_in
+from dds.storage.trees.source import SourceOptions, measure_dag
+from dds.storage.trees.source_facts import STREAM, look_at
 
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # for which an explanation says how likely a loss of data is
-ASSUMPTION: Final = "each node is lost with this chance independently of the others, and nothing is repaired"
+ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,10 +141,10 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
         what, needed = (
             ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
         )
-        advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "name no class to get the best that fits"
+        advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "omit the class to use the best one that fits"
         raise LedgerRefused(
             NO_NODES,
-            f"{what} needs {needed} {role} nodes, and the network has {nodes}",
+            f"{what} needs {needed} {role} nodes, but the network has {nodes}",
             hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
             needed=needed,
             known=nodes,
@@ -171,7 +172,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
         InputError, SourceChangedError: about the source.
     """
     if not isinstance(source, Path):
-        raise InputError("standard input cannot be explained: its size is not known", hint="write it to a file first")
+        raise InputError("cannot explain a put from standard input: its size is unknown", hint="write it to a file first")
     options = choice.options
     tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
     geometry = class_geometry(options.class_name, options.k, options.m)
@@ -190,7 +191,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
         rules=choice.where,
         rule=decision.rule if decision is not None else 0,
         label=decision.label if decision is not None else "",
-        why=decision.why if decision is not None else "you named it",
+        why=decision.why if decision is not None else "you specified it",
         passed_over=decision.passed_over if decision is not None else (),
         term=options.term,
         archive_after_days=decision.archive_after_days if decision is not None else None,

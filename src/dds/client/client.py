@@ -4,6 +4,7 @@ async with open_client(Home.open()) as client:
     result = await client.put(Path("site"), PutOptions())
     await client.get(result.content, Path("copy"))
 
+Reading is in reader.py; here is what stores content, and what manages the contents of the home.
 An operation imports what it alone needs: loading all of them takes longer than reading a post.
 """
 
@@ -11,83 +12,176 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
+from dds.client.catalog.schedule import Batching
 from dds.client.find.network import Network
+from dds.client.find.upkeep import upkeep
 from dds.client.links import link_text
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
-from dds.client.read.content_stat import Payers
-from dds.client.read.get import Reading
-from dds.client.read.held import HeldContent, HeldContents
-from dds.client.read.opened import OpenedContent, open_content
-from dds.client.read.paths import check_kept
-from dds.client.read.private import Key, PlainContents, find_envelope
-from dds.client.read.single_blocks import SingleBlocks
-from dds.client.results import ContentStat, Entry, GetResult, HomeStat, Progress, PutOptions, PutResult, on_network
+from dds.client.read.private import find_envelope
+from dds.client.reader import Reader, silent
+from dds.client.results import ContentStat as ContentStat
+from dds.client.results import Entry as Entry
+from dds.client.results import GetResult as GetResult
+from dds.client.results import HomeStat, Progress, PutOptions, PutResult, on_network
 from dds.client.session import open_purse as open_purse
 from dds.client.session import open_session
-from dds.content.block import Ref
 from dds.content.private import Envelope, Keys
 from dds.erasure.geometry import class_geometry
-from dds.ledger.records import SEGMENTS
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, PrivateError
-from dds.primitives.foreign_cid import inline_block, kept_cid
+from dds.primitives.errors import DDSError, InputError, PrivateError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
-from dds.storage.care_notes import Private
-from dds.storage.catalog import Catalog
-from dds.storage.home import Home
-from dds.storage.named_path import readable
-from dds.storage.standing_terms import StandingTerms
+from dds.primitives.text import counted
+from dds.storage.client_state.care_notes import Private
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+from dds.storage.homes.home import Home
+from dds.storage.trees.named_path import readable
 
 if TYPE_CHECKING:
+    from dds.client.catalog.sync import CatalogSync
+    from dds.client.check.content import AuditResult
     from dds.client.class_choice import Explanation
+    from dds.client.heads.heads import Heads
+    from dds.client.log.logs import Logs
+    from dds.client.log.posts import Posts
+    from dds.client.log.routing import PostRouting
     from dds.client.move.tier_status import TierStatus
     from dds.client.move.tiering import MovePlan, MoveResult
-    from dds.client.own_terms import OwnTerms
+    from dds.client.pay.adopting import Adopted
+    from dds.client.pay.auto_renewal import Funded
     from dds.client.pay.care import Seen
     from dds.client.pay.content_removal import RemovalPlan
     from dds.client.pay.home_list import HomeList
     from dds.client.pay.recovering import RecoveryResult
     from dds.client.pay.renewal import RenewalOffer, RenewalResult
-    from dds.client.read.exporting import ExportResult
     from dds.client.repair.results import ExplainedSegment, RepairResult
     from dds.client.storing import Storing
-    from dds.client.write.importing import ImportedRoot
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.client.write.importing import CarSources, ImportedRoot
+    from dds.protocol.compaction import CompactionResult
+
+T = TypeVar("T")
 
 
-def _silent(progress: Progress) -> None:
-    """Nobody is watching."""
-
-
-class Client:
+class Client(Reader):
     """One session: connections, known nodes and the home's catalog are shared by all operations."""
 
     def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
-        self.network = network
-        self._catalog, self._home = catalog, home
+        super().__init__(network, catalog, home)
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
-        self._plain = PlainContents()
-        self._contents = HeldContents(network, self._holders, catalog)
-        self._blocks = SingleBlocks(self._contents)
+        self.batching = Batching(lambda: self.catalog_sync.sync_unattended())
 
     @cached_property
-    def _storing(self) -> Storing:
+    def _log(self) -> PostRouting:
+        from dds.client.log.routing import PostRouting
+
+        return PostRouting(self.network, self._catalog, self._home, lambda: self.posts)
+
+    @cached_property
+    def storing(self) -> Storing:
         from dds.client.storing import Storing
 
         return Storing(self.network, self._catalog, self._home, self._claims, self._standing)
+
+    @property
+    def catalog(self) -> Catalog:
+        return self._catalog
+
+    @property
+    def home(self) -> Home:
+        return self._home
+
+    @cached_property
+    def logs(self) -> Logs:
+        """The append logs of this identity."""
+        from dds.client.log.logs import Logs
+
+        return Logs(self.network, self.heads.anchors, self.storing)
+
+    @cached_property
+    def posts(self) -> Posts:
+        """The small objects that are still in the log."""
+        from dds.client.log.posts import Posts
+
+        return Posts(self.network, self._catalog, self.logs, self.catalog_sync, self.storing, lambda: self._changed(None))
+
+    async def pack(self, contents: Sequence[CID] | None = None) -> None:
+        """Move the objects that are in the log into a segment; with `contents`, only if one of these is among them.
+
+        Raises:
+            NotFoundError: the log has expired. As `put`.
+        """
+        await self._log.pack(contents)
+
+    async def parts_of(self, content: CID) -> Adopted:
+        """Where anybody's object lies, to sponsor or endow it. One of this home's that is in the log gets a segment first.
+
+        Raises:
+            InputError: it has too many segments. DDSError: nobody has it.
+        """
+        from dds.client.pay.patronage import locate
+
+        await self.pack([content])
+        return await locate(self.network, self._catalog, content)
+
+    @cached_property
+    def heads(self) -> Heads:
+        """Signed mutable heads: resolving anybody's, and updating those of this identity."""
+        from dds.client.heads.heads import Heads
+
+        return Heads(self.network, self._catalog, self._home, self)
+
+    @cached_property
+    def catalog_sync(self) -> CatalogSync:
+        """The catalog on the network."""
+        from dds.client.catalog.sync import CatalogSync
+
+        return CatalogSync(self.network, self._catalog, self._home, self.heads, self.storing)
+
+    def _changed(self, result: T) -> T:
+        if catalog_mode(self._home).is_on:
+            self.batching.changed()
+        return result
+
+    async def refresh_catalog(self, *, to_list: bool = False) -> list[str]:
+        """Merge other homes' changes, if the catalog is on the network. Returns notes for the user if that fails.
+
+        Raises:
+            DDSError: with `to_list`, it fails in a restored home that has never read it: an empty list would be a lie.
+        """
+        notes = await self._log.refresh() if to_list else []  # first: what has left the log is in the catalog by then
+        try:
+            if catalog_mode(self._home).is_on and not self._catalog.refusal:
+                await self.catalog_sync.pull()
+                if to_list:
+                    notes += await self._log.forget_abandoned()
+        except DDSError as error:
+            is_unread = to_list and catalog_mode(self._home) == CatalogMode.RESTORING
+            if is_unread and not await asyncio.to_thread(self._catalog.contents, limit=1):
+                raise
+            return [f"changes from other homes may be missing: {error.message}"]
+        return notes
+
+    async def close(self) -> None:
+        await self.batching.cancel()
+        if "logs" in vars(self):
+            await self.logs.close()
+        if "heads" in vars(self):
+            await self.heads.close()
+        await super().close()
 
     async def put(
         self,
         source: Path | BinaryIO,
         options: PutOptions | None = None,
-        progress: Callable[[Progress], None] = _silent,
+        progress: Callable[[Progress], None] = silent,
         *,
         total_bytes: int | None = None,
         confirm: Confirm = accept,
@@ -105,10 +199,14 @@ class Client:
             ConfigError: the home's rule file of class policy does not hold.
             NotEnoughNodes: too few nodes took their fragments; running it again resumes where it stopped.
         """
+        from dds.wire.log import LOGGED_CLASS
+
         options = options or PutOptions()
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
+        post = await self._log.putting(options)
         with readable(source) as opened:
-            return await self._storing.put(opened, options, progress, total_bytes, confirm, salt)
+            result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt, post)
+        return self._changed(result) if result.on_network and result.class_name != LOGGED_CLASS else result
 
     @property
     def keys(self) -> Keys:
@@ -127,11 +225,6 @@ class Client:
         """Whether this home has put something of this name privately."""
         return await asyncio.to_thread(self._catalog.care.is_guarded, name)
 
-    async def name_inside(self, content: CID, key: bytes) -> str:
-        """What its author called a private content, where a file here may be called so; else nothing. Raises as `open`."""
-        async with self.telling_its_end(content):
-            return await self._plain.name_of(self._contents.of(content), key)
-
     async def _own_salt(self, content: CID) -> bytes:
         found: Private | Envelope | None = (await asyncio.to_thread(self._catalog.care.privates)).get(content)
         if found is None:
@@ -141,12 +234,12 @@ class Client:
             raise InputError(f"{cid_text(content)} is public: it has no key")
         if not self.keys.key_of(found.salt):
             raise PrivateError(
-                f"{cid_text(content)} was encrypted with another identity than this home's",
-                hint="ask its owner for the link; if it is yours, bring your identity back: dds key restore FILE",
+                f"{cid_text(content)} was encrypted with a different identity than this home's",
+                hint="ask its owner for the link; if it is yours, restore your identity: dds key restore FILE",
             )
         return found.salt
 
-    async def send_held(self, progress: Callable[[Progress], None] = _silent) -> list[CID]:
+    async def send_held(self, progress: Callable[[Progress], None] = silent) -> list[CID]:
         """Have this home's daemon send now what was put with ack "local", and wait until it is on the network.
 
         Raises:
@@ -154,7 +247,7 @@ class Client:
         """
         from dds.client.write.held import send_held
 
-        return await send_held(self._home, self.network, progress)
+        return self._changed(await send_held(self._home, self.network, progress))
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions | None = None) -> Explanation:
         """What a put of `source` would be: its class and why, how safe, how large, what it costs. Stores nothing.
@@ -163,168 +256,56 @@ class Client:
             InputError, SourceChangedError: about the source or the options.
             ConfigError: the home's rule file does not hold.
         """
-        return await self._storing.explain(source, options or PutOptions())
+        options = options or PutOptions()
+        return await self.storing.explain(source, options, await self._log.explaining(options))
 
-    def import_car(
+    async def import_car(
         self,
-        source: Path | BinaryIO,
+        source: CarSources,
         options: PutOptions | None = None,
-        progress: Callable[[Progress], None] = _silent,
+        progress: Callable[[Progress], None] = silent,
         *,
         confirm: Confirm = accept,
         partial: bool = False,
     ) -> AsyncGenerator[ImportedRoot, None]:
-        """Store the DAG of each root that a CAR file names, under that root: one content after the other. Nothing is stored
-        before all of them are known to be whole, unless `partial` says to store what is there.
+        """Store the DAG of each root that one or more CAR files name; a DAG may be split across the files. Nothing is stored
+        before every DAG is known to be complete, unless `partial` is set.
 
         Raises:
             InputError: blocks are missing, or nothing in it says where a DAG begins. FormatError: it is no CAR, or damaged.
             As `put` does.
         """
-        return self._storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
+        roots = self.storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
+        async with aclosing(roots):
+            async for root in roots:
+                yield self._changed(root)
 
-    async def get(
-        self,
-        content: CID,
-        out: Path | BinaryIO,
-        *,
-        path: str = "",
-        name: str = "",
-        byte_range: tuple[int, int | None] | None = None,
-        overwrite: bool = False,
-        into: bool = False,
-        size_max: int | None = None,
-        progress: Callable[[Progress], None] = _silent,
-        key: Key = b"",
-    ) -> GetResult:
-        """Fetch content, or what lies at `path` in it, or bytes [a, b) of one file; (-n, None) are its last n bytes.
-
-        Where `out` is a directory, a directory is laid into it, and a file goes there by `name`, or its own; with `into` it has
-        to be one, and is made if nothing is there. Nothing that is there is replaced, but with `overwrite` files of the same
-        names. More than `size_max` bytes are refused before any is written. `key`: of a private content.
+    @upkeep
+    async def index(self, content: CID, *, again: bool = False) -> int:
+        """Let any home read each file, directory and chunk of this home's content by its own CID. Returns how many blocks it
+        has. `again`: also send what this home has sent before.
 
         Raises:
-            InputError: no such path, something is in the way, a range of a directory or behind a file's end.
-            DiskFullError, LimitError: there is no room for it, or it has more than `size_max`.
-            NotFoundError: nobody has it. NotEnoughFragments: too many holders are gone.
-            FormatError, IntegrityError: no manifest gives what the ContentID says.
+            InputError: it is not this home's, or is private.
+            UnavailableError: too many holders are unreachable; running it again is safe.
         """
-        if byte_range is not None and byte_range[1] is not None and byte_range[1] <= byte_range[0]:
-            raise InputError(f"not a range: {byte_range[0]}-{byte_range[1] - 1}")
-        reading = self._reading(content, progress, size_max, key)
-        async with self.telling_its_end(content):
-            if isinstance(out, Path):
-                result = await reading.to_path(out, path, byte_range, overwrite=overwrite, into=into, name=name)
-            else:
-                result = await reading.to_stream(out, path, byte_range)
-        return replace(result, paid=0 if self.network.purse is None else await self.network.purse.settle())
+        from dds.client.write.indexing import index_content
 
-    async def export(
-        self,
-        content: CID,
-        out: Path | BinaryIO,
-        *,
-        path: str = "",
-        spelled: bytes = b"",
-        overwrite: bool = False,
-        progress: Callable[[Progress], None] = _silent,
-    ) -> ExportResult:
-        """Write a content, or what lies at `path` in it, with all its blocks to a CAR file. `spelled`: the ContentID as whoever
-        wants the file writes it. Where `out` is a path, all of the file appears or nothing.
+        self._catalog.check_writable()
+        await self.network.keep_current()
+        await self.pack([content])
+        return await index_content(self.network, self._catalog, content, again=again)
 
-        Raises:
-            InputError: no such path, or something is in the way. DiskFullError: there is no room for it.
-            NotFoundError, NotEnoughFragments: a block is not to be had.
-        """
-        from dds.client.read.exporting import export_car
-
-        async with self.telling_its_end(content):
-            return await export_car(self._contents.of(content), out, path, spelled, progress, overwrite=overwrite)
-
-    async def open(self, content: CID, path: str = "", key: Key = b"") -> OpenedContent:
-        """A file, directory or symbolic link, to be read piece by piece, in any order and as often as wanted. What is found out
-        about the content is kept for the next who opens it.
-
-        Raises:
-            InputError: there is no such path. NotFoundError, UnavailableError: nobody has it. FormatError: as of `get`.
-        """
-        async with self.telling_its_end(content):
-            return await open_content(await self._plain.of(self._contents.of(content), key), path)
-
-    @asynccontextmanager
-    async def reading(self, cid: CID) -> AsyncIterator[tuple[HeldContent, Ref]]:
-        """By what the blocks of a content are fetched, and where they begin. `cid` may be a part of one whose block that links
-        to it was seen (`saw`)."""
-        content, ref = self._blocks.place(cid)
-        async with self.telling_its_end(content):
-            yield self._contents.of(content), ref
-
-    def saw(self, content: CID, ref: Ref, block: bytes) -> None:
-        """Let what this block links to be read by its own CID too."""
-        self._blocks.remember(content, ref, block)
-
-    def has_at_hand(self, cid: CID) -> bool:
-        """Whether a block is in memory: nobody needs to be asked for it."""
-        return inline_block(cid) is not None or self._contents.shelf.has(cid)
-
-    async def block(self, cid: CID, *, within: CID | None = None) -> bytes:
-        """One block of a content, as it is: its bytes match `cid`. `within`: which content; not needed for the root of one, nor
-        for what is linked from a block that was asked for before.
-
-        Raises:
-            NotFoundError: the content has no such block, or nobody has it. UnavailableError: nobody gives it now.
-        """
-        cid = kept_cid(cid) or cid
-        check_kept(cid)
-        async with self.telling_its_end(within or cid):
-            return await self._blocks.block(cid, within)
-
-    async def ls(self, content: CID, path: str = "", key: Key = b"") -> list[Entry]:
-        """A directory's entries."""
-        async with self.telling_its_end(content):
-            return await self._reading(content, _silent, key=key).entries(path)
-
-    async def first_path(self, content: CID, paths: Sequence[str], key: Key = b"") -> str:
-        """The first of the paths at which there is something in a content.
-
-        Raises:
-            InputError: there is nothing at any; about the first.
-        """
-        refused: InputError | None = None
-        for path in paths:
-            try:
-                await self._reading(content, _silent, key=key).find(path)
-            except InputError as error:
-                refused = refused or error
-            else:
-                return path
-        assert refused is not None
-        raise refused
-
-    async def stat(self, content: CID) -> ContentStat:
-        """Sizes, savings, segments and how many of their fragments are live; on a paid network, what others pay for too."""
-        from dds.client.read.home_stat import index_from
-
-        async with self.telling_its_end(content):
-            found = await self._reading(content, _silent).stat(index_from(self._catalog), self._payers())
-        if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
-            note = await asyncio.to_thread(self._catalog.content, content)  # an older release imported it without noting that
-            await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
-        return await self.with_term(found)
-
-    async def home_stat(self, progress: Callable[[Progress], None] = _silent) -> HomeStat:
+    @upkeep
+    async def home_stat(self, progress: Callable[[Progress], None] = silent) -> HomeStat:
         """Totals over everything that was put from this home; a block of several contents counts once."""
         from dds.client.read.home_stat import measure_home
 
-        return await measure_home(self.network, self._catalog, progress)
+        found, logged = await measure_home(self.network, self._catalog, progress), len(await self._log.logged())
+        left_out = [f"not counted: {counted(logged, 'small object')} in the log; 'dds compact' packs them"] if logged else []
+        return replace(found, contents=found.contents + logged, findings=[*found.findings, *left_out])
 
-    def _payers(self) -> Payers | None:
-        address = self._home.client_config().ledger
-        if not address:
-            return None
-        ledger = self.network.ledger(address)
-        return lambda segments: ledger.find_many([(SEGMENTS, segment) for segment in segments])
-
+    @upkeep
     async def tier_status(self) -> list[TierStatus]:
         """Every content of this home: its class, how often it is read, and which class it should be in."""
         from dds.client.move.tier_status import TierDesk
@@ -332,6 +313,7 @@ class Client:
         desk = TierDesk(self.network, self._catalog, self._home.client_config().archive_after_days)
         return [row async for row in desk.all()]
 
+    @upkeep
     async def move(
         self,
         content: CID,
@@ -343,7 +325,7 @@ class Client:
         price_max: int | None = None,
         confirm: Confirm = accept,
         on_plan: Callable[[MovePlan], None] = lambda plan: None,
-        progress: Callable[[Progress], None] = _silent,
+        progress: Callable[[Progress], None] = silent,
     ) -> MoveResult:
         """Move a content of this home to another class; its ContentID stays, and readers notice nothing.
 
@@ -356,10 +338,12 @@ class Client:
 
         self._catalog.check_writable()
         await self.network.keep_current()
+        await self.pack([content])
         note = self._catalog.content(content)
         if note is None:
             raise InputError(
-                f"{cid_text(content)} was not put from this home", hint="only who put it moves it: dds tier status"
+                f"{cid_text(content)} was not put from this home",
+                hint="only its publisher can move it; list this home's content with: dds tier status",
             )
         config, key = self._home.client_config(), self.network.key
         options = on_network(PutOptions(class_name=class_name, k=k, m=m), config)
@@ -368,9 +352,17 @@ class Client:
         if address:
             name, ledger = target.contract_name, self.network.ledger(address)
             desk = ContractDesk(ledger, key, name, target.geometry, term, price_max, confirm, self._claims, self._standing)
-        return await Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress).run()
+        move = Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress)
+        return self._changed(await move.run())
 
-    async def repair(self, contents: Sequence[CID], progress: Callable[[Progress], None] = _silent) -> RepairResult:
+    async def stat(self, content: CID) -> ContentStat:
+        return await self._log.with_term(await super().stat(content))
+
+    async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
+        await self.pack([content])
+        return await super().audit(content, read=read, progress=progress)
+
+    async def repair(self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent) -> RepairResult:
         """Rebuild what contents have lost on other nodes: only what is missing moves. Any content may be repaired by anybody.
 
         Raises:
@@ -378,8 +370,10 @@ class Client:
         """
         from dds.client.repair.contents import Repair
 
+        contents = await self._log.with_anchor(contents)
         return await Repair(self.network, self._catalog, self._paying_ledger(), progress).run(contents)
 
+    @upkeep
     async def explain_repair(self, contents: Sequence[CID], segments: Sequence[SegmentID] = ()) -> list[ExplainedSegment]:
         """How the segments of contents are, and these `segments`: what is left, why the rest waits, whose turn it is.
 
@@ -388,14 +382,29 @@ class Client:
         """
         from dds.client.repair.contents import Repair
 
+        contents = await self._log.with_anchor(contents)
         return await Repair(self.network, self._catalog, self._paying_ledger()).explain(contents, segments)
 
     # -- terms ------------------------------------------------------------------------------------------------------------
 
+    @upkeep
     async def contents(self, *, health: bool = True) -> HomeList:
         """Everything that was put from this home: until when it is paid for, what it costs and, with `health`, how many
         fragments are there now. Where the ledger does not answer, terms are as they were noted last."""
-        return await self.rows_of(await self.look(health=health))
+        from dds.client.log.listing import with_posts
+        from dds.client.move.usage import with_sizes
+
+        notes = await self.refresh_catalog(to_list=True)
+        seen = await self.look(health=health)
+        is_new = not (seen.terms.notes or self._catalog.refusal) and catalog_mode(self._home) == CatalogMode.UNSET
+        if is_new and seen.terms.books is not None and await self.catalog_sync.is_on():  # its key was copied by hand
+            return await self.contents(health=health)
+        seen.terms.notes = [note for note in seen.terms.notes if not note.holds_catalog]
+        found = await with_sizes(self.network, self._catalog, seen.terms, await self.rows_of(seen))
+        found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
+        if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
+            notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
+        return replace(found, notes=[*notes, *found.notes])
 
     async def look(self, *, health: bool = True) -> Seen:
         """How everything that was put from this home is, by segment too: what `contents` tells in rows."""
@@ -416,6 +425,7 @@ class Client:
         rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid)
         return replace(rows, notes=[*seen.notes, *rows.notes, *await upgrade_notes(self._paying_ledger(), seen.terms)])
 
+    @upkeep
     async def renew(
         self,
         contents: Sequence[CID],
@@ -432,8 +442,12 @@ class Client:
             RemoteError: the ledger does not answer; running it again goes on where it stopped.
         """
         self._catalog.check_writable()
-        return await self._own_terms().renew(contents, term, confirm, adopt=adopt)
+        failed = await self._log.pack_to_renew(contents, self.refresh_catalog)
+        unpacked = {row.content for row in failed}
+        result = await self._own_terms().renew([cid for cid in contents if cid not in unpacked], term, confirm, adopt=adopt)
+        return self._changed(replace(result, contents=[*result.contents, *failed]))
 
+    @upkeep
     async def recover(
         self, contents: Sequence[CID] = (), term: str = "", *, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
     ) -> RecoveryResult:
@@ -443,58 +457,69 @@ class Client:
             InputError, RemoteError: as `renew`. UnavailableError: the ledger's nodes have reported no rollback.
         """
         self._catalog.check_writable()
-        return await self._own_terms().recover(contents, term, confirm)
+        return self._changed(await self._own_terms().recover(await self._log.with_anchor(contents), term, confirm))
 
+    @upkeep
     async def remove(
-        self, contents: Sequence[CID], *, confirm: Callable[[RemovalPlan], bool] = lambda plan: True
+        self,
+        contents: Sequence[CID],
+        *,
+        confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
+        progress: Callable[[Progress], None] = silent,
     ) -> RemovalPlan:
-        """Stop paying for contents and forget them in this home. What others of its contents need stays paid.
+        """Stop paying for contents and forget them in this home. What others of its contents need stays paid, and is
+        compacted where that pays; a failure of that is only reported in the result.
 
         Raises:
             InputError: not this home's, or declined.
             UnavailableError: what they share with others cannot be told now. RemoteError: the ledger does not answer.
         """
         self._catalog.check_writable()
-        return await self._own_terms().remove(contents, confirm)
 
-    async def with_term(self, stat: ContentStat) -> ContentStat:
-        """The same with until when it is paid for, by the ledger; where that cannot be asked, as this home noted it."""
-        from dds.client.pay.content_term import add_term
+        async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
+            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing)
 
-        return await add_term(stat, self._paying_ledger(), self._catalog, self.network.now_ms())
+        if await self._log.involves(contents):
+            return await self.posts.remove(contents, confirm, remove_stored)
+        return await remove_stored(contents, confirm)
 
-    @asynccontextmanager
-    async def telling_its_end(self, content: CID) -> AsyncIterator[None]:
-        """What fails inside because nobody has the content any more says so, where its term is over."""
+    @upkeep
+    async def compact(
+        self,
+        *,
+        dry_run: bool = False,
+        only_home: bool = False,
+        confirm: Callable[[CompactionResult], bool] = lambda plan: True,
+        progress: Callable[[Progress], None] = silent,
+    ) -> CompactionResult:
+        """Repack small and partly dead segments where that saves more than it costs. ContentIDs stay. `only_home`: the caller
+        knows that no other home stores with this key.
+
+        Raises:
+            InputError: declined, or the network has no ledger. RemoteError: the ledger does not answer.
+            UnavailableError: the home is busy, or another home may rely on its segments.
+        """
+        self._catalog.check_writable()
         await self.network.keep_current()
-        try:
-            yield
-        except (NotFoundError, NotEnoughFragments) as error:
-            await self._own_terms().explain_absence(content, error)
-            raise
+        if dry_run:
+            await self.refresh_catalog()
+        packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact()
+        async with nullcontext() if dry_run else self.catalog_sync.releasing():
+            result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home)
+        return replace(result, packed=packed)
 
-    def _own_terms(self) -> OwnTerms:
-        from dds.client.own_terms import OwnTerms
+    async def fund_renewals(self, limit: int) -> Funded:
+        """Fill the escrow for automatic renewal, with at most `limit` base units from the account in any 30 days.
 
-        return OwnTerms(self.network, self._catalog, self._home, self._paying_ledger())
+        Raises:
+            InputError: the network has no ledger. RemoteError: the ledger does not answer.
+        """
+        from dds.client.pay.auto_renewal import fund_renewals
 
-    def _paying_ledger(self) -> LedgerClient | None:
-        address = self._home.client_config().ledger
-        return self.network.ledger(address) if address else None
-
-    def _reading(
-        self, content: CID, progress: Callable[[Progress], None], size_max: int | None = None, key: Key = b""
-    ) -> Reading:
-        return Reading(self.network, content, self._holders(content), progress, size_max, key, self._home.downloads_dir)
-
-    def _holders(self, content: CID) -> Sequence[NodeID]:
-        """Of its manifest, as this home remembers them."""
-        note = self._catalog.content(content)
-        return note.holders if note else ()
-
-    async def close(self) -> None:
-        """End what is still being asked for contents that were opened. `open_client` does it."""
-        await self._contents.close()
+        self._catalog.check_writable()
+        if (ledger := self._paying_ledger()) is None:
+            raise InputError("this network has no ledger: content has no term to renew")
+        return await fund_renewals(ledger, self.network.key, self._catalog, limit, self.network.now_ms())
 
 
 @asynccontextmanager
@@ -512,6 +537,9 @@ async def open_client(
     async with open_session(home, region, grant, via_daemon=via_daemon) as (network, catalog):
         client = Client(network, catalog, home)
         try:
+            if home.client_config().cache == "all":
+                client.use_disk_cache()
             yield client
+            await client.batching.finish()
         finally:
             await client.close()

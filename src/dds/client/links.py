@@ -1,14 +1,14 @@
-"""Links to content, as people copy and paste them: one reading for every place where a ContentID is asked for.
+"""Parses references to content: links as people paste them (`parse_link`), and exact paths from programs (`parse_path`).
 
-    CID  CID/path  /ipfs/CID/path                      a path, taken letter by letter
-    dds://CID/path  ipfs://CID/path?filename=x#part    an address: %20 is a space, ? and # end the path
-    https://gateway/ipfs/CID/path                      the same; the gateway is never asked
+    CID  CID/path  /ipfs/CID/path                      a path, taken literally
+    dds://CID/path  ipfs://CID/path?filename=x#part    a URL: %20 is a space, ? and # end the path
+    https://gateway/ipfs/CID/path                      the same; the gateway is never contacted
     https://CID.ipfs.gateway/path
     CID#KEY  CID#KEY/path  CID/path#KEY                private content, in each of these forms
 
-A name in a directory may hold a percent sign, a question mark or a hash, and people copy paths out of addresses without what
-stood before them. So where a path can be read in two ways, `Link` has both; the first one that leads somewhere is meant.
-Decides nothing about what lies behind a ContentID. Source: RFC 3986; the IPFS specifications of gateways and of `ipfs://`.
+Chat and mail programs add quotes, markup, line breaks, punctuation, tracking parameters and redirectors, and a file name may
+contain the same characters. So a pasted link can have several readings, the most literal first; the first that exists is meant.
+Source: RFC 3986 (appendix C for links in text); the IPFS specifications of gateways and of `ipfs://`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import base64
 import re
 from dataclasses import dataclass, field, replace
 from typing import Final
-from urllib.parse import parse_qs, unquote_to_bytes
+from urllib.parse import parse_qs, unquote, unquote_to_bytes
 
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
@@ -25,23 +25,36 @@ from dds.primitives.foreign_cid import IPNS_HINT, LOOKS_HINT, read_spelled_cid
 from dds.primitives.ids import id_text
 
 FILENAME_BYTES_MAX: Final = 255  # of a name on a disk
+WRAPPERS_MAX: Final = 8  # layers of quotes, markup and redirectors around one link
+PUNCTUATION_CHARS_MAX: Final = 3  # tried as part of a path's last name, one by one
 
-# A ContentID alone, with what ended the sentence that it stood in.
-_IN_A_SENTENCE: Final = re.compile(r"^((?:dds://|ipfs://|/ipfs/)?[A-Za-z0-9]{46,})[.,;:!?)]+$")
-_KEY: Final = re.compile(r"(?:#|%23)([A-Za-z2-7]{52})(?:(?=/)|[.,;:!?)]*$)")
+PUNCTUATION: Final = ".,;:!?)]>\"'*…”’»。，、；：！？）」"  # may follow a link in a sentence
+_ENDING: Final = f"[{re.escape(PUNCTUATION)}]"
+_IN_A_SENTENCE: Final = re.compile(rf"^((?:dds://|ipfs://|(?:\S*/)?ipfs/|\S*/open/)?[A-Za-z0-9]{{46,}}){_ENDING}+$")
+_KEY_TEXT: Final = r"(?:#|%23)([A-Za-z2-7]{52})"
+_KEY: Final = re.compile(rf"{_KEY_TEXT}(?:(?=/)|[?&][\w-]+=\S*$|{_ENDING}*$)")
+_KEY_IN_PATH: Final = re.compile(rf"{_KEY_TEXT}(?=/|\Z)")
+_PATH: Final = re.compile(rf"/*(?:ipfs/+)?(?!ip[fn]s/)([\w-]+)(?:{_KEY_TEXT})?(/.*)", re.DOTALL)
+_MARKUP: Final = (
+    re.compile(rf"!?\[[^\]]*\]\((\S+)\){_ENDING}*"),  # Markdown
+    re.compile(r"<(?:URL:)?([a-z]+://[^\s<>|]+)(?:\|[^<>]*)?>\W*"),  # Slack; RFC 1738
+    re.compile(r"[^<>]+<([a-z]+://[^\s<>]+)>\W*"),  # the plain-text part of an HTML mail
+)
+_LINE_BREAK: Final = re.compile(r"=?\r?\n[> \t]*")  # also quoted-printable, and in a quoted reply
+_REDIRECTED: Final = re.compile(r"[?&]\w+=((?:https?|dds|ipfs)(?::|%3A)[^&]+)", re.IGNORECASE)
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(?=/)")
 _BARE_SCHEME: Final = re.compile(r"(dds|ipfs|ipns):(?!/)", re.IGNORECASE)
-_QUOTES: Final = {'"': '"', "'": "'", "<": ">", "`": "`", "“": "”", "‘": "’", "«": "»", "(": ")", "[": "]"}
+_QUOTES: Final = dict(zip("\"'<>`“„‘«»([*_「（", "\"'>>`”“’»«)]*_」）", strict=True))  # opening to closing
 _END: Final = re.compile("[/?#]")  # of a ContentID or a host
-_UNSEEN: Final = "\ufeff\u200b\u200e\u200f\u2060"  # what comes along when text is copied from a page
+_INVISIBLE: Final = re.compile("[\u00ad\ufeff\u200b\u200e\u200f\u202a-\u202e\u2060\u2066-\u2069]")
 _FORM_HINT: Final = "links look like dds://CONTENTID, ipfs://CONTENTID or https://gateway/ipfs/CONTENTID"
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
     """`path`: inside the content, without empty parts; bytes that are not UTF-8 are surrogates, as in Python's own paths.
-    `other_path`: the same read in the other way, where that makes a difference. `filename`: what the link would have the
-    content called; empty: it doesn't say. `spelled`: the ContentID's bytes as given, perhaps of version 0."""
+    `other_path`: the path with the opposite choice about URL decoding, where that differs. `filename`: the name that the link
+    suggests, if any. `spelled`: the ContentID's bytes as given, perhaps of version 0."""
 
     cid: CID
     path: str = ""
@@ -49,6 +62,14 @@ class Link:
     filename: str = ""
     spelled: bytes = field(default=b"", compare=False, repr=False)
     key: bytes = field(default=b"", repr=False)  # of a private content
+    uncleaned: tuple[str, ...] = field(default=(), compare=False, repr=False)  # readings of the text exactly as given
+    trimmed: tuple[str, ...] = field(default=(), compare=False, repr=False)  # readings without trailing punctuation
+
+    @property
+    def paths(self) -> list[str]:
+        """Every reading of the path, in the order in which to try them."""
+        readings = (*self.uncleaned, self.path, self.other_path, *self.trimmed)
+        return list(dict.fromkeys(path for path in readings if path is not None))
 
 
 def link_text(content: CID, key: bytes = b"") -> str:
@@ -57,15 +78,72 @@ def link_text(content: CID, key: bytes = b"") -> str:
 
 
 def parse_link(text: str) -> Link:
-    """
+    """A link that a person pasted.
+
     Raises:
         InputError: it names no content; the message says why not.
     """
     bare = _unwrapped(text)
-    key = _KEY.search(bare)
+    link = _parse(bare)
+    trimmed: list[str] = []
+    if link.key or _SCHEME.match(bare):  # a plain CID/path comes from a shell, not from a sentence
+        for count in range(1, min(len(bare) - len(bare.rstrip(PUNCTUATION)), PUNCTUATION_CHARS_MAX) + 1):
+            trimmed += _readings(bare[:-count], link)
+    return replace(link, uncleaned=() if bare == text else _readings(text, link), trimmed=tuple(trimmed))
+
+
+def parse_path(text: str, *, is_public: bool = False) -> Link:
+    """A reference from a program. In CID/path every character of the path counts; a URL is decoded, but its path is not
+    trimmed. With `is_public`, what looks like a key inside the path is part of a name.
+
+    Raises:
+        InputError: it names no content, or the path contains "..".
+    """
+    found = _PATH.fullmatch(text)
+    if found is None:
+        link = parse_link(text)
+        first, *others = link.uncleaned or (link.path, link.other_path)
+        return Link(link.cid, first or "", next(iter(others), None), link.filename, link.spelled, link.key)
+    name, key, rest = found.groups("")
+    if not (key or is_public) and (inside := _KEY_IN_PATH.search(rest)):
+        key, rest = inside[1], rest[: inside.start()] + rest[inside.end() :]
+    (cid, spelled), path = read_spelled_cid(name), _joined(rest.split("/"))
+    if path is None:
+        raise InputError("a path inside content cannot contain '..'")
+    return Link(cid, path, spelled=spelled, key=_key_of(key))
+
+
+def _readings(text: str, link: Link) -> tuple[str, ...]:
+    """The paths in a variant of a link's text; none unless it names the same content and key."""
+    try:
+        other = _parse(text)
+    except InputError:
+        return ()
+    return tuple(other.paths) if (other.cid, other.key) == (link.cid, link.key) else ()
+
+
+def _parse(text: str, redirects: int = WRAPPERS_MAX) -> Link:
+    """A link, or the URL of a redirector that has one in its query."""
+    try:
+        return _with_key(text)
+    except InputError:
+        inner = _REDIRECTED.search(text) if redirects and text.lower().startswith(("http://", "https://")) else None
+        if inner is None:
+            raise
+    return _parse(unquote(inner[1]), redirects - 1)
+
+
+def _with_key(text: str) -> Link:
+    key = _KEY.search(text)
     if key is None:
-        return _of_bare(bare)
-    return replace(_of_bare(bare[: key.start()] + bare[key.end() :]), key=base64.b32decode(key[1].upper() + "===="))
+        return _of_bare(text)
+    before, path = text[: key.start()], text[key.end() :]
+    address, mark, query = before.partition("?")  # trackers put their query before the "#"
+    return replace(_of_bare(address + path + mark + query if "=" in query else before + path), key=_key_of(key[1]))
+
+
+def _key_of(text: str) -> bytes:
+    return base64.b32decode(text.upper() + "====") if text else b""
 
 
 def _of_bare(bare: str) -> Link:
@@ -81,19 +159,21 @@ def _of_bare(bare: str) -> Link:
         _refuse_ipns(head, rest)
     elif "." in head or ":" in head:  # a gateway's name, copied without https://; no ContentID has either
         return _of_gateway(rest, bare)
+    else:
+        return _of_parts(rest, literal_first=True, has_fragment=False)
     return _of_parts(rest, literal_first=True)
 
 
 def _unwrapped(text: str) -> str:
-    """Without the spaces, quotes and brackets that came along."""
-    while True:
-        bare = text.strip().strip(_UNSEEN)
-        if len(bare) > 1 and _QUOTES.get(bare[0]) == bare[-1]:
-            bare = bare[1:-1]
-        bare = _IN_A_SENTENCE.sub(r"\1", bare)
-        if bare == text:
-            return bare
-        text = bare
+    """Without the spaces, line breaks, quotes and markup that came along."""
+    bare = _LINE_BREAK.sub("", _INVISIBLE.sub("", text)).strip()
+    for _ in range(WRAPPERS_MAX):
+        if marked := next(filter(None, (markup.fullmatch(bare) for markup in _MARKUP)), None):
+            bare = marked[1]
+        elif bare[:1] in _QUOTES:
+            inner, closing, after = bare[1:].rpartition(_QUOTES[bare[0]])
+            bare = (inner if closing and not after.strip(PUNCTUATION) else bare[1:]).strip()
+    return _IN_A_SENTENCE.sub(r"\1", bare)
 
 
 def _of_address(scheme: str, rest: str, shown: str) -> Link:
@@ -125,15 +205,19 @@ def _of_gateway(rest: str, shown: str) -> Link:
     return _of_parts(inner)
 
 
-def _of_parts(text: str, *, literal_first: bool | None = None) -> Link:
-    """`CID/a%20b?filename=x#c`, out of an address; with `literal_first` it may be a path as well.
+def _of_parts(text: str, *, literal_first: bool | None = None, has_fragment: bool = True) -> Link:
+    """`CID/a%20b?filename=x#c`, out of a URL; with `literal_first` it may be a plain path as well. Without `has_fragment`
+    nothing shows that it came from a URL: "#" is then part of a name, and so is "?" unless parameters follow.
 
     Raises:
         InputError: no ContentID, or it can't be read as a path in either way.
     """
     name = _END.split(text, maxsplit=1)[0]
     (cid, spelled), behind = read_spelled_cid(name), text[len(name) :]
-    path, filename = _split_address(behind)
+    encoded = behind
+    if not has_fragment and behind.startswith("/"):
+        encoded = re.sub(r"\?(?![\w-]+=)", "%3F", behind.replace("#", "%23"))
+    path, filename = _split_address(encoded)
     decoded = _decoded(path)
     literal = _joined(behind.split("/")) if behind.startswith("/") and literal_first is not None else decoded
     readings = [each for each in ((literal, decoded) if literal_first else (decoded, literal)) if each is not None]

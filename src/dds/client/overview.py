@@ -1,7 +1,7 @@
-"""What `dds top` and the gateway's page show, gathered from nodes' metrics, the ledger and the home's contents.
+"""Collects the data for `dds top` and the gateway's page from node metrics, the ledger and the home's content.
 
-Decides who is asked and how often: nodes for each picture, the ledger and the holders of this home's contents now and then,
-beside it, so that no picture waits for them. What a node says of itself is shown, not believed.
+Nodes are polled for every refresh. The ledger and the holders of the home's content are polled less often and in the
+background, so they never delay a refresh. A node's own figures are displayed but not trusted.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dds.primitives.units import KIB
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.metrics import read_page
 from dds.runtime.tasks import cancel_all, gather_all
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 
 PAGE_BYTES_MAX: Final = 256 * KIB
 PAGE_TIMEOUT_S: Final = 3.0
@@ -224,7 +224,7 @@ class Observer:
             if address := self._home.client_config().ledger:
                 found.epoch, found.pay = await _pay(client, address, nodes)
         except DDSError as error:
-            found.notes = [f"the ledger cannot be asked: {error.message}"]
+            found.notes = [f"cannot query the ledger: {error.message}"]
         try:
             await client.network.refresh()
             if not self._with_contents:
@@ -232,7 +232,7 @@ class Observer:
             seen = await client.look()
             listed = await client.rows_of(seen)
         except DDSError as error:
-            found.notes = [*found.notes, f"contents cannot be looked at: {error.message}"]
+            found.notes = [*found.notes, f"cannot check the health of the content: {error.message}"]
             return found
         found.contents = Counter(row.health for row in listed.contents)
         found.segments = segments_of(seen)

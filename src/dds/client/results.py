@@ -1,4 +1,4 @@
-"""What the client's operations take and give: plain data that the command line prints and programs read. Sizes in bytes."""
+"""Options and results of the client's operations: plain data for the command line and for programs. Sizes are in bytes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
-from dds.storage.home import ClientConfig
+from dds.storage.homes.home import ClientConfig
 from dds.wire.origin import Payment as Payment
 
 
@@ -24,10 +24,15 @@ class PutOptions:
     term: str = ""  # how long it is paid for, where the network is paid: "30d", or a number of epochs; empty: 720 epochs
     price_max: int | None = None  # per MiB-epoch; None: twice the price that was quoted
     archive_after_days: int | None = None  # unread, then 'dds tier' archives it; from the policy's rule; None: no rule says so
-    exclude: tuple[str, ...] = field(default=(), repr=False)  # patterns of what is left out, in the syntax of .gitignore
-    private: bool | None = field(default=None, repr=False)  # encrypted here; None: public, but refused if its name was private
-    key_of: CID | None = field(default=None, repr=False)  # private, with the key of that content of this home
-    sealed: bool = field(default=False, repr=False)  # each holder keeps a copy of its own and proves that; it costs more
+    exclude: tuple[str, ...] = ()  # patterns of what is left out, in the syntax of .gitignore
+    private: bool | None = None  # encrypted here; None: public, but refused if its name was private
+    key_of: CID | None = None  # private, with the key of that content of this home
+    sealed: bool = False  # each holder keeps a copy of its own and proves that; it costs more
+    until_ms_min: int = 0  # Unix time: the term is lengthened to reach it; only with ack "all"
+    log: bool | None = False  # a small put may go into the log of posts; None: once this home makes such puts often
+    more_small: int = 0  # small puts that the caller makes beside this one, for that decision
+    avoid: frozenset[NodeID] = frozenset()  # selected nodes that spares replace from the start; only with ack "all"
+    previous: CID | None = None  # the version to deduplicate against; None: the newest of this name. Only with ack "all"
 
 
 def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
@@ -73,6 +78,7 @@ class PutResult:
     sent_by_ms: int | None = None  # Unix time at which the daemon sends it at the latest; None: it waits for no others
     link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
     origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
+    parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +111,7 @@ class GetResult:
     paid: int = 0  # base units promised to nodes for reading, in this session
     left_out: list[LeftOut] = field(default_factory=list)
     resumed_bytes: int = 0  # that an interrupted run had downloaded
+    cached_bytes: int = 0  # of blocks that came from the home's disk cache
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import sys
 from collections.abc import AsyncIterator
@@ -11,12 +12,16 @@ from contextlib import asynccontextmanager
 from dds.client.find.network import Network, open_network
 from dds.client.pay.purse import Purse, PurseTerms
 from dds.primitives.keys import SEED_BYTES, SigningKey
-from dds.storage.catalog import Catalog
-from dds.storage.home import ClientConfig, Home, in_region
-from dds.storage.known_nodes import load_known_nodes
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.home import ClientConfig, Home, in_region
+from dds.storage.homes.known_nodes import load_known_nodes
 from dds.transport.borrowing import socket_name
 from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_freed_memory
 from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
+from dds.wire.codec import building_lock
+
+# A child that inherited the lock while another thread held it could decode nothing new.
+os.register_at_fork(before=building_lock.acquire, after_in_parent=building_lock.release, after_in_child=building_lock.release)
 
 
 @asynccontextmanager

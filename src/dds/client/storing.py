@@ -1,12 +1,15 @@
-"""What comes before a put's first byte, in order: its class, its encryption, its quote, and who sends it, this process or the
-home's daemon. What callers may rely on is said at client.py's methods of the same names; sending is write/put.py's."""
+"""Prepares a put: chooses its class, encryption and quote, and whether this process or the home's daemon uploads it. The
+methods of the same names in client.py document the behaviour; write/put.py uploads.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterator
+import io
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -14,36 +17,55 @@ from typing import BinaryIO, Final
 from dds.client.class_choice import Choice, Explanation, choose_class, explain_put, fit_network
 from dds.client.find.network import Network
 from dds.client.links import link_text
+from dds.client.pay.auto_renewal import fund_renewals
 from dds.client.pay.contract_desk import NO_NODES, ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
 from dds.client.pay.registry import NodeCounts
 from dds.client.repair.segment import repair_for_put
 from dds.client.results import Progress, PutOptions, PutResult, on_network
-from dds.client.write.importing import ImportedRoot, facts_of_dag, kept_source, read_car
+from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
 from dds.client.write.origin_client import own_daemon
 from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
-from dds.client.write.private import PrivateSource, name_of
-from dds.client.write.put import KeptSource, Put, Source
+from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
+from dds.client.write.put import Blocks, KeptSource, Put, Source
+from dds.client.write.stoppable_input import read_ahead
+from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.private import Keys
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, STANDARD, class_geometry
-from dds.placement.policy import Facts
+from dds.placement.policy import AUTO, Facts
 from dds.placement.roles import storage_role
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import InputError, LedgerRefused, NotEnoughNodes
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
+from dds.primitives.ids import ID_BYTES
+from dds.primitives.money import format_tokens
 from dds.protocol.quote import packed_bytes_max
 from dds.runtime.ledger_outage import surviving_outages
-from dds.storage.care_notes import Private
-from dds.storage.catalog import Catalog
-from dds.storage.home import Home
-from dds.storage.policy_file import load_policy
-from dds.storage.source import SourceOptions, measure_dag
-from dds.storage.standing_terms import StandingTerms
+from dds.storage.client_state.care_notes import Private
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.homes.home import Home
+from dds.storage.homes.policy_file import load_policy
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_stream, measure_dag
+from dds.wire.log import POST_BYTES_MAX
 
 OUTAGE_HINT: Final = (
-    "an outage never lowers the default: repeat the put when the nodes are back, or name a geometry: --class custom -k K -m M"
+    "the default class is not lowered during an outage: repeat the put when the nodes are back, or choose a geometry with "
+    "--class custom -k K -m M"
 )
+
+PutPost = Callable[[Path | KeptSource, PutOptions, ContractDesk, Confirm, Private | None], Awaitable[PutResult | None]]
+ExplainPost = Callable[[Path, PutOptions, ContractDesk, Explanation], Awaitable[Explanation]]
+
+
+@dataclass(frozen=True, slots=True)
+class _Bytes:
+    data: bytes
+    options: SourceOptions = field(default_factory=SourceOptions)
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        return build_stream(io.BytesIO(self.data), self.options, sink)
 
 
 class Storing:
@@ -60,10 +82,11 @@ class Storing:
         total_bytes: int | None,
         confirm: Confirm,
         salt: bytes,
+        post: PutPost | None = None,
     ) -> PutResult:
-        """`salt`: of the content that `options.key_of` names."""
+        """`salt`: of the content that `options.key_of` names. `post` may take a put of the default class into the log."""
         self._catalog.check_writable()
-        put = partial(self._put, source, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt)
+        put = partial(self._put, source, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt, post=post)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
             if len(self.network.storing_nodes()) >= STANDARD.n:  # counting them costs a round trip; reserving checks it too
@@ -74,6 +97,21 @@ class Storing:
                         raise
         return await put(await self._choose(source, options))
 
+    async def put_bytes(self, name: str, data: bytes, options: PutOptions) -> PutResult:
+        """A file under any name in the catalog. Its quote is accepted unasked."""
+        return await self.put_blocks(name, _Bytes(data), len(data), options)
+
+    async def put_blocks(self, name: str, blocks: Blocks, size: int, options: PutOptions, leaves_max: int = 0) -> PutResult:
+        """The same of a file that the caller has cut into blocks. With `leaves_max` a lack of money is found up front."""
+        options = (await self._choose(Facts(name, "file", "application/octet-stream", size), options)).options
+        geometry, count = (
+            class_geometry(options.class_name, options.k, options.m),
+            leaves_max + leaves_max // FILE_LINKS_MAX + 2,
+        )
+        packed_bytes = packed_bytes_max(geometry, size + count * LINK_BYTES_MAX, count) if leaves_max else None
+        source = KeptSource(blocks, name, os.urandom(ID_BYTES), packed_bytes)  # never resumed
+        return await self._store(source, options, lambda progress: None, size, accept)
+
     async def _put(
         self,
         source: Path | BinaryIO,
@@ -82,15 +120,23 @@ class Storing:
         total_bytes: int | None,
         confirm: Confirm,
         salt: bytes,
+        post: PutPost | None,
     ) -> PutResult:
+        async def store(source: Source, options: PutOptions, private: PrivateSource | None = None) -> PutResult:
+            if post is not None and choice.is_default and (desk := self._desk(options, confirm)) is not None:
+                inside = None if private is None else Private(private.salt, private.plain.kind, private.plain.content_bytes)
+                small, source = await _as_post(source, options)
+                if small is not None and (result := await post(small, options, desk, confirm, inside)) is not None:
+                    return replace(result, link=link_text(result.content))
+            return await self._store(source, options, progress, total_bytes, confirm)
+
         options = choice.options
-        store = partial(self._store, progress=progress, total_bytes=total_bytes, confirm=confirm)
         name, care = name_of(source), self._catalog.care
         if not options.private and options.key_of is None:
             if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
                 raise InputError(
-                    f"{name} was private when this home put it before",
-                    hint="say which this one is: --private or --public; in Python private=True or False",
+                    f"{name} was private when this home last put it",
+                    hint="pass --private or --public (in Python: private=True or False)",
                 )
             result = await store(source, choice.options)
         else:
@@ -98,7 +144,7 @@ class Storing:
             keys = Keys(self.network.key.seed)
             private = PrivateSource(source, choice.options, keys, salt, progress)
             async with private.prepared(self._home.spool_dir) as encrypted:
-                result = await store(encrypted, private.options)
+                result = await store(encrypted, private.options, private)
             plain, link = private.plain, link_text(result.content, keys.key_of(private.salt))
             note = Private(private.salt, plain.kind, plain.content_bytes)
             await asyncio.to_thread(care.note_private, result.content, note)
@@ -120,6 +166,7 @@ class Storing:
             put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=repair_for_put)
             with self._watching_size(options):
                 result = await put.run(source, total_bytes, packed_bytes)
+            result = replace(result, notes=[*result.notes, *await self.fund_renewals()])
         else:
             with surviving_outages():
                 offer = None if desk is None else await desk.offer(packed_bytes)
@@ -131,20 +178,48 @@ class Storing:
             result = replace(result, losses_survived=options.m)
         return replace(result, link=link_text(result.content))
 
-    async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:
+    async def in_default_class(self, size: int, options: PutOptions) -> PutOptions:
+        """For what holds many objects: the default that fits the network, whatever the home's rules say of files."""
+        facts = Facts("", "file", "application/octet-stream", size)
+        return (await self._choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)).options
+
+    def new_put(self, options: PutOptions) -> Put:
+        """Of content that has its class, whose quote was accepted before, and that nobody waits to read."""
+        catalog, spool_dir, desk = self._catalog, self._home.spool_dir, self._desk(options, accept)
+        return Put(
+            self.network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=desk, mend=repair_for_put
+        )
+
+    async def fund_renewals(self) -> list[str]:
+        """Notes for the put, which has succeeded whatever happens here."""
+        config, network = self._home.client_config(), self.network
+        if not (config.ledger and config.renew_limit):
+            return []
+        ledger = network.ledger(config.ledger_access)
+        try:
+            funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit, network.now_ms())
+        except DDSError as error:
+            return [f"no money was set aside for renewals: {error.message}"]
+        moved = f"moved {format_tokens(funded.deposited)} from your account into escrow for automatic renewal"
+        return [*([moved] if funded.deposited else []), *([funded.problem] if funded.problem else [])]
+
+    async def explain(self, source: Path | BinaryIO, options: PutOptions, post: ExplainPost | None = None) -> Explanation:
         choice = await self._choose(source, options)
         found = await explain_put(source, choice)
         desk = self._desk(choice.options, accept)
         if desk is None:
             return found
         try:
-            return replace(found, offer=await desk.offer(found.packed_bytes))
+            found = replace(found, offer=await desk.offer(found.packed_bytes))
+            if post is not None and isinstance(source, Path) and choice.is_default:
+                return await post(source, choice.options, desk, found)
+            return found
         except InputError as error:  # the price is above the limit, or the account has too little
             return replace(found, no_offer=error.message)
 
     async def import_car(
         self,
-        source: Path | BinaryIO,
+        source: CarSources,
         options: PutOptions,
         progress: Callable[[Progress], None],
         confirm: Confirm,
@@ -153,22 +228,26 @@ class Storing:
     ) -> AsyncGenerator[ImportedRoot, None]:
         self._catalog.check_writable()
         if options.private or options.key_of is not None:
-            raise InputError("a CAR file is stored under its own root, which cannot be private", hint="put the file itself")
+            raise InputError("a CAR file is stored under its own root, so it cannot be private", hint="put the file itself")
         async with read_car(source, self._home.spool_dir, progress, partial=gaps) as dags:
             for dag in dags:
                 await self.network.keep_current()
-                if dag.missing and (unchanged := await stored_already(self.network, self._catalog, dag)) is not None:
-                    yield ImportedRoot(dag.root, unchanged)
+                may_shrink = dag.missing or dag.external
+                if may_shrink and (unchanged := await stored_already(self.network, self._catalog, dag)) is not None:
+                    yield ImportedRoot(dag.root, unchanged, dag.source, dag.blocks)
                     continue
                 choice = await self._choose(facts_of_dag(dag), replace(options, ack="all"))
                 kept = kept_source(dag, choice.options, self.network.key.public)
                 result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
-                lacks = [f"it is not whole: {dag.missing:,} of its links lead to no block"] if dag.missing else []
-                yield ImportedRoot(dag.root, replace(result, notes=[*lacks, *choice.notes, *result.notes]))
+                notes = [*notes_of(dag, is_last=dag is dags[-1]), *choice.notes, *result.notes]
+                yield ImportedRoot(dag.root, replace(result, notes=notes), dag.source, dag.blocks)
 
-    async def _choose(self, source: Path | BinaryIO | Facts, options: PutOptions, *, counting: bool = True) -> Choice:
+    async def _choose(
+        self, source: Path | BinaryIO | Facts, options: PutOptions, *, counting: bool = True, with_rules: bool = True
+    ) -> Choice:
         await self.network.keep_current()
         policy = await asyncio.to_thread(load_policy, self._home)
+        policy = policy if with_rules else replace(policy, rules=())
         config = self._home.client_config()
         has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
         choice = await choose_class(source, options, policy, has_archive=has_archive)
@@ -197,10 +276,18 @@ class Storing:
     def _desk(self, options: PutOptions, confirm: Confirm) -> ContractDesk | None:
         address = self._home.client_config().ledger
         if not address and options.sealed:
-            raise InputError("nodes seal only what a ledger pays them for, and this home names none", hint="leave out --sealed")
+            raise InputError("sealing requires a ledger, and this home has none configured", hint="omit --sealed")
         if not address:
             return None
         return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+
+
+async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:
+    """What to offer to the log, if anything; and what to store if the log does not take it."""
+    if isinstance(source, Path | KeptSource):
+        return source, source
+    data, stream = await read_ahead(source, POST_BYTES_MAX)
+    return None if data is None else KeptSource(_Bytes(data, SourceOptions.of(options)), "-", b""), stream
 
 
 async def dag_bytes(source: Source, options: PutOptions) -> int | None:

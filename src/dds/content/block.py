@@ -9,8 +9,8 @@ of it. Where others wrote a wrong Tsize a position is wrong too, and the block i
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from dds.content.dagpb import PBLink
@@ -20,10 +20,14 @@ from dds.primitives.units import BLOCK_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """One node of a content DAG. `data` hashes to `cid`: whoever makes a Block has seen to it."""
+    """One node of a content DAG. `data` hashes to `cid`: whoever makes a Block has seen to it.
+
+    `reread` gives the same bytes again from their source, or raises SourceChangedError: such a block needs no copy on disk.
+    """
 
     cid: CID
     data: bytes
+    reread: Callable[[], bytes] | None = field(default=None, compare=False)
 
 
 class Built(NamedTuple):

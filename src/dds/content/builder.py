@@ -3,7 +3,7 @@
 Decides the shape of files, directories and symbolic links under the profile `unixfs-v1-2025`: raw leaves, balanced files with
 at most 1024 links a node, a lone trailing child wrapped at each level, basic directories up to 262,144 bytes. Each block goes
 to a sink the moment it is known, children before parents, with its position; memory is O(depth x 1024 links) for files and
-O(entries) for one directory. Sharded directories: hamt.py. Reading files and choosing what to build: storage/source.py.
+O(entries) for one directory. Sharded directories: hamt.py. Reading files and choosing what to build: storage/trees/source.py.
 Source: IPIP-499; UnixFS specification.
 """
 
@@ -42,9 +42,12 @@ class PostOrder:
         self.position = 0
 
     def emit(self, data: bytes, codec: int) -> CID:
-        block = Block(cid_of(data, codec), data)
+        return self.take(Block(cid_of(data, codec), data))
+
+    def take(self, block: Block) -> CID:
+        """`emit` for a block that is named already."""
         self._sink(block, self.position)
-        self.position += len(data)
+        self.position += len(block.data)
         return block.cid
 
 
@@ -66,7 +69,11 @@ class FileBuilder:
     def add(self, chunk: bytes) -> None:
         """Append a chunk of 1 to CHUNK_BYTES bytes."""
         assert 0 < len(chunk) <= CHUNK_BYTES
-        self._push(0, Built(self._out.emit(chunk, RAW), len(chunk), len(chunk)))
+        self.add_emitted(self._out.emit(chunk, RAW), len(chunk))
+
+    def add_emitted(self, cid: CID, size_bytes: int) -> None:
+        """Append the chunk that the output has just been given."""
+        self._push(0, Built(cid, size_bytes, size_bytes))
 
     def finish(self) -> Built:
         """The root: the single leaf itself, or the node above all; an empty file is the raw leaf of no bytes."""
@@ -133,7 +140,7 @@ def build_symlink(out: Output, target: bytes) -> Built:
         InputError: the target is empty or longer than SYMLINK_TARGET_BYTES_MAX.
     """
     if not 0 < len(target) <= SYMLINK_TARGET_BYTES_MAX:
-        raise InputError(f"a symbolic link's target of {len(target)} bytes; 1 to {SYMLINK_TARGET_BYTES_MAX} are possible")
+        raise InputError(f"a symbolic link's target has {len(target)} bytes; it must have 1 to {SYMLINK_TARGET_BYTES_MAX}")
     block = encode_node(PBNode((), encode_unixfs(UnixFSData(DataType.SYMLINK, data=target))))
     return Built(out.emit(block, DAG_PB), len(block), 0)
 

@@ -99,9 +99,9 @@ class CarReader:
             FormatError: the file ends before it should.
         """
         if self.roots is None:
-            raise FormatError("not a CAR file: it ends before its header does")
+            raise FormatError("not a CAR file: it ends inside its header")
         if self._held or self._left:
-            raise FormatError(f"this CAR file is cut off: it ends in the middle of a block that begins at byte {self._at}")
+            raise FormatError(f"this CAR file is truncated: it ends inside the block that begins at byte {self._at}")
 
     def _begin(self) -> bool:
         """Whether the header is there."""
@@ -110,7 +110,7 @@ class CarReader:
                 return False
             offset, self._left, _index = _V2_HEADER.unpack_from(self._held, len(_V2_PRAGMA))
             if offset < len(_V2_PRAGMA) + _V2_HEADER.size:
-                raise FormatError("a CARv2 whose data would begin inside its own header")
+                raise FormatError("invalid CARv2 file: its data offset points into its header")
             self._skip = offset
         if self._skip:
             passed = min(self._skip, len(self._held))
@@ -142,14 +142,14 @@ class CarReader:
             self._pass_over()
             return None
         if self.roots is None and length > bytes_max:
-            raise FormatError(f"not a CAR file: its header would have {length} bytes, and {bytes_max} are the most")
+            raise FormatError(f"not a CAR file: its header declares {length} bytes; the limit is {bytes_max}")
         if length > bytes_max:
             raise LimitError(
-                f"the block at byte {self._at} of this CAR file has {length} bytes, and {BLOCK_BYTES_MAX} are the most",
-                hint="make the DAG with smaller chunks, as with 'ipfs add --chunker size-1048576'",
+                f"the block at byte {self._at} of this CAR file has {length} bytes; the limit is {BLOCK_BYTES_MAX}",
+                hint="build the DAG with smaller chunks, for example: ipfs add --chunker size-1048576",
             )
         if self._left is not None and start + length > self._left:
-            raise FormatError(f"a CARv2 whose data ends in the middle of the {what} at byte {self._at}")
+            raise FormatError(f"invalid CARv2 file: its data ends inside the {what} at byte {self._at}")
         if len(self._held) < start + length:
             return None
         body = bytes(memoryview(self._held)[start : start + length])
@@ -161,11 +161,11 @@ class CarReader:
     def _pass_over(self) -> None:
         """What stands behind the blocks: the index of a CARv2, or the zeros that some writers fill up a CARv1 with."""
         if self._left is None and any(self._held):
-            raise FormatError(f"a damaged CAR file: it goes on with something else at byte {self._at}")
+            raise FormatError(f"damaged CAR file: unexpected data at byte {self._at}")
         if self._left:
             filler = min(self._left, len(self._held))
             if any(memoryview(self._held)[:filler]):
-                raise FormatError(f"a damaged CAR file: it goes on with something else at byte {self._at}")
+                raise FormatError(f"damaged CAR file: unexpected data at byte {self._at}")
             self._left -= filler
         self._drop(len(self._held))
 
@@ -178,14 +178,14 @@ class CarReader:
         try:
             parts = split_cid(body)
         except FormatError:
-            raise FormatError(f"{where} has no CID in front") from None
+            raise FormatError(f"{where} does not start with a CID") from None
         cid, block = body[: parts.end], body[parts.end :]
         if len(cid) > CAR_CID_BYTES_MAX:
-            raise LimitError(f"{where} has a CID of {len(cid)} bytes, and {CAR_CID_BYTES_MAX} are the most")
+            raise LimitError(f"{where} has a CID of {len(cid)} bytes; the limit is {CAR_CID_BYTES_MAX}")
         if len(block) > BLOCK_BYTES_MAX:
-            raise LimitError(f"{where} has {len(block)} bytes, and {BLOCK_BYTES_MAX} are the most")
+            raise LimitError(f"{where} has {len(block)} bytes; the limit is {BLOCK_BYTES_MAX}")
         if parts.hash_code != HASH_IDENTITY and parts.hash_code not in _DIGESTS:
-            raise FormatError(f"{where} cannot be checked: it is named by its {hash_name(parts.hash_code)} hash")
+            raise FormatError(f"{where} cannot be verified: its CID uses the hash {hash_name(parts.hash_code)}")
         if parts.digest != (_DIGESTS[parts.hash_code](block).digest() if parts.hash_code in _DIGESTS else block):
             raise IntegrityError(f"{where} is damaged: it does not match its CID", cid=cid)
         return Section(cid, block)
@@ -195,15 +195,15 @@ def _roots(header: bytes) -> tuple[bytes, ...]:
     plain = peek_dag_cbor(header)
     version = plain.get("version") if isinstance(plain, dict) else None
     if type(version) is int and version not in (1, 2):
-        raise FormatError(f"a CAR file of version {version}; dds reads versions 1 and 2")
+        raise FormatError(f"unsupported CAR version {version}; dds reads versions 1 and 2")
     roots = plain.get("roots") if isinstance(plain, dict) else None
     if version != 1 or type(roots) is not list:
-        raise FormatError("not a CAR file: its header does not say which blocks are its roots")
+        raise FormatError("not a CAR file: its header has no list of roots")
     if len(roots) > CAR_ROOTS_MAX:
-        raise LimitError(f"this CAR file has {len(roots)} roots, and {CAR_ROOTS_MAX} are the most")
+        raise LimitError(f"this CAR file has {len(roots)} roots; the limit is {CAR_ROOTS_MAX}")
     for root in roots:
         if type(root) is not bytes or split_cid(root).end != len(root):
-            raise FormatError("a damaged CAR file: one of its roots is no CID")
+            raise FormatError("damaged CAR file: one of its roots is not a valid CID")
     return tuple(roots)
 
 

@@ -8,6 +8,9 @@ the rolling hash and its table are those of PyPI `fastcdc` 1.7, frozen by tests/
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from contextlib import redirect_stdout
+from io import StringIO
 from typing import Final, Protocol
 
 from dds.primitives.errors import InputError
@@ -45,7 +48,14 @@ def make_chunker(name: str) -> Chunker:
         return FixedChunker()
     if name == FASTCDC:
         return FastCDCChunker()
-    raise InputError(f"no chunker is called {name!r}", hint="one of: " + ", ".join(CHUNKERS))
+    raise InputError(f"unknown chunker {name!r}", hint="one of: " + ", ".join(CHUNKERS))
+
+
+def read_chunks(read: Callable[[int], bytes], chunker: Chunker) -> Iterator[bytes]:
+    """The chunks of all that `read` gives until it gives nothing."""
+    while data := read(CHUNK_BYTES):
+        yield from chunker.feed(data)
+    yield from chunker.finish()
 
 
 class FixedChunker:
@@ -76,7 +86,8 @@ class FastCDCChunker:
     """
 
     def __init__(self) -> None:
-        from fastcdc import fastcdc  # here, because it pulls in a command-line library that a node has no use for
+        with redirect_stdout(StringIO()):  # where it has no compiled part, the import prints a notice into the caller's output
+            from fastcdc import fastcdc  # here, because it pulls in a command-line library that a node has no use for
 
         self._scan = fastcdc
         self._rest = bytearray()

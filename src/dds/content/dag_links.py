@@ -14,6 +14,7 @@ from dds.content.dagpb import link_hashes
 from dds.primitives.cid import DAG_CBOR, DAG_PB
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, DAG_JSON, is_kept, split_cid
+from dds.wire.dagcbor import peek_dag_cbor
 
 BLOCK_LINKS_MAX: Final = 1 << 17
 
@@ -46,11 +47,29 @@ def block_links(cid: bytes, block: bytes) -> list[bytes]:
     else:
         return []
     if len(links) > BLOCK_LINKS_MAX:
-        raise FormatError(f"a block has {len(links)} links, and {BLOCK_LINKS_MAX} are the most")
+        raise FormatError(f"a block has {len(links)} links; the limit is {BLOCK_LINKS_MAX}")
     for link in links:
         if not is_kept(link) and split_cid(link).end != len(link):
-            raise FormatError("a link that is no CID")
+            raise FormatError("a link is not a valid CID")
     return links
+
+
+def optional_links(cid: bytes, block: bytes) -> frozenset[bytes]:
+    """The links of a block whose targets a complete DAG need not contain.
+
+    An AT Protocol (Bluesky) repository consists of its commit, its tree and its records. Records link to blobs such as
+    pictures, and a commit may link to the previous one; neither is part of the repository's CAR file.
+    """
+    if _LINK not in block or not (b"\x65$type" in block or b"\x63sig" in block) or split_cid(cid).codec != DAG_CBOR:
+        return frozenset()
+    value = peek_dag_cbor(block)
+    if not isinstance(value, dict):
+        return frozenset()
+    if isinstance(kind := value.get("$type"), str) and kind.count(".") >= 2:  # such as app.bsky.feed.post
+        return frozenset(block_links(cid, block))
+    if value.keys() >= {"did", "version", "data", "sig"} and isinstance(value.get("prev"), bytes):
+        return frozenset([value["prev"]] if value["prev"] != value["data"] else [])
+    return frozenset()
 
 
 def is_json(block: bytes) -> bool:
@@ -68,15 +87,15 @@ def _cbor_links(block: bytes) -> list[bytes]:
         at += len(_LINK) if is_link else 0
         major, info = divmod(block[at], 32) if at < len(block) else (_BYTES, 31)
         if major not in (_BYTES, _TEXT) or info > _LENGTH_INFO_MAX or (is_link and major != _BYTES):
-            raise FormatError("not dag-cbor: an item that it does not know, or that ends early")
+            raise FormatError("not dag-cbor: unknown or truncated item")
         width = _WIDTHS.get(info, 0)
         length = int.from_bytes(block[at + 1 : at + 1 + width], "big") if width else info
         at += 1 + width
         if at + length > len(block) or (width and length < _LEAST_LENGTHS[width]):
-            raise FormatError("dag-cbor that ends early, or spells a length in more bytes than it needs")
+            raise FormatError("the dag-cbor is truncated or has a non-minimal length encoding")
         if is_link:
             if block[at : at + 1] != b"\x00" or not length:
-                raise FormatError("a link in dag-cbor that is no CID")
+                raise FormatError("a dag-cbor link is not a valid CID")
             links.append(block[at + 1 : at + length])
         at = _past_plain(block, at + length)
     return links
@@ -104,10 +123,10 @@ def _json_links(block: bytes) -> list[bytes]:
     links = []
     for text in found:
         if len(text) > CID_TEXT_CHARS_MAX:
-            raise FormatError("a link in dag-json that is no CID")
+            raise FormatError("a dag-json link is not a valid CID")
         try:
             raw: bytes = decode_multibase("z" + text if text.startswith("Qm") else text)[1]
         except ValueError:
-            raise FormatError("a link in dag-json that is no CID") from None
+            raise FormatError("a dag-json link is not a valid CID") from None
         links.append(raw)
     return links

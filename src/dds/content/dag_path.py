@@ -63,7 +63,7 @@ def _json_link(value: Any) -> bytes | None:
             return raw
     except ValueError:
         pass
-    raise FormatError("a link in dag-json that is no CID")
+    raise FormatError("a dag-json link is not a valid CID")
 
 
 def _in_cbor(block: bytes, names: Sequence[bytes]) -> Led:
@@ -89,7 +89,7 @@ def _in_map(block: bytes, at: int, count: int, name: bytes) -> int:
     for _ in range(count):
         major, length, start = _head(block, at)
         if major != _TEXT:
-            raise FormatError("dag-cbor with a key that is no text")
+            raise FormatError("a dag-cbor map key is not a string")
         at = start + length
         if block[start:at] == name:
             return at
@@ -114,10 +114,10 @@ def _behind(block: bytes, at: int, count: int) -> int:
 def _head(block: bytes, at: int) -> tuple[int, int, int]:
     """Major type and number of an item, and the offset behind them."""
     if at >= len(block):
-        raise FormatError("dag-cbor that ends early")
+        raise FormatError("truncated dag-cbor")
     major, info = block[at] >> 5, block[at] & 31
     if info > 27:
-        raise FormatError("dag-cbor with an item of unknown length")
+        raise FormatError("a dag-cbor item has an indefinite length")
     width = _WIDTHS.get(info, 0)
     number = int.from_bytes(block[at + 1 : at + 1 + width], "big") if width else info
     return major, number, at + 1 + width

@@ -129,7 +129,7 @@ def _field(block: bytes, at: int, stop: int) -> tuple[int, int]:
 
 def _decode_link(block: bytes, at: int, stop: int) -> PBLink:
     if at >= stop or block[at] != _LINK_HASH:
-        raise FormatError("a dag-pb link without a hash in front")
+        raise FormatError("a dag-pb link does not start with a hash")
     start, at = _field(block, at, stop)
     cid = linked_cid(block[start:at])
     name: bytes | None = None

@@ -92,7 +92,7 @@ def unread(child: Child, what: str) -> Unreadable:
     if not isinstance(child.role, Whole):
         raise FormatError(f"a part of a file or directory is not readable: {what}")
     if child.role.descend and not child.role.depth:
-        raise FormatError(f"not to be read: {what}")
+        raise FormatError(f"cannot read this content: {what}")
     return Unreadable(child.role.name, child.ref, what)
 
 
@@ -120,7 +120,7 @@ def _part(ref: Ref, node: Node, part: Part) -> Iterator[Event | Child]:
     if not isinstance(node, FileNode):
         raise FormatError("a part of a file is not a file")
     if node.filesize != part.size:
-        raise FormatError("a part of a file has another size than its link says", expected=part.size, actual=node.filesize)
+        raise FormatError("the size of a file part does not match its link", expected=part.size, actual=node.filesize)
     if part.depth > FILE_DEPTH_MAX:
         raise FormatError(f"a file is deeper than {FILE_DEPTH_MAX} levels")
     return _pieces(ref, node, part)
@@ -163,7 +163,7 @@ def _shard(ref: Ref, node: ShardNode, shard: SubShard) -> Iterator[Event | Child
     for name, bucket, child in zip(node.names, node.buckets, refs, strict=True):
         if name:
             if bucket_of(name_hash(name), shard.path, shard.used_bits, node) != bucket:
-                raise FormatError("an entry of a sharded directory lies in the wrong bucket")
+                raise FormatError("an entry of a sharded directory is in the wrong bucket")
             yield _entry(shard.whole, name, child)
         elif shard.used_bits + node.bits >= HASH_BITS:
             raise FormatError("a sharded directory is deeper than its hash")

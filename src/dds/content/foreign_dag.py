@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 
 from dds.content.block import Block
 from dds.content.builder import Sink
-from dds.content.dag_links import block_links, is_json
+from dds.content.dag_links import block_links, is_json, optional_links
 from dds.content.nodes import DirectoryNode, FileNode, ShardNode, SymlinkNode, parse_node
 from dds.primitives.cid import CID, DAG_CBOR, RAW, codec_of
 from dds.primitives.errors import FormatError
@@ -52,11 +52,12 @@ class Blocks(Protocol):
 @dataclass(slots=True)
 class ForeignDag:
     """One walk. After it, `missing` are the first links that lead to no block, as they are spelled, and `missing_count` is how
-    many there are; `blocks` and `unique_bytes` are of distinct blocks."""
+    many there are; `external` are optional links without a block. `blocks` and `unique_bytes` are of distinct blocks."""
 
     source: Blocks
     missing: list[bytes] = field(default_factory=list)
     missing_count: int = 0
+    external: set[bytes] = field(default_factory=set)
     blocks: int = 0
     unique_bytes: int = 0
     _done: dict[bytes, Sums] = field(default_factory=dict)
@@ -78,6 +79,9 @@ class ForeignDag:
                 self._close(part, sink)
                 stack[-1].below = stack[-1].below.plus(self._done[part.cid])
                 continue
+            if link in part.optional and not self._has(link):
+                self.external.add(link)
+                continue
             if link not in self._done:
                 opened = self._open(link, min(part.begins + part.below.tsize, _SIZE_MAX), sink)
                 if opened is not None:
@@ -88,6 +92,10 @@ class ForeignDag:
     def cids(self) -> set[CID]:
         """After a walk: the blocks that it met."""
         return {kept for kept in map(kept_cid, self._done) if kept is not None and self.source.length(kept) is not None}
+
+    def _has(self, link: bytes) -> bool:
+        kept = kept_cid(link)
+        return (inline_block(CID(link)) if kept is None else self.source.length(kept)) is not None
 
     def _open(self, link: bytes, begins: int, sink: Sink | None) -> _Open | None:
         """Begin with a block that has not been met before; None: it is done already, for nothing lies below it."""
@@ -107,7 +115,7 @@ class ForeignDag:
         if block is None:
             self._miss(link)
             return None
-        return _Open(link, kept, iter(block_links(link, block)), begins)
+        return _Open(link, kept, iter(block_links(link, block)), begins, optional=optional_links(link, block))
 
     def _close(self, part: _Open, sink: Sink | None) -> None:
         """Everything below a block is done: its own turn has come. It was not kept in memory meanwhile."""
@@ -152,6 +160,7 @@ class _Open:
     links: Iterator[bytes]
     begins: int  # position of the first block below it
     below: Sums = NOTHING
+    optional: frozenset[bytes] = frozenset()  # of its links
 
 
 def _sums(cid: CID, block: bytes, below: Sums) -> Sums:

@@ -23,7 +23,7 @@ def check_name(name: bytes) -> None:
         FormatError: empty, `.`, `..`, too long, or with a slash or a NUL inside.
     """
     if name in (b"", b".", b".."):
-        raise FormatError(f"a directory entry may not be called {name_text(name)!r}")
+        raise FormatError(f"invalid directory entry name: {name_text(name)!r}")
     if b"/" in name or b"\x00" in name:
         raise FormatError(f"the name {name_text(name)!r} of a directory entry has a slash or a NUL in it")
     if len(name) > NAME_BYTES_MAX:

@@ -128,15 +128,15 @@ def _parse_unixfs(node: PBNode, meta: UnixFSData) -> Node:
 def _parse_file(links: tuple[PBLink, ...], meta: UnixFSData) -> FileNode:
     inline, sizes = meta.data or b"", meta.blocksizes
     if len(sizes) != len(links):
-        raise FormatError(f"a file node with {len(links)} links and {len(sizes)} block sizes")
+        raise FormatError(f"a file node has {len(links)} links but {len(sizes)} block sizes")
     total = len(inline) + sum(sizes)
     if total > _SIZE_MAX or (meta.filesize or 0) != total:
         raise FormatError("a file node's size is not the sum of its parts", expected=meta.filesize, actual=total)
     if meta.hash_type is not None or meta.fanout is not None:
-        raise FormatError("a file node with fields of a shard")
+        raise FormatError("a file node has shard fields")
     for link, size in zip(links, sizes, strict=True):
         if link.name:
-            raise FormatError("a file node with a named link")
+            raise FormatError("a file node has a named link")
         if codec_of(link.cid) == RAW and size > BLOCK_BYTES_MAX:
             raise FormatError(f"a leaf of {size} bytes exceeds the limit of {BLOCK_BYTES_MAX}")
     return FileNode(total, inline, links, sizes)
@@ -144,7 +144,7 @@ def _parse_file(links: tuple[PBLink, ...], meta: UnixFSData) -> FileNode:
 
 def _parse_directory(links: tuple[PBLink, ...], meta: UnixFSData) -> DirectoryNode:
     if meta.data or meta.filesize or meta.blocksizes or meta.hash_type is not None or meta.fanout is not None:
-        raise FormatError("a directory with fields of another type")
+        raise FormatError("a directory node has fields of another type")
     for link in links:
         check_name(link.name or b"")
     if len({link.name for link in links}) != len(links):
@@ -155,14 +155,14 @@ def _parse_directory(links: tuple[PBLink, ...], meta: UnixFSData) -> DirectoryNo
 def _parse_shard(links: tuple[PBLink, ...], meta: UnixFSData) -> ShardNode:
     fanout = meta.fanout or 0
     if meta.hash_type != MURMUR3_X64_64:
-        raise FormatError(f"a sharded directory with hash {meta.hash_type}; only murmur3-x64-64 is known")
+        raise FormatError(f"a sharded directory uses hash {meta.hash_type}; only murmur3-x64-64 is supported")
     if not 8 <= fanout <= FANOUT_MAX or fanout & (fanout - 1):
-        raise FormatError(f"a sharded directory with fanout {fanout}; powers of two from 8 to {FANOUT_MAX} are possible")
+        raise FormatError(f"a sharded directory has fanout {fanout}; it must be a power of two from 8 to {FANOUT_MAX}")
     if meta.filesize or meta.blocksizes:
-        raise FormatError("a shard with fields of a file")
+        raise FormatError("a shard has file fields")
     buckets = _buckets(meta.data or b"", fanout)
     if len(buckets) != len(links):
-        raise FormatError(f"a shard with {len(links)} links and {len(buckets)} used buckets")
+        raise FormatError(f"a shard has {len(links)} links but {len(buckets)} used buckets")
     digits = len(f"{fanout - 1:X}")
     names: list[bytes] = []
     for bucket, link in zip(buckets, links, strict=True):
@@ -188,9 +188,9 @@ def _buckets(bitfield: bytes, fanout: int) -> tuple[int, ...]:
 def _parse_symlink(links: tuple[PBLink, ...], meta: UnixFSData) -> SymlinkNode:
     target = meta.data or b""
     if links or meta.blocksizes or meta.hash_type is not None or meta.fanout is not None:
-        raise FormatError("a symbolic link with fields of another type")
+        raise FormatError("a symbolic link has fields of another type")
     if not 0 < len(target) <= SYMLINK_TARGET_BYTES_MAX or b"\x00" in target:
-        raise FormatError("a symbolic link with an impossible target")
+        raise FormatError("a symbolic link has an invalid target")
     return SymlinkNode(target)
 
 
@@ -205,5 +205,5 @@ def bucket_of(name_hash: bytes, path: int, used_bits: int, node: ShardNode) -> i
         raise FormatError("a sharded directory is deeper than its hash")
     head = int.from_bytes(name_hash, "big") >> left
     if head >> node.bits != path:
-        raise FormatError("an entry of a sharded directory lies in the wrong shard")
+        raise FormatError("an entry of a sharded directory is in the wrong shard")
     return head & (node.fanout - 1)

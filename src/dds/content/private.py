@@ -1,7 +1,8 @@
 """Private content: an ordinary DAG, encrypted block by block into one file, the only entry of an ordinary directory.
 
-    directory -> "dds-private-1-SALT":  piece  piece  ...  table  length of the table
+    directory -> "dds-private-2-SALT":  piece  piece  ...  padding  table  footer
     piece:  nonce, AES-256-GCM of one block, tag      in post-order, so that a position (block.py) says which piece it is
+    footer: a piece that holds the table's length     format 1, which is only read, has that length in clear and no padding
 
 Nodes and gateways store and check the directory like any other. Decides keys and bytes; how they are stored and fetched is
 client/write/private.py's and client/read/private.py's. Browsers read the same in gateway/page/web/content.js.
@@ -15,7 +16,7 @@ import re
 import struct
 from array import array
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
@@ -24,14 +25,15 @@ from dds.content.block import Block, Ref
 from dds.content.nodes import DirectoryNode, parse_node
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_from_digest, cid_of, codec_of, digest_of
 from dds.primitives.errors import FormatError, InputError, IntegrityError, LimitError, PrivateError
-from dds.primitives.units import BLOCK_BYTES_MAX, KIB
+from dds.primitives.units import BLOCK_BYTES_MAX, CHUNK_BYTES, KIB
 
-VERSION: Final = 1
+VERSION: Final = 2
 NONCE_BYTES: Final = 12
 PIECE_EXTRA_BYTES: Final = NONCE_BYTES + 16
-PADDED_TO_BYTES: Final = KIB
+PADDED_TO_BYTES: Final = 4 * KIB  # the smallest step between two file sizes
 BLOCKS_MAX: Final = 1 << 24  # 16 TiB, or as many small files
-TAIL: Final = struct.Struct(">I")  # a length: of the table at the file's end, of a block in the table
+TAIL: Final = struct.Struct(">I")  # a length: of the table in the footer, of a block in the table
+FOOTER_BYTES: Final = {1: TAIL.size, 2: TAIL.size + 32 + PIECE_EXTRA_BYTES}  # by format
 TABLE_BYTES_MAX: Final = TAIL.size * BLOCKS_MAX + 128 * KIB
 ROOT_BYTES_MAX: Final = 256  # a longer block is no private content's root
 _HEAD: Final = struct.Struct(">36sIH")  # the root's CID, how many blocks, bytes of the name
@@ -68,6 +70,7 @@ class Envelope:
 
     salt: bytes
     file: Ref
+    version: int = VERSION
 
 
 def entry_name(salt: bytes) -> bytes:
@@ -87,9 +90,9 @@ def envelope_of(cid: CID, block: bytes) -> Envelope | None:
     named = _ENTRY.fullmatch(link.name or b"")
     if named is None:
         return None
-    if int(named[1]) != VERSION:
-        raise InputError(f"this private content is of version {int(named[1])}, which a newer dds wrote", hint="upgrade dds")
-    return Envelope(bytes.fromhex(named[2].decode()), Ref(link.cid, 0, link.tsize))
+    if int(named[1]) > VERSION:
+        raise InputError(f"this private content has format version {int(named[1])}, written by a newer dds", hint="upgrade dds")
+    return Envelope(bytes.fromhex(named[2].decode()), Ref(link.cid, 0, link.tsize), int(named[1]))
 
 
 class Cipher:
@@ -113,6 +116,22 @@ class Cipher:
         except (InvalidTag, ValueError):
             return None
 
+    def padding(self, table_digest: bytes, size: int) -> Iterator[bytes]:
+        """`size` bytes that look like ciphertext. They differ for each table, so versions that share a key share no padding."""
+        from cryptography.hazmat.primitives import ciphers
+
+        aes = ciphers.algorithms.AES(_derive(self._key, b"padding", table_digest))
+        stream = ciphers.Cipher(aes, ciphers.modes.CTR(bytes(16))).encryptor()
+        for at in range(0, size, CHUNK_BYTES):
+            yield stream.update(bytes(min(CHUNK_BYTES, size - at)))
+
+
+def padded_bytes(size: int) -> int:
+    """The next size that a file may have: a multiple of 4 KiB, and from 128 KiB on at most 1/32 more (the Padmé scheme)."""
+    exponent = size.bit_length() - 1
+    step = max(PADDED_TO_BYTES, 1 << max(0, exponent - exponent.bit_length()))
+    return size + -size % step
+
 
 def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
     """The size of the file for a DAG of `tsize` bytes in so many blocks that are not empty.
@@ -121,9 +140,9 @@ def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
         LimitError: there are too many.
     """
     if blocks > BLOCKS_MAX:
-        raise LimitError(f"a private content has at most {BLOCKS_MAX:,} blocks", hint="store it in several parts")
-    bare = tsize + blocks * (PIECE_EXTRA_BYTES + TAIL.size) + _HEAD.size + len(name) + PIECE_EXTRA_BYTES + TAIL.size
-    return bare + -bare % PADDED_TO_BYTES
+        raise LimitError(f"private content may have at most {BLOCKS_MAX:,} blocks", hint="store it in several parts")
+    table = _HEAD.size + len(name) + blocks * TAIL.size
+    return padded_bytes(tsize + table + (blocks + 1) * PIECE_EXTRA_BYTES + FOOTER_BYTES[VERSION])
 
 
 class Encrypting:
@@ -143,14 +162,33 @@ class Encrypting:
     def finish(self, root: CID, name: bytes) -> None:
         """`name`: what the root is called; a browser knows a single file's type by it."""
         count = len(self._lengths) // TAIL.size
-        room = encrypted_bytes(self._tsize, count, name) - self._tsize - (count + 1) * PIECE_EXTRA_BYTES - TAIL.size
-        table = (_HEAD.pack(root, count, len(name)) + name + self._lengths).ljust(room, b"\0")
-        piece = self._cipher.encrypt(Block(cid_of(table), table))
-        self._write(piece + TAIL.pack(len(piece)))
+        size = encrypted_bytes(self._tsize, count, name)
+        table = _HEAD.pack(root, count, len(name)) + name + self._lengths
+        table_cid = cid_of(table)
+        piece = self._cipher.encrypt(Block(table_cid, table))
+        footer = TAIL.pack(len(piece)) + digest_of(table_cid)  # the digest makes the footer differ between versions
+        end = piece + self._cipher.encrypt(Block(cid_of(footer), footer))
+        for padding in self._cipher.padding(digest_of(table_cid), size - self._tsize - count * PIECE_EXTRA_BYTES - len(end)):
+            self._write(padding)
+        self._write(end)
+
+
+def table_bytes_in(footer: bytes, version: int, key: bytes) -> int:
+    """The length of the table's piece, from the file's last FOOTER_BYTES.
+
+    Raises:
+        PrivateError: the key is wrong. FormatError: no table has that length.
+    """
+    if version == 1:
+        return table_bytes(footer)
+    plain = Cipher(key).decrypt(footer)
+    if plain is None:
+        raise _wrong_key()
+    return table_bytes(plain[: TAIL.size])
 
 
 def table_bytes(tail: bytes) -> int:
-    """How long the table's piece is, by the file's last bytes.
+    """The length of the table's piece, from its four bytes in the footer.
 
     Raises:
         FormatError: no table is like that.
@@ -172,13 +210,13 @@ class Table:
         self._cipher = Cipher(key)
         table = self._cipher.decrypt(piece)
         if table is None:
-            raise PrivateError("this key does not open this content", hint="copy the whole link again")
+            raise _wrong_key()
         if len(table) < _HEAD.size:
-            raise _malformed("its table is cut off")
+            raise _malformed("its table is truncated")
         root, count, name_bytes = _HEAD.unpack_from(table)
         lengths = table[_HEAD.size + name_bytes :][: count * TAIL.size]
         if len(lengths) != count * TAIL.size or root not in (cid_from_digest(root[-32:], codec) for codec in (RAW, DAG_PB)):
-            raise _malformed("its table is cut off, or names no root")
+            raise _malformed("its table is truncated or has no root")
         self._ends = array("Q", accumulate((length for (length,) in TAIL.iter_unpack(lengths)), initial=0))
         self.name = table[_HEAD.size : _HEAD.size + name_bytes]
         self.root = Ref(CID(root), 0, self._ends[-1])
@@ -192,7 +230,7 @@ class Table:
         ends = self._ends
         at = bisect_left(ends, ref.end or 0)
         if not 0 < at < len(ends) or ends[at] != ref.end or ends[at] - ends[at - 1] > min(ref.bytes_max, BLOCK_BYTES_MAX):
-            raise _malformed("a link leads to no block")
+            raise _malformed("a link points to a missing block")
         return ends[at - 1] + (at - 1) * PIECE_EXTRA_BYTES, ends[at] + at * PIECE_EXTRA_BYTES
 
     def block(self, ref: Ref, piece: bytes) -> bytes:
@@ -202,9 +240,13 @@ class Table:
         """
         block = self._cipher.decrypt(piece)
         if block is None or cid_of(block, codec_of(ref.cid)) != ref.cid:
-            raise IntegrityError("this private content was made wrongly: a piece is not what its link says")
+            raise IntegrityError("this private content is malformed: a piece does not match its link")
         return block
 
 
+def _wrong_key() -> PrivateError:
+    return PrivateError("this key does not open this content", hint="copy the whole link again")
+
+
 def _malformed(why: str) -> FormatError:
-    return FormatError(f"this private content was made wrongly: {why}")
+    return FormatError(f"this private content is malformed: {why}")

@@ -98,6 +98,10 @@ class DagReader:
     def done(self) -> bool:
         return not self._line
 
+    def set_window(self, window: Window) -> None:
+        """For further requests; those under way stay."""
+        self._window = window
+
     def requests(self) -> list[Request]:
         """Blocks to start fetching now; each is returned once, most urgent first."""
         self._advance()
@@ -132,7 +136,7 @@ class DagReader:
         if request.bytes_max >= BLOCK_BYTES_MAX:
             raise FormatError(f"a block exceeds the limit of {BLOCK_BYTES_MAX} bytes")
         if _is_leaf(place.child.ref, place.child.role):
-            raise FormatError("a part of a file has another size than its link says", expected=request.bytes_max)
+            raise FormatError("the size of a file part does not match its link", expected=request.bytes_max)
         self._held_bytes -= place.cost
         place.cost, place.is_put_off = 0, True
 
@@ -228,7 +232,7 @@ def read_tree(root: Ref, window: Window | None = None) -> DagReader:
 def read_file(root: Ref, start: int = 0, stop: int | None = None, window: Window | None = None) -> DagReader:
     """Bytes [start, stop) of a file; what lies beyond its end is clipped. A negative `start` counts from there."""
     if stop is not None and not 0 <= start <= stop:
-        raise InputError(f"not a range of bytes: {start} to {stop}")
+        raise InputError(f"invalid byte range: {start} to {stop}")
     return DagReader(root, Whole(start=start, stop=stop, file_only=True), window)
 
 
@@ -267,10 +271,10 @@ def resolve(root: Ref, path: Sequence[bytes]) -> Generator[Ref, bytes, Ref]:
             found = next((entries[spelling] for spelling in spellings(name) if spelling in entries), None)
         else:
             where = name_text(b"/".join(path[:depth])) or "the root"
-            raise NoEntryError(f"{where} is {_kind(node)}: nothing lies below it")
+            raise NoEntryError(f"{where} is {_kind(node)}, not a directory")
         if found is None:
             raise NoEntryError(
-                f"there is no entry {name_text(b'/'.join(path[: depth + 1]))!r}", hint="dds ls shows what a directory has"
+                f"there is no entry {name_text(b'/'.join(path[: depth + 1]))!r}", hint="list a directory's entries with: dds ls"
             )
         ref = found
     return ref

@@ -107,7 +107,7 @@ def _data_type(scalars: dict[int, int]) -> DataType:
     except KeyError:
         raise FormatError("UnixFS data without a type") from None
     except ValueError:
-        raise FormatError(f"UnixFS type {scalars[_TYPE]} has no meaning") from None
+        raise FormatError(f"unknown UnixFS type {scalars[_TYPE]}") from None
 
 
 def _bytes_field(raw: bytes, at: int) -> tuple[bytes, int]:

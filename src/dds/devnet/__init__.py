@@ -1,1 +1,1 @@
-"""A local network of real processes: laid out, started, stopped, killed, paused."""
+"""A local network of real processes that can be started, stopped, killed and paused."""

@@ -1,10 +1,10 @@
-"""A link of a devnet's node that can be cut while the node runs: relays on loopback, so it needs no firewall and no privileges.
+"""A devnet node's link that can be cut while the node runs. It uses loopback relays, so it needs no firewall or privileges.
 
     others -> the node's address -> relay -> the port that it listens on now
     the node                     -> relay -> its ledger
 
-A cut resets the connections that there are; new ones hear nothing until it is over. What the node itself asks of other nodes,
-and the DHT's datagrams, pass no relay. The relays live in the caller's event loop, and see nothing but TLS.
+A cut resets existing connections, and new ones get no response until it ends. The node's own requests to other nodes and DHT
+datagrams bypass the relays. The relays run in the caller's event loop and see only TLS.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.units import KIB
 from dds.runtime.ports import free_ports
 from dds.runtime.tasks import cancel_all, finished, gather_all
-from dds.storage.home import load_node_config, parse_host_port, write_node_config
+from dds.storage.homes.home import load_node_config, parse_host_port, write_node_config
 
 HOST: Final = "127.0.0.1"
 PIECE_BYTES: Final = 256 * KIB

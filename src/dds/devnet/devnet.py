@@ -37,7 +37,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.units import GIB, human_bytes
 from dds.runtime import processes
 from dds.runtime.ports import free_ports
-from dds.storage.home import (
+from dds.storage.homes.home import (
     PRIVATE_DIRECTORY_MODE,
     ClientConfig,
     Home,
@@ -49,7 +49,7 @@ from dds.storage.home import (
     write_client_config,
     write_node_config,
 )
-from dds.storage.keyfile import load_or_create_key
+from dds.storage.homes.keyfile import load_or_create_key
 from dds.wire.codec import UPGRADE_HINT, newer
 
 READY_TIMEOUT_S: Final = 60.0
@@ -278,7 +278,7 @@ class Devnet:
                 raise ConfigError(newer(str(self._plan_file), version, PLAN_VERSION), hint=UPGRADE_HINT)
             return msgspec.json.decode(raw, type=_Plan)
         except FileNotFoundError:
-            raise ConfigError(f"there is no devnet in {self.home.root}", hint="make one: dds devnet up") from None
+            raise ConfigError(f"there is no devnet in {self.home.root}", hint="create one: dds devnet up") from None
         except (OSError, msgspec.DecodeError) as error:
             raise ConfigError(f"{self._plan_file}: {error}") from None
 
@@ -310,7 +310,7 @@ class Devnet:
             if name not in by_text:
                 raise InputError(
                     f"there is no node {name[:64]!r} in this devnet",
-                    hint=f"names are such as {members[0].name} and {members[-1].name}; see: dds devnet status",
+                    hint=f"node names look like {members[0].name} and {members[-1].name}; see: dds devnet status",
                 )
         return list(dict.fromkeys(by_text[name] for name in names))
 
@@ -324,13 +324,13 @@ class Devnet:
         plan = self._plan()
         if running := len(self._processes()):
             raise InputError(
-                f"the devnet in {self.home.root} is up already: {running} of {len(plan.members)} nodes run",
+                f"the devnet in {self.home.root} is already up: {running} of {len(plan.members)} nodes are running",
                 hint="see 'dds devnet status'; stop it with 'dds devnet down', start killed nodes with 'dds devnet start'",
             )
         if shape is not None and shape != plan.shape:
             raise InputError(
                 f"the devnet in {self.home.root} has {plan.shape.described()}",
-                hint="leave the numbers out to start it again, or remove it with 'dds devnet down --purge'",
+                hint="omit the size options to restart it, or remove it with 'dds devnet down --purge'",
             )
 
     def _start(self, names: Sequence[str], on_ready: Callable[[str], None], *, module: str = DAEMON) -> None:
@@ -431,7 +431,7 @@ class Devnet:
         if self.home.config_file.exists():
             network = load_client_config(self.home.config_file).network
             raise ConfigError(
-                f"{self.home.root} is connected to the network {network!r} already",
+                f"{self.home.root} is already connected to the network {network!r}",
                 hint="give the devnet a home of its own: dds devnet up --home DIR",
             )
 
@@ -463,7 +463,7 @@ class Devnet:
             yield
         except BlockingIOError:
             raise InputError(
-                f"another command is starting or stopping the devnet in {self.home.root}", hint="try again when it has ended"
+                f"another command is starting or stopping the devnet in {self.home.root}", hint="try again when it has finished"
             ) from None
         finally:
             os.close(descriptor)
@@ -474,8 +474,8 @@ def _check_capacity(shape: Shape, capacity_bytes: int) -> None:
     least = Params().capacity_bytes_min
     if shape.production and shape.ledger != "none" and capacity_bytes < least:
         raise InputError(
-            f"with production parameters a node offers at least {human_bytes(least)}, not {human_bytes(capacity_bytes)}",
-            hint="raise --capacity or leave it out; nodes use only the space that they fill",
+            f"with production parameters a node must offer at least {human_bytes(least)}, not {human_bytes(capacity_bytes)}",
+            hint="raise or omit --capacity; nodes use only the space that they fill",
         )
 
 

@@ -1,7 +1,7 @@
-"""A node that dies in a chosen phase of a repair or of leaving: a test aid, started by `Devnet.start(module=...)`.
+"""A test aid: a node that crashes in a chosen phase of a repair or graceful exit. Started by `Devnet.start(module=...)`.
 
-It is the real daemon. `doom` leaves a file for each phase in the devnet's directory; the first node that comes to the phase
-takes the file away and sends itself SIGKILL. From outside nobody could hit a phase that lasts a millisecond.
+It is the real daemon. `doom` creates a file per phase in the devnet's directory; the first node to reach that phase removes the
+file and sends itself SIGKILL. An external kill could not hit a phase that lasts a millisecond.
 """
 
 from __future__ import annotations

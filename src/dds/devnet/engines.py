@@ -32,10 +32,10 @@ from dds.ledger.genesis import Genesis
 from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.runtime import processes
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import private_directory, write_atomic
-from dds.storage.keyfile import load_key, load_or_create_key
-from dds.storage.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import private_directory, write_atomic
+from dds.storage.homes.keyfile import load_key, load_or_create_key
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
 
 if TYPE_CHECKING:
     from dds.engines.comet_net import CometNode
@@ -244,7 +244,7 @@ class LedgerProcesses:
             while not _ANSWERS[part.kind](part):
                 for other, pid in pids.items():
                     if processes.is_gone(pid):
-                        raise self._did_not_start(other.name, "ended before it was ready")
+                        raise self._did_not_start(other.name, "exited before it was ready")
                 if time.monotonic() > deadline:
                     raise self._did_not_start(part.name, f"not ready after {READY_TIMEOUT_S:.0f} s")
                 time.sleep(POLL_S)

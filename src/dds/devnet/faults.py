@@ -1,4 +1,4 @@
-"""What may go wrong with a node of a devnet, done to the real process and its real files, and undone again.
+"""Injects and undoes faults on a devnet node's real process and files.
 
     kill    SIGKILL, and started again at the end
     stop    SIGTERM, likewise
@@ -7,7 +7,7 @@
     full    its quota is what it stores already, so that it takes nothing more; it is started anew for that
     flip    one bit of one fragment's file is turned, while the node runs; nobody undoes that but the network
 
-Decides how each is done. Does not decide when, nor to whom (apps/soak/plan.py).
+harness/soak/plan.py chooses the times and the nodes.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from typing import Final
 
 from dds.devnet.devnet import Devnet
 from dds.primitives.units import MIB
-from dds.storage.home import load_node_config, write_node_config
-from dds.storage.index import OWN_FILE, State
+from dds.storage.fragments.index import OWN_FILE, State
+from dds.storage.homes.home import load_node_config, write_node_config
 
 INDEX_NAME: Final = "index.db"
 FULL_ROOM_BYTES: Final = MIB  # that a full node has left: its journal grows while it gives space back

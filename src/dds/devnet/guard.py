@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from dds.primitives.errors import InputError
-from dds.storage.home import Home
+from dds.runtime.processes import python_command
+from dds.storage.homes.home import Home
 
 PATIENCE_S: Final = 90.0  # a command that is just starting nodes is let finish
 RETRY_S: Final = 0.2
@@ -27,7 +28,7 @@ RETRY_S: Final = 0.2
 def guard(home: Path, scratch: Path | None = None) -> Iterator[None]:
     """Until this ends, the devnet of `home` is sure to be taken down; with `scratch`, that directory is removed too. At the
     normal end it has been when this returns."""
-    command = [sys.executable, "-m", "dds.devnet.guard", str(home), *([str(scratch)] if scratch else [])]
+    command = python_command("dds.devnet.guard", str(home), *([str(scratch)] if scratch else []))
     with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as process:
         assert process.stdin is not None
         try:

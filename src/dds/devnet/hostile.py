@@ -1,19 +1,19 @@
-"""A node that lies: a test aid, started by `dds devnet start --tamper` and by the demonstration.
+"""A test aid: a node that serves corrupt data. Started by `dds devnet start --tamper` and by the demo.
 
-It is the real daemon in every way but one: whatever it reads from its store for somebody has its first byte altered, in the
-fragments that it serves and in the leaves that it is asked for when somebody grows suspicious. What lies on its disk stays
-right, so its own checks find nothing: only its readers can. It exists to show that they do, name it, and get their bytes from
-others.
+It is the real daemon, except that it alters the first byte of every fragment and proof leaf that it serves. Its disk stays
+intact, so its own checks find nothing. It shows that readers detect the corruption, identify the node, and fetch the data
+elsewhere.
 """
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 
 from dds.node import daemon
 from dds.node.keep import own_store
 from dds.primitives.ids import FragmentRoot
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 
 
 class LyingStore(FragmentStore):
@@ -21,6 +21,10 @@ class LyingStore(FragmentStore):
 
     def read(self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False) -> bytes:
         return altered(super().read(root, offset, length, fresh=fresh))
+
+    def read_chosen(self, root: FragmentRoot, choose: Callable[[int], tuple[int, int] | None]) -> tuple[int, bytes]:
+        size, data = super().read_chosen(root, choose)
+        return size, altered(data)
 
     def read_leaves(
         self, root: FragmentRoot, first: int, count: int, *, fresh: bool = False

@@ -1,8 +1,8 @@
-"""The ledger of a devnet: what it begins with.
+"""The genesis of a devnet's ledger.
 
-Decides who has how much at the beginning (play money), which nodes are witnesses, and where the keys lie: the operators' are
-wallets of the devnet's home (`dds wallet show --wallet operator-3`), the creator's account is the home's identity. Does not
-decide what the ledger does (dds.ledger) nor which processes keep it (devnet/engines.py).
+Sets the initial balances (test tokens), the witnesses and the key locations: operators' keys are wallets in the devnet's home
+(`dds wallet show --wallet operator-3`), and the creator's account is the home's identity. devnet/engines.py runs the ledger's
+processes.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOper
 from dds.ledger.params import Params
 from dds.primitives.ids import parse_id
 from dds.primitives.money import TOKEN
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import Home, private_directory
-from dds.storage.keyfile import load_or_create_key
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import Home, private_directory
+from dds.storage.homes.keyfile import load_or_create_key
 
 if TYPE_CHECKING:
     from dds.devnet.shape import Member

@@ -1,18 +1,19 @@
-"""Starts the nodes of a devnet together: their program is read once, not once for each of them.
+"""A fork server that starts a devnet's nodes together, importing their code only once.
 
-Reading it is most of what the start of a node costs. So one process, the nursery, reads it and then divides: each node gets a
-process with its own session, console, readiness pipe and command line, as processes.spawn would have given it, and nothing can
-tell the two apart. The nursery itself looks like one of the nodes until it ends, so whoever takes a devnet down finds it too.
+Imports dominate a node's start time, so one process imports the code and then forks. Each node gets its own session, console,
+readiness pipe and command line, indistinguishable from those of processes.spawn. Until it exits, the fork server looks like one
+of the nodes, so stopping the devnet stops it too.
 
-Decides nothing about which nodes there are. Source: Linux, proc(5), arg_start and arg_end of /proc/PID/stat.
+The caller chooses the nodes.
+Source: Linux, proc(5), arg_start and arg_end of /proc/PID/stat.
 """
 
 from __future__ import annotations
 
 import ctypes
 import fcntl
-import gc
 import os
+import pkgutil
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -23,13 +24,15 @@ from typing import Final
 
 import msgspec
 
+from dds import node
 from dds.node import daemon
-from dds.runtime.processes import spawn
+from dds.runtime.processes import python_command, spawn
 from dds.runtime.ready import READY_FD
 
 NURSERY: Final = "dds.devnet.nursery"
-NODE_PROGRAM: Final = ("uvloop", "opendht", "dds.node.node", "dds.node.audit.audits", "dds.node.reads.meter")
-MODULE_ARGUMENT, HOME_ARGUMENT = 2, 4  # where they stand in a node's command line
+NODE_PROGRAM: Final = ("uvloop", "opendht", "encodings.idna", "dds.transport.heap", "dds.proofs.fold")  # beside dds.node
+UNUSED_PARTS: Final = ("dds.node.home.", "dds.node.origin.", "dds.node.repair.home", "dds.node.peers.port_keeper")
+MODULE_ARGUMENT, HOME_ARGUMENT = 3, 5  # where they stand in a node's command line
 ARG_START, ARG_END = 45, 46  # fields of /proc/PID/stat behind the program's name
 
 
@@ -71,7 +74,7 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
 def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
     """Run the nursery to its end: then all nodes have processes."""
     longest = max((each.home for each in seedlings), key=len)  # every node's command line fits into its place
-    argv = [sys.executable, "-m", NURSERY, "--home", longest, "--ready-fd", str(READY_FD)]
+    argv = python_command(NURSERY, "--home", longest, "--ready-fd", str(READY_FD))
     with ExitStack() as stack:
         console = stack.enter_context(open(seedlings[0].console, "ab"))
         nursery = stack.enter_context(
@@ -92,14 +95,24 @@ def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
 def main() -> int:
     """The nursery, and then each of the nodes."""
     seedlings = msgspec.json.decode(sys.stdin.buffer.read(), type=list[Seedling])
-    for name in NODE_PROGRAM:
-        import_module(name)
-    gc.freeze()  # so that a node's collector does not copy what all share
+    _load()
     for seedling in seedlings:
         if os.fork() == 0:
             _part(seedling, [each.ready for each in seedlings])
-            return daemon.main(["--home", seedling.home, "--ready-fd", str(READY_FD)])
+            code = daemon.main(["--home", seedling.home, "--ready-fd", str(READY_FD)])
+            os._exit(code)  # the interpreter's clearing up would copy every page that is shared
     return 0
+
+
+def _load() -> None:
+    """Everything that a node would import or initialize by itself."""
+    with daemon.loading():
+        parts = (each.name for each in pkgutil.walk_packages(node.__path__, f"{node.__name__}."))
+        for name in (*NODE_PROGRAM, *(name for name in parts if not name.startswith(UNUSED_PARTS))):
+            import_module(name)
+        from dds.transport.tls import client_context
+
+        client_context(None)  # the first one makes OpenSSL load its algorithms
 
 
 def _part(seedling: Seedling, pipes: Sequence[int]) -> None:

@@ -17,11 +17,11 @@ from dds.devnet.shape import Shape
 from dds.ledger.params import Params, devnet_params
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB
-from dds.storage.home import ClientConfig, NodeConfig
+from dds.storage.homes.home import ClientConfig, NodeConfig
 
 TRASH_WINDOW_S: Final = 10
 SCRUB_ROUND_S: Final = 60  # so that damage is found soon
-SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s")  # durations in node.toml
+SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s", "probe_period_s")  # durations in node.toml
 SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
 READING_DEPOSIT: Final = TOKEN  # what the home puts into its deposit when reads must be paid
 EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that an edge is soon paid, and that is seen

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, cast, get_args
 
 from dds.primitives.errors import InputError
-from dds.storage.home import Role
+from dds.storage.homes.home import Role
 
 NODES_MAX: Final = 200
 EPOCH_MS: Final = 30_000  # every node proves all that it keeps once an epoch: shorter ones cost a loaded laptop a core
@@ -115,29 +115,30 @@ def _name(kind: str, number: int, count: int) -> str:
 
 def _check_numbers(shape: Shape) -> None:
     if not shape.nodes >= 1 or min(shape.asn, shape.ecn) < 0 or shape.total > NODES_MAX:
-        raise InputError(f"a devnet has 1 to {NODES_MAX} nodes, not {shape.total}")
+        raise InputError(f"a devnet must have 1 to {NODES_MAX} nodes, not {shape.total}")
     for what, count in (("regions", shape.regions), ("operators", shape.operators)):
         if not 1 <= count <= shape.nodes:
             raise InputError(f"{shape.nodes} nodes can have 1 to {shape.nodes} {what}, not {count}")
     if shape.ledger not in get_args(Ledger):
-        raise InputError(f"no such ledger: {shape.ledger[:20]!r}", hint="it is one of " + ", ".join(get_args(Ledger)))
+        raise InputError(f"unknown ledger engine: {shape.ledger[:20]!r}", hint="choose one of " + ", ".join(get_args(Ledger)))
     if shape.epoch_ms < EPOCH_MS_MIN:
-        raise InputError(f"an epoch has at least {EPOCH_MS_MIN} ms, not {shape.epoch_ms}")
+        raise InputError(f"an epoch must last at least {EPOCH_MS_MIN} ms, not {shape.epoch_ms}")
     if not 0 <= shape.latency_ms <= LATENCY_MS_MAX:
-        raise InputError(f"a round trip between regions is 0 to {LATENCY_MS_MAX} ms, not {shape.latency_ms}")
+        raise InputError(f"the round-trip time between regions must be 0 to {LATENCY_MS_MAX} ms, not {shape.latency_ms}")
 
 
 def _check_roles(roles: RolesOf, unknown: Mapping[str, object], made: list[Site]) -> None:
     for name in unknown:
         raise InputError(
-            f"there is no node {name[:64]!r} in this devnet", hint=f"names are such as {made[0].name} and {made[-1].name}"
+            f"there is no node {name[:64]!r} in this devnet", hint=f"node names look like {made[0].name} and {made[-1].name}"
         )
     allowed = [role for role in get_args(Role) if role != "origin"]  # an origin belongs to a person's home
     for name, chosen in roles:
         for role in chosen or ("",):
             if role not in allowed or chosen.count(role) > 1:
                 raise InputError(
-                    f"{name} cannot have the roles {','.join(chosen)!r}", hint=f"each once of: {', '.join(allowed)}"
+                    f"{name} cannot have the roles {','.join(chosen)!r}",
+                    hint=f"choose from these, each at most once: {', '.join(allowed)}",
                 )
 
 
@@ -151,6 +152,8 @@ def parse_roles(texts: list[str]) -> RolesOf:
     for text in texts:
         name, equals, roles = text.partition("=")
         if not (name and equals and roles):
-            raise InputError(f"not a node with its roles: {text[:80]!r}", hint="the form is NAME=ROLE[,ROLE], node-03=ssn,ecn")
+            raise InputError(
+                f"invalid role assignment: {text[:80]!r}", hint="use NAME=ROLE[,ROLE], for example node-03=ssn,ecn"
+            )
         found[name] = cast("tuple[Role, ...]", tuple(roles.split(",")))  # checked with the shape
     return tuple(found.items())

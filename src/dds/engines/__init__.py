@@ -1,1 +1,1 @@
-"""The ledger's rules on an order of transactions: embedded, NATS JetStream, CometBFT (docs/manual/engines.md)."""
+"""The engines that order ledger transactions: embedded, NATS JetStream and CometBFT (docs/manual/engines.md)."""

@@ -1,4 +1,4 @@
-"""One member of a ledger that strangers keep together: CometBFT orders and agrees, our replica applies.
+"""One member of a ledger shared by untrusting operators: CometBFT orders the transactions, and the local replica applies them.
 
 Decides how a transaction goes to the local CometBFT and when it is final: when this replica has made its block durable. Does
 not start CometBFT, nor choose validators (docs/manual/engines.md).
@@ -22,15 +22,15 @@ from dds.engines.replica import Replica, outcomes
 from dds.ledger.machine import BlockResult, TxResult
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
-from dds.storage.checkpoint_file import CheckpointShelf
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
 from dds.wire.ledger_api import Head
 
 SUBMIT_TIMEOUT_S: Final = 30.0
 AGAIN_S: Final = 3.0  # what is in no block after so long is handed over again: CometBFT forgets what waits when it restarts
 STATUS_EVERY_S: Final = 1.0
 LATE_MS_MAX: Final = 30_000  # of a block, for rounds whose proposer is down
-USED: Final = Outcome(0, BAD_NONCE, "the same bytes were sent before")  # they count once, for who sent them first
+USED: Final = Outcome(0, BAD_NONCE, "the same transaction was already submitted")  # they count once, for who sent them first
 
 
 class AbciEngine:
@@ -128,7 +128,7 @@ class AbciEngine:
                     return [wait.answer.result() for wait in waits]
             except TimeoutError:
                 raise UnavailableError(
-                    f"{sum(not wait.answer.done() for wait in waits)} of {len(raws)} transactions are in no block after "
+                    f"{sum(not wait.answer.done() for wait in waits)} of {len(raws)} transactions are not in a block after "
                     f"{self._submit_timeout_s:g} s",
                     hint="validators with over two thirds of the voting power must be up; sending the same bytes again is safe",
                 ) from None

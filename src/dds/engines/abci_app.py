@@ -44,7 +44,7 @@ from dds.ledger.genesis import Genesis, hash_of
 from dds.ledger.machine import BlockResult, TxResult
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.varint import encode_varint
-from dds.storage.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
 from dds.wire.codec import encode
 from dds.wire.ledger_api import KEY_BYTES_MAX
 
@@ -112,8 +112,8 @@ class Application:
         stated = request.app_state_bytes.decode(errors="replace").strip()
         if stated != f'"{app_state(genesis)}"' or request.chain_id != chain_id(genesis):
             raise ConfigError(
-                f"CometBFT's genesis is of another ledger: it says {request.chain_id} and {stated[:80]}, "
-                f'ours are {chain_id(genesis)} and "{app_state(genesis)}"'
+                f"CometBFT's genesis belongs to another ledger: it says {request.chain_id} and {stated[:80]}, ours are "
+                f'{chain_id(genesis)} and "{app_state(genesis)}"'
             )
         if request.initial_height not in (0, 1) or self._replica.height != 0:
             raise ConfigError(f"the chain begins at {request.initial_height}, our ledger is at {self._replica.height}")

@@ -46,7 +46,7 @@ class AbciServer:
         Raises:
             ConfigError: no such address, or it is taken.
         """
-        problem = f"{self._address!r} is no address for CometBFT"
+        problem = f"{self._address!r} is not a valid address for CometBFT"
         try:
             parts = urlsplit(self._address)
             if parts.scheme == "unix":
@@ -58,7 +58,7 @@ class AbciServer:
             problem += f": {error}"
         except OSError as error:
             raise ConfigError(f"cannot listen on {self._address}: {error.strerror or error}") from None
-        raise ConfigError(problem, hint="unix:///path or tcp://127.0.0.1:port; whoever can dial it is believed")
+        raise ConfigError(problem, hint="use unix:///path or tcp://127.0.0.1:port; anyone who can connect to it is trusted")
 
     async def stop(self) -> None:
         """Let the answer under way be finished, then end every connection."""
@@ -72,7 +72,7 @@ class AbciServer:
 
     async def _listen_unix(self, path: Path) -> str:
         if len(str(path).encode()) > SOCKET_PATH_BYTES_MAX:
-            raise ConfigError(f"{path} is too long for a socket's name", hint="use tcp://127.0.0.1:port")
+            raise ConfigError(f"{path} is too long for a socket path", hint="use tcp://127.0.0.1:port")
         if path.is_socket():  # left by a process that was killed; two servers of one state are kept apart by the state's lock
             path.unlink()
         self._server = await asyncio.start_unix_server(self._serve, path)
@@ -83,7 +83,7 @@ class AbciServer:
         task = asyncio.current_task()
         assert task is not None
         if len(self._connections) >= CONNECTIONS_MAX:
-            _log.warning("more than %d connections from CometBFT; the newest is closed", CONNECTIONS_MAX)
+            _log.warning("more than %d connections from CometBFT; closing the newest", CONNECTIONS_MAX)
             writer.close()
             return
         self._connections.add(task)
@@ -110,7 +110,7 @@ class AbciServer:
             writer.write(answers)
             await writer.drain()
             if broken is not None:
-                _log.error("a connection to CometBFT is closed: %s", broken.message)
+                _log.error("closing a connection to CometBFT: %s", broken.message)
             if broken is not None or failed:
                 return
 

@@ -26,7 +26,7 @@ from dds.engines.replica import Replica
 from dds.ledger.checkpoint import open_index
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256
-from dds.storage.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import HEAD_BYTES_MAX, Head, open_head
 from dds.wire.ledger_checkpoint import HEAD_PART, INDEX_PART
@@ -101,7 +101,7 @@ class Snapshots:
         try:
             self._take(request.chunk)
         except FormatError as error:
-            _log.warning("chunk %d of a snapshot from %s does not hold: %s", request.index, request.sender, error.message)
+            _log.warning("chunk %d of a snapshot from %s is invalid: %s", request.index, request.sender, error.message)
             return ResponseApplySnapshotChunk(result=RETRY, refetch_chunks=[request.index], reject_senders=[request.sender])
         return ResponseApplySnapshotChunk(result=ACCEPT)
 
@@ -116,7 +116,7 @@ class Snapshots:
         head, index_hash = self._offered
         if self._loading is None:
             if sha256(raw) != index_hash:
-                raise FormatError("not the index that was offered")
+                raise FormatError("the index does not match the offered snapshot")
             self._loading = Loading(self._replica.store, self._replica.genesis, head, open_index(raw, head.root))
         else:
             self._loading.add(self._loading.checkpoint.buckets(self._next - 1, raw))
@@ -125,4 +125,4 @@ class Snapshots:
             self._loading.finish()
             self._offered, self._loading, self._next = None, None, 0
             self._replica.start_over()
-            _log.info("the ledger begins with the snapshot of block %d", head.height)
+            _log.info("restored the ledger from the snapshot of block %d", head.height)

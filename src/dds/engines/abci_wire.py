@@ -77,5 +77,5 @@ def _request(raw: bytes) -> Request:
     except DecodeError as error:
         raise FormatError(f"not an ABCI request: {error}") from None
     if request.WhichOneof("value") is None:
-        raise FormatError("an ABCI request of a kind that v0.38 does not know")
+        raise FormatError("the request type is not part of ABCI v0.38")
     return request

@@ -1,7 +1,7 @@
-"""Taking a checkpoint of a ledger that goes on, and making a ledger out of one.
+"""Takes checkpoints of a running ledger, and restores a ledger from one.
 
-Decides that a checkpoint is read from one SQLite snapshot, so that no block waits for it, and that a ledger begins with one in
-a single transaction: with all of it, or not at all. Whose signature counts is the caller's to say.
+A checkpoint is read from one SQLite snapshot, so it delays no block, and is restored in one atomic transaction. The caller
+decides whose signature to trust.
 Source: docs/spec/ledger.md, "Checkpoints".
 """
 
@@ -21,9 +21,9 @@ from dds.ledger.genesis import Genesis, read_genesis
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, Account, Contract, Segment
 from dds.primitives.errors import ConfigError, IntegrityError, UnavailableError
 from dds.primitives.ids import id_text
-from dds.storage.checkpoint_file import CheckpointFile, CheckpointWriter
-from dds.storage.fileops import FileOps, disk_errors
-from dds.storage.ledger_store import LedgerStore, StoredHead
+from dds.storage.disk.fileops import FileOps, disk_errors
+from dds.storage.ledger_state.checkpoint_file import CheckpointFile, CheckpointWriter
+from dds.storage.ledger_state.ledger_store import LedgerStore, StoredHead
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import Head, genesis_hash, open_head
 from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART, PART_BYTES_MAX, CheckpointIndex
@@ -77,7 +77,9 @@ def begin_with(path: Path, genesis: Genesis, head: Head, parts: Parts) -> None:
         StorageError, DiskFullError: the disk failed.
     """
     if path.exists():
-        raise ConfigError(f"there is a ledger already: {path}", hint="move it away first; keep it until the new one runs")
+        raise ConfigError(
+            f"a ledger already exists: {path}", hint="move it aside first, and keep it until the new one is running"
+        )
     unfinished = path.with_name(path.name + ".new")
     _remove(unfinished)
     try:
@@ -171,11 +173,11 @@ def believed(file: CheckpointFile, signers: Collection[bytes]) -> tuple[Genesis,
     head, signer = open_head(file.part(HEAD_PART), genesis.network)
     if signer not in signers:
         raise IntegrityError(
-            f"{file.path} is signed by {id_text(signer)}, which is no host that is known here",
-            hint="if you know it to be the ledger's, name it: --host NODEID",
+            f"{file.path} is signed by {id_text(signer)}, which is not a known ledger host",
+            hint="if you trust that host, pass --host NODEID",
         )
     if head.genesis_hash != genesis_hash(raw):
-        raise IntegrityError(f"{file.path} has another genesis than its head says")
+        raise IntegrityError(f"the genesis in {file.path} does not match its head")
     return genesis, head
 
 

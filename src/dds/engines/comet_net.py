@@ -25,12 +25,12 @@ from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.primitives.units import MIB
-from dds.storage.fileops import write_atomic
+from dds.storage.disk.fileops import write_atomic
 from dds.wire.discovery import format_address
 from dds.wire.ledger import TX_BYTES_MAX
 
 BINARY_VARIABLE: Final = "DDS_COMETBFT"
-BINARY_IN_TREE: Final = Path(".tools/bin/cometbft")  # `make cometbft` puts it there
+BINARY_IN_TREE: Final = Path(__file__).parents[3] / ".tools/bin/cometbft"  # `make cometbft` puts it there
 BLOCK_BYTES_MAX: Final = 4 * MIB
 MEMPOOL_TXS_MAX: Final = 20_000
 MEMPOOL_BYTES_MAX: Final = 64 * MIB
@@ -71,12 +71,12 @@ class CometNode:
 
 
 def find_binary() -> Path | None:
-    """$DDS_COMETBFT, else .tools/bin/cometbft under the working directory, else the PATH's."""
+    """$DDS_COMETBFT, else .tools/bin/cometbft of the checkout that DDS runs from, else the PATH's."""
     named = os.environ.get(BINARY_VARIABLE)
     if named:
         return Path(named)
     if BINARY_IN_TREE.is_file():
-        return BINARY_IN_TREE.absolute()
+        return BINARY_IN_TREE
     found = shutil.which("cometbft")
     return None if found is None else Path(found)
 
@@ -93,7 +93,7 @@ def lay_out(nodes: Sequence[CometNode], genesis: Genesis, *, genesis_time_ms: in
     document = genesis_document(genesis, [key.public for key in keys], genesis_time_ms)
     for number, node in enumerate(nodes):
         if node.home.exists():
-            raise ConfigError(f"{node.home} is there already")
+            raise ConfigError(f"{node.home} already exists")
         others = [peer for at, peer in enumerate(peers) if at != number]
         write_files(node, config_text(node, others, genesis.params.epoch_ms, timing), document, keys[number], peer_keys[number])
 

@@ -67,7 +67,7 @@ class CometRpc:
                     continue
                 problem = f"{answer.error.message}: {answer.error.data}"
                 if IN_CACHE not in problem:
-                    raise UnavailableError(f"CometBFT does not take a transaction: {problem}")
+                    raise UnavailableError(f"CometBFT rejected a transaction: {problem}")
                 known.add(answer.id)
         return known
 
@@ -101,7 +101,7 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
     async for chunk in response.content.iter_any():
         body += chunk
         if len(body) > ANSWER_BYTES_MAX:
-            raise aiohttp.ClientPayloadError(f"an answer of more than {ANSWER_BYTES_MAX} bytes")
+            raise aiohttp.ClientPayloadError(f"the response exceeds {ANSWER_BYTES_MAX} bytes")
     return bytes(body)
 
 

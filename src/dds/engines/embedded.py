@@ -1,10 +1,10 @@
-"""The ledger of one trusted operator: a sequencer in this process, which makes a block of what has come.
+"""The ledger of a single trusted operator: an in-process sequencer that batches incoming transactions into blocks.
 
-Decides the order (of arrival) and when a block is made; ledger_time.py, what time it has. A block holds what came within 1 ms
-of its first transaction, at most BLOCK_TXS_MAX and BLOCK_BYTES_MAX; while one is applied the next gathers. At each epoch's end
-there is a block even when nobody sent anything. What is no transaction at all is refused and never kept.
+Transactions are ordered by arrival; ledger_time.py sets the block time. A block holds what arrived within 1 ms of its first
+transaction, up to BLOCK_TXS_MAX and BLOCK_BYTES_MAX, and the next block fills while one is applied. Every epoch ends with a
+block, even an empty one. Unparsable transactions are refused and never stored.
 
-Whoever runs it can leave transactions out, order them as it likes and choose the time: that is what "trusted" means here.
+The operator is trusted: it can omit and reorder transactions and choose the time.
 Source: docs/spec/ledger.md, "Blocks"; docs/manual/engines.md.
 """
 
@@ -90,8 +90,8 @@ class EmbeddedEngine:
         Raises:
             ConfigError: this machine's clock is far ahead of the last block, and nobody said that it is right.
         """
-        epoch_ms, home = self._replica.params.epoch_ms, self._replica.store.path.parent
-        self._now_ms = self._given_ms or LedgerTime(self._replica.time_ms, epoch_ms=epoch_ms, today=self._today, home=home)
+        home = self._replica.store.path.parent
+        self._now_ms = self._given_ms or LedgerTime(self._replica.time_ms, today=self._today, home=home)
         self._loop = asyncio.get_running_loop()
         self._wake, self._full = asyncio.Event(), asyncio.Event()
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="ledger")
@@ -110,7 +110,7 @@ class EmbeddedEngine:
             raise UnavailableError("the ledger is stopping")
         size = sum(map(len, raws))
         if len(self._queue) + len(raws) > QUEUE_TXS_MAX or self._queue_bytes + size > QUEUE_BYTES_MAX:
-            raise LimitError(f"{len(self._queue)} transactions wait already", hint="try again in a second")
+            raise LimitError(f"{len(self._queue)} transactions are already queued", hint="try again in a second")
         if not raws:
             return []
         if not self._queue:
@@ -221,7 +221,7 @@ class EmbeddedEngine:
             raise
         except Exception:  # nothing of it was committed; its sender is told, the sequencer goes on
             _log.exception("unexpected error in a transaction")
-            return Outcome(0, "internal", "unexpected error; the ledger's log has it")
+            return Outcome(0, "internal", "unexpected error; see the ledger's log")
 
 
 def _malformed(fault: FormatError) -> Outcome:

@@ -1,15 +1,15 @@
-"""What time the next block has, where one machine's clock decides: a clock that was wrong once must not end a ledger.
+"""Chooses the next block's time when one machine's clock decides, so that a wrong clock cannot destroy a ledger.
 
-Each epoch that a block leaves behind ends at once, and with it whatever was paid for until then: content too. So the clock is
-believed as far as it can be checked, against the last block and against the time that really passes (the machine counts it
-apart from its clock, asleep or not).
+A block ends every earlier epoch at once, and with them every term paid until then. So the clock is trusted only as far as it
+can be checked against the last block and against elapsed time, which the machine counts independently of its clock, also during
+sleep.
 
     far ahead at the start      the host was off for long, or the clock is wrong: its operator is asked which day it is
     set far ahead meanwhile     not followed: the ledger's time goes on as time really passes, until the next start
     a little behind the ledger  the ledger's time stands still until the clock has caught up
     further behind              it was wrong when the last blocks were made, or is now: the ledger's time goes on at half speed
 
-Decides nothing about blocks that are made: replicas take any time that does not run back (replica.py), also in a replay.
+Existing blocks are not affected: replicas accept any time that does not go backwards (replica.py), also in a replay.
 Source: docs/manual/engines.md, "The clock".
 """
 
@@ -24,15 +24,12 @@ from pathlib import Path
 from typing import Final
 
 from dds.primitives.errors import ConfigError
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 
 DAY_MS: Final = 24 * 3_600_000
 LEAP_MS_MAX: Final = 7 * DAY_MS  # that the clock is believed without a word: a host may be off over a holiday
 STILL_MS_MAX: Final = 60_000  # that the ledger's time waits for a clock behind it: what setting a clock moves it
 SLOWER: Final = 2  # how much slower the ledger's time goes while it is further ahead; pay and audits go on meanwhile
-TRIAL_EPOCH_MS_MAX: Final = (
-    60_000  # a ledger of such epochs is for trying things: all in it ends within days, whatever the clock
-)
 SAME_DAY: Final = timedelta(hours=36)  # from a day's noon in UTC: it is that day somewhere on earth, or was an hour ago
 
 _log: Final = logging.getLogger("dds.ledger.time")
@@ -50,7 +47,6 @@ class LedgerTime:
         self,
         last_ms: int,
         *,
-        epoch_ms: int,
         today: date | None = None,
         home: Path | None = None,
         clock_ms: Callable[[], int] = wall_clock_ms,
@@ -64,40 +60,34 @@ class LedgerTime:
         """
         self._clock_ms, self._passed_ms = clock_ms, passed_ms
         now_ms = clock_ms()
-        self._leap_ms_max = LEAP_MS_MAX if epoch_ms > TRIAL_EPOCH_MS_MAX else None
-        if last_ms and self._is_leap(now_ms - last_ms):
+        if last_ms and now_ms - last_ms > LEAP_MS_MAX:
             _check_day(last_ms, now_ms, today, home)
         self._at_ms: float = max(last_ms, now_ms)
         self._read_ms = passed_ms()
         self._told = False  # that the clock is not followed
         if self._at_ms - now_ms > STILL_MS_MAX:
-            self._tell("behind the ledger's last block; the ledger's time goes on at half speed until the clock has caught up")
+            self._tell("behind the ledger's last block; ledger time runs at half speed until the clock catches up")
 
     def __call__(self) -> int:
         clock_ms, read_ms = self._clock_ms(), self._passed_ms()
         passed, self._read_ms = max(0.0, read_ms - self._read_ms), read_ms
         if clock_ms >= self._at_ms:
-            if self._is_leap(clock_ms - self._at_ms - passed):
-                self._tell(
-                    "far ahead of the time that has passed, and is not followed; is it right? Then start the ledger again"
-                )
+            if clock_ms - self._at_ms - passed > LEAP_MS_MAX:
+                self._tell("far ahead of the elapsed time and is ignored; if the clock is right, restart the ledger")
                 self._at_ms += passed
             else:
                 self._at_ms, self._told = clock_ms, False
         elif self._at_ms - clock_ms > STILL_MS_MAX:
-            self._tell("behind the ledger's time, which goes on at half speed until the clock has caught up")
+            self._tell("behind ledger time, which runs at half speed until the clock catches up")
             self._at_ms += passed / SLOWER
         return int(self._at_ms)
-
-    def _is_leap(self, ahead_ms: float) -> bool:
-        return self._leap_ms_max is not None and ahead_ms > self._leap_ms_max
 
     def _tell(self, problem: str) -> None:
         """Once, until the clock is followed again."""
         if not self._told:
             self._told = True
             _log.error(
-                "this machine's clock (%s) is %s; the ledger's is %s", _text(self._clock_ms()), problem, _text(self._at_ms)
+                "this machine's clock (%s) is %s; ledger time is %s", _text(self._clock_ms()), problem, _text(self._at_ms)
             )
 
 
@@ -109,13 +99,13 @@ def _check_day(last_ms: int, now_ms: int, today: date | None, home: Path | None)
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     if today is None:
         raise ConfigError(
-            f"the ledger's time is {_text(last_ms)}, and this machine's clock says {_text(now_ms)}, "
+            f"the ledger's time is {_text(last_ms)}, but this machine's clock says {_text(now_ms)}, "
             f"{(now_ms - last_ms) // DAY_MS} days later",
-            hint="if the clock is wrong, set it: all that is paid for until then would end. If it is right, say once which day "
-            "it is: dds ledger run --today YYYY-MM-DD" + (f" --home {shlex.quote(str(home))}" if home else ""),
+            hint="if the clock is wrong, correct it: every term paid up to that date would end. If it is right, confirm the "
+            "date once: dds ledger run --today YYYY-MM-DD" + (f" --home {shlex.quote(str(home))}" if home else ""),
         )
     if abs(datetime(today.year, today.month, today.day, 12, tzinfo=UTC) - now) > SAME_DAY:
-        raise ConfigError(f"today is {today}, and this machine's clock says {_text(now_ms)}", hint="set the clock")
+        raise ConfigError(f"today is {today}, but this machine's clock says {_text(now_ms)}", hint="set the clock")
 
 
 def _text(ms: float) -> str:

@@ -1,9 +1,9 @@
 """The ledger on many machines of one trust domain: blocks ordered by a NATS JetStream stream on three servers.
 
-Decides who may put the next block into the log, and what becomes of one that lost. Every host follows the log and applies it,
-entry by entry, to its own replica; any host may append the next block, behind a fence that names the last one it has applied.
-Whose append is refused has been overtaken: it applies what came in between and proposes again. So there is no leader of ours,
-and a host that slept can do no harm. Whether a block is in is read from the log alone: an answer that got lost decides nothing.
+Every host follows the log and applies each entry to its own replica. Any host may append the next block, fenced by the last one
+that it applied. A host whose append is rejected applies the intervening entries and proposes again. So DDS needs no leader, and
+a host that was suspended can do no harm. Only the log shows whether a block was included; a lost acknowledgement decides
+nothing.
 
     height = sequence     entry h of the log is block h. An entry that is no block of a known host (bad bytes, a key that is not
                           configured, another height, a time far ahead of the log's own) is an empty block, for everyone alike
@@ -31,7 +31,7 @@ from dds.ledger.machine import TxResult
 from dds.primitives.errors import ConfigError, CorruptError, DDSError, FormatError, LimitError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger_api import BLOCK_TXS_MAX, Head
 from dds.wire.ledger_block import Block, block_room, open_block, sign_block
 
@@ -159,7 +159,9 @@ class NatsEngine:
         """
         self._ensure_running()
         if len(self._queue) + len(raws) > QUEUE_MAX:
-            raise LimitError(f"{len(self._queue)} transactions wait already, at most {QUEUE_MAX} may", hint="try again later")
+            raise LimitError(
+                f"{len(self._queue)} transactions are already queued; the limit is {QUEUE_MAX}", hint="try again later"
+            )
         refusals = await asyncio.to_thread(self._replica.screen, raws)
         self._ensure_running()
         answers = [self._enqueue(raw, refusal) for raw, refusal in zip(raws, refusals, strict=True)]
@@ -183,7 +185,7 @@ class NatsEngine:
     def _ensure_running(self) -> None:
         if self._closing or self.fault is not None:
             reason = "it is stopping" if self.fault is None else self.fault.message
-            raise UnavailableError(f"this ledger host takes no transactions: {reason}")
+            raise UnavailableError(f"this ledger host is not accepting transactions: {reason}")
 
     # -- proposing blocks ---------------------------------------------------------------------------------------------------
 
@@ -226,7 +228,7 @@ class NatsEngine:
         self._proposal = None
         self._put_back(txs[max(1, count) :])
         if txs and not count:
-            _answer(txs[0], Outcome(0, "internal", "unexpected error; the host's log has it"))
+            _answer(txs[0], Outcome(0, "internal", "unexpected error; see the host's log"))
             return
         raw = sign_block(self._key, self._replica.network, base + 1, time_ms, self._replica.root, raws[:count])
         self._proposal = _Proposal(sha256(raw), txs[:count])
@@ -289,16 +291,16 @@ class NatsEngine:
             return None
         if block.parent != self._replica.root:
             raise CorruptError(
-                f"block {block.height} of host {key.hex()[:16]} follows root {block.parent.hex()[:16]}, and this ledger has "
+                f"block {block.height} from host {key.hex()[:16]} follows root {block.parent.hex()[:16]}, but this ledger has "
                 f"{self._replica.root.hex()[:16]}: one of the two is damaged, or they run different rules",
-                hint="compare the releases; then move ledger.sqlite away, and restore this host from another",
+                hint="compare their dds versions; then move ledger.sqlite aside and restore this host from another",
             )
         return block
 
     def _problem(self, entry: LogEntry, key: bytes, block: Block) -> str:
         """Why a signed block has no effect where it stands; empty where it has."""
         if key not in self._sequencers:
-            return f"key {key.hex()[:16]} is none of the sequencers'"
+            return f"key {key.hex()[:16]} does not belong to a sequencer"
         if block.height != entry.sequence:
             return f"it was meant to be block {block.height}"
         ahead_ms = block.time_ms - entry.stored_ms
@@ -350,12 +352,12 @@ class NatsEngine:
         except DDSError as error:
             self._stop_for(error)
         except Exception as error:  # unknown, so this host may differ from the others: it stops rather than go on
-            logger.exception("the ledger host stops")
-            self._stop_for(CorruptError(f"a fault of the ledger host itself: {error!r}"))
+            logger.exception("the ledger host is stopping")
+            self._stop_for(CorruptError(f"internal error in the ledger host: {error!r}"))
 
     def _stop_for(self, error: DDSError) -> None:
         if self.fault is None:
-            logger.error("the ledger host stops at block %d: %s", self._replica.height, error.message)
+            logger.error("the ledger host is stopping at block %d: %s", self._replica.height, error.message)
             self.fault = error
         for task in self._tasks:
             if task is not asyncio.current_task():

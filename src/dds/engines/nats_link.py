@@ -29,7 +29,9 @@ PING_S: Final = 1.0  # between signs of life that a server is asked for
 SILENCE_S: Final = 2.0  # without an answer or anything else: the server hangs, or its network is gone
 UNANSWERED_S: Final = 3600  # the library fails for good when an answer comes after its own limit: ours is always the first
 CLOSE_S: Final = 1.0
-LOGIN_HINT: Final = "nats_servers in ledger.toml: nats://user:password@host:port, as the servers' authorization has it"
+LOGIN_HINT: Final = (
+    "set nats_servers in ledger.toml to nats://user:password@host:port, matching the servers' authorization settings"
+)
 FAILURES: Final = (NatsError, OSError, TimeoutError, json.JSONDecodeError)
 _REFUSALS: Final = ("authorization violation", "authentication expired", "authentication revoked", "authorization failed")
 _DENIAL: Final = "permissions violation"
@@ -59,7 +61,7 @@ class NatsLink:
             UnavailableError: no server is connected now.
         """
         if self._context is None or self._client is None or not self._client.is_connected:
-            raise UnavailableError(f"no server of the ledger's log is connected: {self._problem}")
+            raise UnavailableError(f"not connected to any NATS server: {self._problem}")
         return self._context
 
     async def open(self) -> None:
@@ -89,7 +91,7 @@ class NatsLink:
         if refused:
             self._problem = f"{', '.join(refused)} refused this host's login"
             raise ConfigError(f"the NATS servers refuse this host's login: {', '.join(refused)}", hint=LOGIN_HINT)
-        raise UnavailableError(f"no NATS server can be reached, the last was {self._problem}")
+        raise UnavailableError(f"no NATS server can be reached; last error: {self._problem}")
 
     async def close(self) -> None:
         watch, self._watch = self._watch, None
@@ -123,8 +125,8 @@ class NatsLink:
             taken = client.max_payload
             await _leave(client)
             raise ConfigError(
-                f"the NATS servers take messages of {taken} bytes, and the ledger's have up to {self._message_bytes}",
-                hint="max_payload: 1MB in the servers' configuration",
+                f"the NATS servers accept messages of up to {taken} bytes, but the ledger needs {self._message_bytes}",
+                hint="set max_payload: 1MB in the servers' configuration",
             )
         return client
 
@@ -145,8 +147,8 @@ class NatsLink:
                     heard = client.stats["in_bytes"]
                     await asyncio.wait((answer,), timeout=SILENCE_S)
                     if client.is_connected and not answer.done() and client.stats["in_bytes"] == heard:
-                        self._problem = f"{_place(server)} is silent"
-                        logger.warning("the NATS server %s does not answer any more: trying another", _place(server))
+                        self._problem = f"{_place(server)} is unreachable"
+                        logger.warning("the NATS server %s stopped responding; trying another", _place(server))
                         await _leave(client)
                         return
             finally:

@@ -80,7 +80,7 @@ def parse_servers(address: str) -> tuple[str, ...]:
     hosts = address.removeprefix(SCHEME).split(",")
     if not address.startswith(SCHEME) or not all(_HOST.fullmatch(host) for host in hosts):
         shown = re.sub("//.*@", "//...@", address)  # a password is nobody's to read in a log
-        raise ConfigError(f"{shown!r} names no NATS servers", hint="nats://host:port,host:port,host:port")
+        raise ConfigError(f"{shown!r} is not a list of NATS servers", hint="nats://host:port,host:port,host:port")
     return tuple(SCHEME + host for host in hosts)
 
 
@@ -94,7 +94,9 @@ class NatsLog:
             ConfigError: an address of no such form, or a network that cannot name a stream.
         """
         if _NAME.fullmatch(network) is None:
-            raise ConfigError(f"network {network!r} cannot name a NATS stream", hint="letters, digits, '-' and '_'")
+            raise ConfigError(
+                f"network name {network!r} is not a valid NATS stream name", hint="use letters, digits, '-' and '_'"
+            )
         self.stream = f"dds-ledger-{network}"
         self.subject = f"dds.ledger.{network}"
         self.last = 0
@@ -150,7 +152,7 @@ class NatsLog:
         for name in ("subjects", "storage", "num_replicas", "retention", "discard", "deny_delete", "deny_purge", "max_age"):
             found, expected = getattr(info.config, name), getattr(wanted, name)
             if found != expected:
-                raise ConfigError(f"stream {self.stream} has {name} = {found!r}, and the ledger needs {expected!r}")
+                raise ConfigError(f"stream {self.stream} has {name} = {found!r}, but the ledger needs {expected!r}")
         self.trouble = ""
         return info
 
@@ -170,7 +172,7 @@ class NatsLog:
             await self._link.jetstream.update_stream(_without_limit(info.config))
         except FAILURES as error:
             raise UnavailableError(f"the ledger's log was not trimmed: {error}") from None
-        logger.info("entries %d to %d of the ledger's log are let go", first, to)
+        logger.info("trimmed entries %d to %d of the ledger's log", first, to)
 
     def _wanted(self) -> StreamConfig:
         return StreamConfig(
@@ -206,7 +208,7 @@ class NatsLog:
             if error.err_code in WRONG_LAST_SEQUENCE:
                 self.last = max(self.last, _named_sequence(error))
                 return False
-            raise UnavailableError(f"the log took no entry: {error}") from None
+            raise UnavailableError(f"the log rejected the entry: {error}") from None
         except FAILURES as error:
             raise UnavailableError(f"the log did not answer: {error}") from None
         self.last = max(self.last, ack.seq)
@@ -244,7 +246,7 @@ class NatsLog:
     async def _reader(self, after: int) -> AsyncIterator[JetStreamContext.PullSubscription]:
         info = await self._link.jetstream.stream_info(self.stream)
         if info.state.last_seq < after:  # a leader that is catching up itself; or another stream of this name
-            raise UnavailableError(f"the log ends at {info.state.last_seq}, and this ledger has applied {after}")
+            raise UnavailableError(f"the log ends at {info.state.last_seq}, but this ledger has applied {after}")
         self.last = info.state.last_seq  # what a leader named that died before its majority agreed is forgotten
         config = ConsumerConfig(
             deliver_policy=DeliverPolicy.BY_START_SEQUENCE,
@@ -306,8 +308,8 @@ class NatsLog:
             if error.err_code == NO_MESSAGE:
                 raise LeftBehind(
                     f"entry {sequence} of the ledger's log {self.stream} is gone",
-                    hint="this host was away for longer than the log goes back: move its ledger.sqlite away, and begin with "
-                    "another host's checkpoint: dds ledger restore NODEID@host:port",
+                    hint="this host was offline for longer than the log is retained: move its ledger.sqlite aside and restore "
+                    "from another host's checkpoint: dds ledger restore NODEID@host:port",
                 ) from None
             raise
 

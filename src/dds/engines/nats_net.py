@@ -68,7 +68,7 @@ def lay_out(servers: Sequence[NatsServer]) -> None:
     routes = ", ".join(f'"nats://127.0.0.1:{server.route_port}"' for server in servers)
     for server in servers:
         if server.home.exists():
-            raise ConfigError(f"{server.home} is there already")
+            raise ConfigError(f"{server.home} already exists")
         server.home.mkdir(mode=0o700, parents=True)
         text = _CONFIG.format(
             name=server.name, client=server.client_port, route=server.route_port, store=server.home / "js", routes=routes

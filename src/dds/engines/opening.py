@@ -1,7 +1,7 @@
-"""Opening many signed transactions: the hot spot of every engine (50 us each), so it is done once and on two cores.
+"""Parses and verifies signed transactions in bulk. At 50 us each this is every engine's hot spot, so it uses two cores.
 
-Decides who verifies where, and what is remembered. A transaction that a mempool has opened is not verified again when it comes
-in a block. PyNaCl lets go of the interpreter's lock while it verifies, so threads do help (docs/why/ledger.md).
+Results are cached, so a transaction verified for the mempool is not verified again in a block. PyNaCl releases the GIL while it
+verifies, so threads help (docs/why/ledger.md).
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Opener:
     def told_apart(self, opened: Sequence[Opened], raws: Sequence[bytes], others: Sequence[str]) -> list[Opened]:
         """The same, with SignedOtherwise in the place of those whose signature holds for one of the names `others`."""
         return [
-            SignedOtherwise("signed for other rules than this ledger's", hint="upgrade dds")
+            SignedOtherwise("the transaction is signed for different rules than this ledger's", hint="upgrade dds")
             if isinstance(tx, IntegrityError) and isinstance(self.open(raw, others), Tx)
             else tx
             for tx, raw in zip(opened, raws, strict=True)

@@ -1,4 +1,4 @@
-"""What a ledger says of a transaction that it was given."""
+"""The outcome of a submitted transaction."""
 
 from __future__ import annotations
 

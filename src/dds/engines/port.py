@@ -1,7 +1,7 @@
-"""What every engine is: something that puts transactions into one order and makes them durable.
+"""The engine interface: an engine orders transactions and makes them durable.
 
-Decides the shape that hosts and tests see. The rules are the same behind each (dds.ledger), and so is the replica that applies
-them (replica.py); only who orders, and who has to agree, differs.
+All engines share the rules (dds.ledger) and the replica that applies them (replica.py); they differ only in who orders
+transactions and who must agree.
 Source: docs/spec/ledger.md, "Blocks".
 """
 

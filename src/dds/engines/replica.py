@@ -31,19 +31,19 @@ from dds.ledger.state import State
 from dds.ledger.tree import BucketTree, Staged, bucket_of, leaf_of
 from dds.primitives.errors import ConfigError, CorruptError, FormatError
 from dds.primitives.hashing import sha256
-from dds.storage.ledger_store import BlockRecord, EventEntry, LedgerStore, StoredEvent, StoredHead, TxEntry
+from dds.storage.ledger_state.ledger_store import BlockRecord, EventEntry, LedgerStore, StoredEvent, StoredHead, TxEntry
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import AnyBody, Tx, tx_name
 from dds.wire.ledger_api import HEAD_VERSION, MESSAGE_CHARS_MAX, OUTCOME_PRUNED, Head, Proof
 from dds.wire.seal import seal
 
 EPOCH_CHANGE: Final = "epoch"  # the name under which an epoch's events stand
-PASSED: Final = Outcome(0, BAD_NONCE, "another transaction has used this nonce up")
+PASSED: Final = Outcome(0, BAD_NONCE, "another transaction has already used this nonce")
 EARLIER: Final = "earlier"  # the name of an event that stands for pruned ones
 FORGOTTEN: Final = Outcome(
     0,
     OUTCOME_PRUNED,
-    "its nonce was used up in a block that this host no longer keeps: look at the account before you send anew",
+    "its nonce was used in a block that this host has pruned: check the account before you send it again",
 )
 _names: dict[type, str] = {}
 _decoders = {prefix: msgspec.msgpack.Decoder(table.kind) for prefix, table in BY_PREFIX.items()}
@@ -114,10 +114,10 @@ class Replica:
             self.commit()
         elif self._head.genesis_hash != self.genesis_hash:
             raise ConfigError(
-                f"{self._store.path} is the ledger of another network", hint="give it the genesis that it began with"
+                f"{self._store.path} is the ledger of another network", hint="use the genesis that it was created with"
             )
         elif self._head.root != self._tree.root:
-            raise CorruptError(f"{self._store.path} is damaged: its leaves do not give its root")
+            raise CorruptError(f"{self._store.path} is damaged: its leaves do not match its root")
 
     def close(self) -> None:
         self._opener.close()

@@ -63,15 +63,17 @@ def decompress(codec: int, stored: Buffer, raw_bytes: int) -> Buffer:
         IntegrityError: a frame of another length than the index says.
     """
     if not 0 <= raw_bytes <= BLOCK_BYTES_MAX:
-        raise FormatError(f"a block of {raw_bytes} bytes", actual=raw_bytes, expected=BLOCK_BYTES_MAX)
+        raise FormatError(f"invalid block size: {raw_bytes} bytes", actual=raw_bytes, expected=BLOCK_BYTES_MAX)
     if codec == CODEC_PLAIN:
         block = stored
     elif codec == CODEC_ZSTD:
         block = _decompress_frame(stored, raw_bytes)
     else:
-        raise FormatError(f"block codec {codec} is not known", hint="upgrade dds")
+        raise FormatError(f"unknown block codec {codec}", hint="upgrade dds")
     if len(block) != raw_bytes:
-        raise IntegrityError("a stored block of another length than its index says", actual=len(block), expected=raw_bytes)
+        raise IntegrityError(
+            "the length of a stored block does not match its index entry", actual=len(block), expected=raw_bytes
+        )
     return block
 
 
@@ -79,7 +81,7 @@ def _decompress_frame(frame: Buffer, raw_bytes: int) -> bytes:
     try:
         stated = zstandard.get_frame_parameters(frame).content_size
         if stated != raw_bytes:
-            raise IntegrityError("a zstd frame of another length than its index says", actual=stated, expected=raw_bytes)
+            raise IntegrityError("the length of a zstd frame does not match its index entry", actual=stated, expected=raw_bytes)
         return zstandard.ZstdDecompressor().decompress(frame, max_output_size=raw_bytes, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise FormatError(f"not a zstd frame: {error}") from None

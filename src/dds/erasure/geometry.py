@@ -93,9 +93,9 @@ def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geo
     if name == ARCHIVE_CLASS and (k, m) in ARCHIVES.values():
         return Geometry(*ARCHIVES[f"{k}+{m}"])
     if k is not None or m is not None:
-        raise InputError(f"class {name} has its own k and m", hint="name the class custom to choose them")
+        raise InputError(f"class {name} has a fixed k and m", hint="use class custom to choose them")
     if name not in CLASSES:
-        raise InputError(f"no storage class {name!r}", hint="classes: " + ", ".join([*CLASSES, CUSTOM_CLASS]))
+        raise InputError(f"unknown storage class {name!r}", hint="classes: " + ", ".join([*CLASSES, CUSTOM_CLASS]))
     return CLASSES[name]
 
 

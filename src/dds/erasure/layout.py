@@ -51,7 +51,7 @@ class Layout:
             FormatError: a range that the data space does not have (it came from an index or manifest).
         """
         if not 0 <= lo <= hi <= self.data_bytes:
-            raise FormatError(f"bytes {lo}..{hi} of a data space of {self.data_bytes}")
+            raise FormatError(f"bytes {lo}..{hi} are outside the data space of {self.data_bytes} bytes")
         ranges: list[SlotRange] = []
         stripe = bisect_right(self._starts, lo) - 1
         while lo < hi:
@@ -83,5 +83,5 @@ def assemble(ranges: Sequence[SlotRange], parts: Iterable[Buffer]) -> bytes:
     """
     parts = list(parts)
     if [len(part) for part in parts] != [at.hi - at.lo for at in ranges]:
-        raise FormatError("parts of other lengths than their slot ranges")
+        raise FormatError("the lengths of the parts do not match their slot ranges")
     return b"".join(parts)

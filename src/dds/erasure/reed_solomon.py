@@ -4,6 +4,8 @@ The code is systematic: fragments 0..k-1 are the data slots themselves, fragment
 inv(i xor j) * slot j in GF(2^8) under polynomial 0x11d, byte by byte. So every column of bytes is a codeword of its own: any
 range of columns may be decoded alone, and the strip size used here is a matter of speed only, never of bytes.
 
+Our own kernel (primitives/_lanes.c), if built, encodes and hashes large stripes in one pass, and decodes them
+with equal results.
 k = 1 bypasses the codec: every fragment is a verbatim copy (ISA-L's matrix would scale the copies).
 
 The code cannot tell good input from bad: a corrupt or mislabelled fragment gives wrong bytes silently. Callers check the
@@ -15,14 +17,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from hashlib import shake_128
 from typing import Any, Final
 
+from dds.erasure.galois import tables
 from dds.primitives.errors import FormatError, InputError, NotEnoughFragments
 from dds.primitives.hashing import Buffer
-from dds.primitives.units import K_MAX, KIB, MIB, N_MAX
+from dds.primitives.lanes import KERNEL, Coder, hash_rows
+from dds.primitives.merkle import LEAF_PREFIX, leaf_level, padded_rest
+from dds.primitives.units import K_MAX, KIB, LEAF_BYTES, MIB, N_MAX
 
 STRIP_BYTES: Final = 16 * KIB  # of each fragment in one codec call: measured fastest for all classes
 _STRIP_BYTES_MIN: Final = 64
+_ONE_PASS_BYTES_MIN: Final = 64 * KIB  # of a slot: less does not pay for the tables and the coder's check
 _HEADER_BYTES: Final = 80  # what pyeclib puts before a fragment: sizes and library versions, never stored
 _GEOMETRIES_CACHED: Final = 32
 _HEAP_SLACK_BYTES: Final = 24 * MIB  # glibc then keeps twice as much: one stripe of 10+6 and the codec's own buffers
@@ -54,6 +61,48 @@ def encode(k: int, m: int, slots: Sequence[Buffer]) -> list[bytes]:
     return [b"".join(part) for part in parts]
 
 
+def encode_and_hash(k: int, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
+    """The parity fragments as `encode` gives them, and the leaf hashes of each of the k + m fragments, end to end.
+
+    Raises:
+        As `encode`.
+    """
+    if 1 < k == len(slots) and _check(k, m, slots) >= _ONE_PASS_BYTES_MIN and (coder := _sound_coder()) is not None:
+        _keep_heap()
+        return in_one_pass(coder, m, slots)
+    return in_two_passes(k, m, slots)
+
+
+def in_two_passes(k: int, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
+    parity = encode(k, m, slots)
+    if k == 1:
+        return parity, [leaf_level(slots[0], LEAF_BYTES)] * (1 + m)
+    return parity, [leaf_level(fragment, LEAF_BYTES) for fragment in (*slots, *parity)]
+
+
+def in_one_pass(coder: Coder, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
+    k = len(slots)
+    parity, whole = coder(tuple(slots), tables(k, tuple(range(k)), tuple(range(k, k + m))), LEAF_BYTES, LEAF_PREFIX)
+    last = hash_rows(tuple(padded_rest(fragment, LEAF_BYTES) for fragment in (*slots, *parity)), LEAF_BYTES, LEAF_PREFIX)
+    count = len(slots) + m
+    step, last_step = len(whole) // count, len(last) // count
+    return parity, [whole[at * step : (at + 1) * step] + last[at * last_step : (at + 1) * last_step] for at in range(count)]
+
+
+@lru_cache(1)
+def _sound_coder() -> Coder | None:
+    """The compiled one, if it agrees with ISA-L on this machine."""
+    slots = [shake_128(bytes([slot])).digest(5 * LEAF_BYTES + 45) for slot in range(3)]
+    if KERNEL.code is None:
+        return None
+    expected, expected_levels = in_two_passes(3, 9, slots)
+    for m in (7, 9):  # groups of six rows, of one and of three
+        parity, levels = in_one_pass(KERNEL.code, m, slots)
+        if (list(parity), levels) != (expected[:m], expected_levels[: 3 + m]):
+            return None
+    return KERNEL.code
+
+
 def decode(k: int, m: int, have: Mapping[int, Buffer], want: Sequence[int]) -> dict[int, bytes]:
     """The fragments `want` (data or parity, by index) from any k others, over one and the same range of columns.
 
@@ -64,10 +113,10 @@ def decode(k: int, m: int, have: Mapping[int, Buffer], want: Sequence[int]) -> d
     """
     length = _check(k, m, list(have.values()))
     if not all(0 <= index < k + m for index in (*have, *want)):
-        raise FormatError(f"a fragment index outside 0..{k + m - 1}")
+        raise FormatError(f"a fragment index is outside 0..{k + m - 1}")
     missing = [index for index in dict.fromkeys(want) if index not in have]
     if missing and len(have) < k:
-        raise NotEnoughFragments(f"{len(have)} fragments of the {k} that are needed", actual=len(have), expected=k)
+        raise NotEnoughFragments(f"only {len(have)} of the {k} required fragments are available", actual=len(have), expected=k)
     if k == 1:
         copy = bytes(next(iter(have.values())))
         return dict.fromkeys(want, copy)
@@ -78,16 +127,20 @@ def decode(k: int, m: int, have: Mapping[int, Buffer], want: Sequence[int]) -> d
 def _check(k: int, m: int, buffers: Sequence[Buffer]) -> int:
     """The buffers' common length in bytes."""
     if not (1 <= k <= K_MAX and m >= 0 and k + m <= N_MAX):
-        raise InputError(f"no such geometry: {k}+{m}")
+        raise InputError(f"invalid geometry: {k}+{m}")
     lengths = {len(buffer) for buffer in buffers}
     if len(lengths) > 1 or 0 in lengths:
-        raise FormatError(f"fragments of unequal or no length: {sorted(lengths)}")
+        raise FormatError(f"fragments are empty or of unequal length: {sorted(lengths)}")
     return lengths.pop() if lengths else 0
 
 
 def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], length: int) -> dict[int, bytes]:
-    codec = _codec(k, m)
     chosen = sorted(have)[:k]  # data first: those need no arithmetic
+    if length >= _ONE_PASS_BYTES_MIN and (coder := _sound_coder()) is not None:
+        sources = tuple(have[index] for index in chosen)
+        made, _ = coder(sources, tables(k, tuple(chosen), tuple(missing)), length + 1, b"")  # no row is so wide: no hashing
+        return dict(zip(missing, made, strict=True))
+    codec = _codec(k, m)
     views = [memoryview(have[index]) for index in chosen]
     parts: dict[int, list[memoryview]] = {index: [] for index in missing}
     for at in range(0, length, STRIP_BYTES):

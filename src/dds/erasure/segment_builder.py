@@ -8,13 +8,13 @@ Source: docs/spec/segments.md.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.erasure.compression import StoredBlock, store_block
 from dds.erasure.geometry import Geometry, full_stripe, last_stripe
-from dds.erasure.stripes import EncodedStripe, encode_stripe
+from dds.erasure.stripes import EncodedStripe, Rereadable, encode_stripe
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import LimitError
 from dds.primitives.hashing import Buffer, tagged_hash
@@ -59,6 +59,7 @@ class SegmentBuilder:
         self._pending_bytes = 0
         self._shapes: list[StripeShape] = []
         self._records: list[tuple[FragmentRecord, ...]] = []
+        self._rereadable: list[Rereadable] = []  # with offsets in the data space
         self._closed = False
         self._end: _End | None = None  # where the index of a closed segment begins
 
@@ -80,10 +81,11 @@ class SegmentBuilder:
         """Compress and append a block; see `add_stored`."""
         return self.add_stored(store_block(cid, block))
 
-    def add_stored(self, block: StoredBlock) -> list[EncodedStripe]:
+    def add_stored(self, block: StoredBlock, reread: Callable[[], bytes] | None = None) -> list[EncodedStripe]:
         """Append a block; the stripes that it completed (seldom more than none) are encoded now.
 
-        The bytes are kept, not copied, until their stripe is complete: do not change them.
+        The bytes are kept, not copied, until their stripe is complete: do not change them. `reread` gives the raw
+        block again; unless it is stored compressed, its stripes list it.
 
         Raises:
             LimitError: the segment is full (nothing has changed: close it and add the block to the next).
@@ -93,6 +95,8 @@ class SegmentBuilder:
         if not self.fits(size):
             raise LimitError(f"the segment is full: {len(self)} blocks, {self._offset} bytes")
         self._entries.append(IndexEntry(block.cid, self._offset, size, block.raw_bytes, block.codec))
+        if reread is not None and block.codec == CODEC_PLAIN:
+            self._rereadable.append(Rereadable(self._offset, size, reread))
         self._offset += size
         return self._append(block.stored)
 
@@ -149,7 +153,9 @@ class SegmentBuilder:
         stripe = encode_stripe(shape, pieces, number=len(self._shapes))
         self._shapes.append(shape)
         self._records.append(stripe.records)
-        return stripe
+        start = stripe.number * self.geometry.stripe_bytes
+        within = [each for each in self._rereadable if -each.size_bytes < each.offset - start < shape.data_bytes]
+        return replace(stripe, rereadable=tuple(each._replace(offset=each.offset - start) for each in within))
 
 
 @dataclass(frozen=True, slots=True)

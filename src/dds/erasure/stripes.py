@@ -7,14 +7,25 @@ Source: docs/spec/segments.md, "Geometry".
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from dds.erasure.fragment_tree import matches_record, record_of
-from dds.erasure.reed_solomon import decode, encode
+from dds.erasure.fragment_tree import matches_record
+from dds.erasure.reed_solomon import decode, encode_and_hash
 from dds.primitives.errors import FormatError, IntegrityError
 from dds.primitives.hashing import Buffer
-from dds.wire.segment import FragmentRecord, StripeShape
+from dds.primitives.ids import FragmentRoot
+from dds.primitives.merkle import Tree
+from dds.wire.segment import FragmentRecord, StripeShape, leaf_count_of
+
+
+class Rereadable(NamedTuple):
+    """A block whose stored bytes `read` gives again. It may begin before the stripe that lists it, and end behind it."""
+
+    offset: int  # from the start of the stripe's data
+    size_bytes: int
+    read: Callable[[], bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +36,7 @@ class EncodedStripe:
     shape: StripeShape
     fragments: tuple[bytes, ...]
     records: tuple[FragmentRecord, ...]
+    rereadable: tuple[Rereadable, ...] = ()  # by offset
 
 
 def encode_stripe(shape: StripeShape, data: Buffer | Sequence[Buffer], number: int = 0) -> EncodedStripe:
@@ -40,8 +52,11 @@ def encode_stripe(shape: StripeShape, data: Buffer | Sequence[Buffer], number: i
     if total != shape.data_bytes:
         raise FormatError(f"{total} bytes for a stripe of {shape.data_bytes}", actual=total, expected=shape.data_bytes)
     slots = cut_slots(shape, pieces)
-    fragments = (*slots, *encode(shape.k, shape.m, slots))
-    return EncodedStripe(number, shape, fragments, _records(shape, fragments))
+    parity, levels = encode_and_hash(shape.k, shape.m, slots)
+    roots = {level: FragmentRoot(Tree(level).root) for level in set(levels)}  # copies are hashed once
+    size, leaves = shape.slot_bytes, leaf_count_of(shape.slot_bytes)
+    records = tuple(FragmentRecord(roots[level], size, index, leaves) for index, level in enumerate(levels))
+    return EncodedStripe(number, shape, (*slots, *parity), records)
 
 
 def cut_slots(shape: StripeShape, pieces: Sequence[Buffer]) -> list[bytes]:
@@ -87,13 +102,6 @@ def rebuild_fragment(shape: StripeShape, record: FragmentRecord, have: Mapping[i
     return fragment
 
 
-def _records(shape: StripeShape, fragments: Sequence[bytes]) -> tuple[FragmentRecord, ...]:
-    if shape.k == 1:
-        first = record_of(0, fragments[0])
-        return tuple(FragmentRecord(first.root, first.size, index, first.leaf_count) for index in range(len(fragments)))
-    return tuple(record_of(index, fragment) for index, fragment in enumerate(fragments))
-
-
 def _joined(parts: list[Buffer]) -> bytes:
     only = parts[0]
     return only if len(parts) == 1 and isinstance(only, bytes) else b"".join(parts)
@@ -101,4 +109,4 @@ def _joined(parts: list[Buffer]) -> bytes:
 
 def _check_sizes(shape: StripeShape, have: Mapping[int, Buffer]) -> None:
     if any(len(fragment) != shape.slot_bytes for fragment in have.values()):
-        raise FormatError(f"a fragment that does not have the stripe's {shape.slot_bytes} bytes")
+        raise FormatError(f"a fragment does not have the stripe's slot size of {shape.slot_bytes} bytes")

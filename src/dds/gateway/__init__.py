@@ -1,1 +1,1 @@
-"""The HTTP gateway: contents of DDS for browsers and IPFS tools."""
+"""The HTTP gateway, which serves DDS content to browsers and IPFS tools."""

@@ -15,14 +15,14 @@ import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
-from urllib.parse import parse_qs, quote, unquote_to_bytes
+from urllib.parse import parse_qs, quote, unquote, unquote_to_bytes
 
-from dds.client.links import parse_link
-from dds.gateway.name_text import label_of, read_name
+from dds.client.links import PUNCTUATION, parse_link
 from dds.gateway.refusal import Refusal
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.foreign_cid import cid_in_text, read_spelled_cid
+from dds.primitives.ipns_names import label_of, read_name
 
 LABEL_CHARS_MAX: Final = 63  # of one part of a host's name
 PATH_NAMES_MAX: Final = 512
@@ -77,6 +77,7 @@ class Elsewhere:
 
     location: str
     status: int = 301
+    cache_control: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,10 +131,12 @@ def read_address(target: str, host: str, domains: Collection[str], scheme: str =
         return Front()
     kind, _, rest = path.lstrip("/").partition("/")
     if kind not in ("ipfs", "ipns"):
-        raise Refusal(404, f"nothing is at {path[:200]}", "contents are at /ipfs/CONTENTID")
-    if uri := _field(query, "uri"):
+        raise Refusal(404, f"no such page: {path[:200]}", "content is served at /ipfs/CONTENTID")
+    if not rest and (uri := fields_of(query).get("uri")):
         return _of_uri(uri)
     text, _, behind = rest.partition("/")
+    if (bare := unquote(rest).rstrip(PUNCTUATION)) != unquote(rest) and bare.isascii() and bare.isalnum():
+        return Elsewhere(f"/{kind}/{bare}" + (f"?{query}" if query else ""), 302)  # a link at the end of a sentence
     is_apart = name in domains
     names, has_slash = names_of(behind), path.endswith("/")
     if kind == "ipns":
@@ -169,14 +172,14 @@ def _moved(origin: str, names: Sequence[bytes], path: str, query: str) -> Elsewh
 def _name(text: str) -> str:
     name = read_name(text)
     if name is None:
-        raise Refusal(400, f"not an IPNS or DNSLink name: {text[:80]!r}", "one looks like k51... or example.org")
+        raise Refusal(400, f"not an IPNS or DNSLink name: {text[:80]!r}", "names look like k51... or example.org")
     return name
 
 
 def _label(name: str) -> str:
     label = label_of(name)
     if len(label) > LABEL_CHARS_MAX:
-        hint = "open it by the gateway's number, as http://127.0.0.1:PORT/ipns/NAME"
+        hint = "use the gateway's IP address instead, as in http://127.0.0.1:PORT/ipns/NAME"
         raise Refusal(400, f"name incompatible with DNS label length limit of {LABEL_CHARS_MAX}", hint)
     return label
 
@@ -211,7 +214,7 @@ def _too_long() -> Refusal:
     return Refusal(
         400,
         f"CID incompatible with DNS label length limit of {LABEL_CHARS_MAX}",
-        "open it by the gateway's number, as http://127.0.0.1:PORT/ipfs/CONTENTID",
+        "use the gateway's IP address instead, as in http://127.0.0.1:PORT/ipfs/CONTENTID",
     )
 
 
@@ -222,32 +225,21 @@ def names_of(path: str) -> tuple[bytes, ...]:
     """
     names = tuple(name for name in unquote_to_bytes(path).split(b"/") if name)
     if b"." in names or b".." in names:
-        raise Refusal(400, "a path inside content has no '.' and no '..'")
+        raise Refusal(400, "a path must not contain '.' or '..'")
     if len(names) > PATH_NAMES_MAX:
-        raise Refusal(414, f"a path of more than {PATH_NAMES_MAX} names")
+        raise Refusal(414, f"the path has more than {PATH_NAMES_MAX} components")
     return names
 
 
 def split_host(host: str) -> tuple[str, str]:
     """The name in small letters, and the port with its colon."""
     name, colon, port = host.rpartition(":")
-    if colon and port.isdecimal():
+    if colon and port.isascii() and port.isdecimal():
         return name.lower().rstrip("."), f":{port}"
     return host.lower().rstrip("."), ""
 
 
-def _field(query: str, name: str) -> str:
-    return fields_of(query).get(name, "")
-
-
 def fields_of(query: str) -> dict[str, str]:
-    """The first of each name.
-
-    Raises:
-        Refusal: there are too many.
-    """
-    try:
-        found = parse_qs(query, keep_blank_values=True, errors="replace", max_num_fields=32)
-    except ValueError:
-        raise Refusal(400, "this address has too many parameters") from None
+    """The first value of each parameter. The limit on the request line bounds their number."""
+    found = parse_qs(query, keep_blank_values=True, errors="replace")
     return {name: values[0] for name, values in found.items()}

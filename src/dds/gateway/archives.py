@@ -1,7 +1,6 @@
-"""A content as a block, as a CAR or as a tar archive: what a browser saves, and programs check or unpack.
+"""Responses with a raw block, a CAR or a tar archive. scopes.py selects the blocks of a CAR.
 
-Decides the headers and how each is made; which blocks a CAR has: scopes.py. Source: the IPFS specification of the trustless
-gateway, and of the path gateway for tar.
+Source: the IPFS specification of the trustless gateway, and of the path gateway for tar.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ CROWD_WINDOW: Final = Window(bytes_max=MIB, requests_max=64)  # a slow reader ho
 
 async def raw_block(asked: Asked, reading: Reading, found: Found) -> Answer:
     made = _saved(asked, found, f'"{found.end.text}.raw"', TYPES[Form.RAW], "bin")
-    if asked.has(made["ETag"]):
+    if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)
     return part_of_block(asked, made, await reading.block(found.end.ref))
 
@@ -35,20 +34,20 @@ async def raw_block(asked: Asked, reading: Reading, found: Found) -> Answer:
 def car(asked: Asked, reading: Reading, found: Found) -> Answer:
     """
     Raises:
-        Refusal: no CAR is made that way.
+        Refusal: the CAR parameters are invalid.
     """
     wanted = read_car(asked.fields, asked.wanted.parameters)
     etag = f'W/"{found.steps[0].text}.{found.end.text}.{wanted.tag}"'
     made = _saved(asked, found, etag, wanted.type, "car") | {"Accept-Ranges": "none"}
-    if asked.has(etag):
+    if asked.is_unmodified(etag):
         return Answer(304, made)
 
     async def pieces() -> Pieces:
         if wanted.scope != "all":
-            await reading.block(found.end.ref)  # who asks so goes on to what it links to
+            await reading.block(found.end.ref)  # the client will ask for its children next
         window_bytes = CROWD_WINDOW.bytes_max if asked.is_in_crowd else None
         async with contextlib.aclosing(car_blocks(found, wanted, reading.fetch, window_bytes)) as blocks:
-            head = car_header([found.steps[0].spelled])  # goes out with the first block: without that there is no answer
+            head = car_header([found.steps[0].spelled])  # sent with the first block, so a missing root is still a 404
             async for cid, block in blocks:
                 yield head + car_section(cid, block)
                 head = b""
@@ -62,7 +61,7 @@ def tar(asked: Asked, reading: Reading, found: Found) -> Answer:
     if is_data(found.end):
         raise not_in(Form.TAR)
     made = _saved(asked, found, f'W/"{found.end.text}.x-tar"', TYPES[Form.TAR], "tar") | {"Accept-Ranges": "none"}
-    if asked.has(made["ETag"]):
+    if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)
     names = asked.place.names
     name = names[-1].decode("utf-8", "surrogateescape") if names else found.end.text
@@ -77,7 +76,7 @@ def tar(asked: Asked, reading: Reading, found: Found) -> Answer:
 
 
 async def _joined(pieces: Pieces) -> Pieces:
-    """The same in larger pieces: thousands of small blocks go out together."""
+    """Joins small pieces, to save writes."""
     held: list[bytes] = []
     size = 0
     async with contextlib.aclosing(pieces):
@@ -92,8 +91,8 @@ async def _joined(pieces: Pieces) -> Pieces:
 
 
 def _saved(asked: Asked, found: Found, etag: str, type_: str, ending: str) -> dict[str, str]:
-    """Headers of what a browser saves and never shows."""
-    name = asked.fields.get("filename") or f"{found.end.text}.{ending}"
+    """Headers of a download."""
+    name = asked.filename or f"{found.end.text}.{ending}"
     return about(asked, found, etag) | {
         "Content-Type": type_,
         "Content-Disposition": headers.disposition("attachment", name),

@@ -1,6 +1,6 @@
-"""Blocks of data: dag-json, dag-cbor, json and cbor, given as they are, or as a page to a person.
+"""Responses for IPLD data blocks (dag-json, dag-cbor, json, cbor): the bytes as stored, or a page for browsers.
 
-Decides which forms such a block has: its own, and the plain type of the same name. Nothing is turned into another codec.
+A block is available in its own codec and in the plain type of the same name. Nothing is converted between codecs.
 Source: the IPFS specification of the path gateway.
 """
 
@@ -29,8 +29,9 @@ _FORMS: Final = {
 async def data_block(asked: Asked, reading: Reading, found: Found) -> Answer:
     """
     Raises:
-        Refusal: it is of another codec than what was asked for.
+        Refusal: another codec was requested.
     """
+    asked.wanted.require_known()
     block = await reading.block(found.end.ref)
     codec = DAG_JSON if found.end.codec == DAG_CBOR and is_json(block) else found.end.codec
     forms, wanted = _FORMS[codec], asked.wanted.form
@@ -40,10 +41,10 @@ async def data_block(asked: Asked, reading: Reading, found: Found) -> Answer:
         raise not_in(wanted)
     form = wanted if wanted in forms else forms[0]
     made = about(asked, found, f'"{found.end.text}.{form.value}"')
-    if asked.has(made["ETag"]):
+    if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)
     is_text = Form.JSON in forms
-    name = asked.fields.get("filename") or f"{found.end.text}.{'json' if is_text else 'cbor'}"
+    name = asked.filename or f"{found.end.text}.{'json' if is_text else 'cbor'}"
     made |= {
         "Content-Type": TYPES[form],
         "Content-Disposition": headers.disposition("inline" if is_text and not asked.is_saved else "attachment", name),
@@ -54,7 +55,7 @@ async def data_block(asked: Asked, reading: Reading, found: Found) -> Answer:
 
 def _page(asked: Asked, found: Found, block: bytes, form: Form) -> Answer:
     made = about(asked, found, f'"DagIndex-{VERSION}_CID-{found.end.text}"', headers.FOR_A_WEEK)
-    if asked.has(made["ETag"]):
+    if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)
     links = [cid_in_text(link) for link in block_links(found.end.spelled, block)]
     page = data_page(asked.place, block, form.value, links)

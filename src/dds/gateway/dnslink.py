@@ -18,8 +18,8 @@ import dns.resolver
 from dds.gateway.names import Pointer
 from dds.gateway.refusal import Refusal
 from dds.primitives.errors import ConfigError, InputError
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import parse_host_port
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import parse_host_port
 
 SYSTEM: Final = "system"
 DNS_PORT: Final = 53
@@ -67,7 +67,7 @@ class DnsLinks:
             return "", ABSENT_S
         except dns.exception.DNSException as error:
             status = 504 if isinstance(error, dns.exception.Timeout) else 502
-            raise Refusal(status, f"the DNS does not say what {name} stands for", "try again") from None
+            raise Refusal(status, f"the DNS lookup of {name} failed", "try again") from None
         texts = (b"".join(record.strings).strip() for record in answer)
         paths = [text.removeprefix(_MARK) for text in texts if text.startswith((_MARK + b"/ipfs/", _MARK + b"/ipns/"))]
         first = min((path for path in paths if len(path) <= PATH_BYTES_MAX), default=b"")
@@ -82,6 +82,6 @@ def _resolver(server: str) -> dns.asyncresolver.Resolver:
             host, resolver.port = parse_host_port(server) if has_port else (server, DNS_PORT)
             resolver.nameservers = [str(ip_address(host))]
     except (ValueError, InputError, dns.exception.DNSException):
-        hint = f"name one by its IP address, as 127.0.0.1:{DNS_PORT}, or this machine's by {SYSTEM!r}"
-        raise ConfigError(f"there is no DNS resolver {server[:80]!r}", hint=hint) from None
+        hint = f"give an IP address such as 127.0.0.1:{DNS_PORT}, or {SYSTEM!r} for this machine's resolver"
+        raise ConfigError(f"invalid DNS resolver {server[:80]!r}", hint=hint) from None
     return resolver

@@ -14,7 +14,7 @@ from typing import IO, Final
 
 from dds.gateway.reply import Pieces, Span
 from dds.primitives.units import KIB, MIB
-from dds.storage.fileops import disk_errors
+from dds.storage.disk.fileops import disk_errors
 
 IN_MEMORY_MAX: Final = 32
 FILLING_MAX: Final = 16  # portions that are being fetched at once
@@ -40,7 +40,7 @@ class FileStreams:
         at, portion = span.start, PORTION_BYTES_FIRST
         while self.is_crowded:
             until = min(span.stop, at - at % PORTION_BYTES_FIRST + portion)
-            with disk_errors("laying aside what a reader is to get"), tempfile.TemporaryFile() as file:
+            with disk_errors("buffering a download"), tempfile.TemporaryFile() as file:
                 await self._fill(file, span.read(at, until))
                 while piece := file.read(PIECE_BYTES):
                     yield piece

@@ -1,38 +1,35 @@
-"""Files, directories and whole sites, as a browser shows them.
+"""Responses for files and directories. A directory is its index.html, or else a listing.
 
-Decides that a directory is its index.html, a listing or private, and what a site's own rules say of paths that it lacks.
-What type a file is: types.py. Source: the IPFS specifications of the path gateway and of the web redirects file.
+Source: the IPFS specification of the path gateway.
 """
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from typing import Final
 
 from dds.client.read.opened import OpenedContent
-from dds.client.read.private import find_envelope
 from dds.gateway import headers
-from dds.gateway.address import Elsewhere, names_of, path_text
+from dds.gateway.address import Elsewhere
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.listing import PAGES_MAX, read_page
 from dds.gateway.pages import VERSION, listing_page
-from dds.gateway.redirects import GOING, RULES_BYTES_MAX, RULES_NAME, find_turn, parse_rules
 from dds.gateway.refusal import Refusal
 from dds.gateway.reply import Answer, Asked, about, not_in, part_of
-from dds.gateway.types import SNIFFED_BYTES, can_act, is_json, type_by_name, type_by_start
-from dds.gateway.walk import Found, Reading, Step, is_data
-from dds.primitives.cid import cid_text
+from dds.gateway.types import CHARSET_BYTES_MAX, SNIFFED_BYTES, can_act, is_json, type_by_name, type_by_start, with_charset
+from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.errors import NoEntryError
 from dds.primitives.units import MIB
 
 INDEX: Final = b"index.html"
-JSON_LOOKED_MAX: Final = MIB  # a longer file without an ending is text
+JSON_LOOKED_MAX: Final = MIB  # a larger file without an extension is served as text
 
 
 async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Answer | Elsewhere:
     """
     Raises:
-        Refusal: it has not the form that is wanted. Whatever reading raises.
+        Refusal: it is not available in the requested format. DDSError: reading failed.
     """
     place = asked.place
     opened = await reading.open(found.end)
@@ -40,100 +37,78 @@ async def file_or_directory(asked: Asked, reading: Reading, found: Found) -> Ans
         return await _file(asked, opened, found, place.names[-1] if place.names else b"")
     if not place.has_slash:
         return Elsewhere(place.address(place.names, has_slash=True) + (f"?{asked.query}" if asked.query else ""))
-    index = await _below(reading, found.end, INDEX)
-    if index is None or is_data(index):
+    try:
+        index = await reading.follow([INDEX], start=found)
+    except NoEntryError:
         return await _listing(asked, reading, found)
-    return await _file(asked, await reading.open(index), found, INDEX)
-
-
-async def to_reader(asked: Asked, reading: Reading) -> Elsewhere | None:
-    """Where a browser goes that opens a private content. It takes what stands behind the "#" along, and tells no server."""
-    place = asked.place
-    if "text/html" not in asked.header("accept"):
-        return None
-    if await find_envelope((await reading.find([])).end.ref, reading.fetch) is None:
-        return None
-    gateway = f"//{place.parent}" if place.is_isolated else ""
-    return Elsewhere(f"{gateway}/open/{cid_text(place.root)}{path_text(place.names)}", 302)
-
-
-async def turned(asked: Asked, reading: Reading) -> Answer | Elsewhere | None:
-    """What a site's own rules say of a path that it does not have; None: nothing.
-
-    Raises:
-        Refusal: the rules are broken.
-    """
-    try:
-        rules = await reading.open((await reading.find([RULES_NAME])).end)
-    except NoEntryError:
-        return None
-    if rules.kind != "file":
-        return None
-    turn = find_turn(parse_rules(await rules.read(0, RULES_BYTES_MAX + 1)), asked.place.names, asked.query)
-    if turn is None:
-        return None
-    if turn.status in GOING:
-        return Elsewhere(turn.to, turn.status)
-    there = replace(asked.place, names=names_of(turn.to.partition("?")[0]), has_slash=True)
-    known = asked.headers if turn.status == 200 else {}  # a page that says what is wrong is sent whole, each time
-    answer = await file_or_directory(replace(asked, place=there, headers=known), reading, await reading.find(there.names))
-    if isinstance(answer, Answer) and answer.status == 200:
-        answer.status = turn.status
-    return answer
-
-
-async def _below(reading: Reading, directory: Step, name: bytes) -> Step | None:
-    try:
-        return (await reading.at(directory).find([name])).end
-    except NoEntryError:
-        return None
+    if is_data(index.end) or (opened := await reading.open(index.end)).kind != "file":
+        return await _listing(asked, reading, found)
+    is_inside = index.steps[:-1] == found.steps  # otherwise it is a link, and the directory's CID does not identify it
+    return await _file(asked, opened, found if is_inside else index, INDEX)
 
 
 async def _file(asked: Asked, opened: OpenedContent, found: Found, name: bytes) -> Answer:
     made = about(asked, found, f'"{found.end.text}"')
-    if asked.has(made["ETag"]):
+    made.pop("Content-Location", None)  # a file has one representation
+    if asked.is_unmodified(made["ETag"]):
         return Answer(304, made)
-    if opened.kind != "file":  # a symbolic link, or a directory that is called index.html
+    if opened.kind == "symlink":
         return Answer(200, made | {"Content-Type": "inode/symlink"}, opened.target, len(opened.target))
-    given, wanted = asked.fields.get("filename", ""), asked.wanted
-    type_ = await _type_of(opened, given or name.decode("utf-8", "replace"))
+    called, wanted = asked.filename or name.decode("utf-8", "replace"), asked.wanted
+    type_ = await _type_of(opened, called)
     if wanted.form is Form.JSON and type_.endswith("json"):
         type_ = TYPES[Form.JSON]
-    elif wanted.form is not Form.PLAIN and not wanted.takes_any:
+    elif wanted.is_named and wanted.form is not Form.PLAIN:  # Accept alone is disregarded, as other web servers do
         raise not_in(wanted.form)
     made["Content-Type"] = type_
     if not asked.place.is_isolated and can_act(type_):
         made["Content-Security-Policy"] = headers.SANDBOX
-    if given or asked.is_saved:
-        called = given or name.decode("utf-8", "replace") or found.end.text
-        made["Content-Disposition"] = headers.disposition("attachment" if asked.is_saved else "inline", called)
+    if asked.filename or asked.is_saved:
+        kind = "attachment" if asked.is_saved else "inline"
+        made["Content-Disposition"] = headers.disposition(kind, called or found.end.text)
     return part_of(asked, made, opened.size, lambda start, stop: opened.read_range(start, stop))
 
 
 async def _type_of(opened: OpenedContent, name: str) -> str:
-    """By its name, else by what it has."""
-    found = type_by_name(name)
-    if found is not None:
-        return found
-    start = await opened.read(0, SNIFFED_BYTES)
-    if start.lstrip()[:1] in (b"{", b"[") and opened.size <= JSON_LOOKED_MAX and is_json(await opened.read()):
+    """By the name, else by the first bytes."""
+    type_ = type_by_name(name)
+    if type_ is not None and not type_.startswith("text/"):
+        return type_
+    start = await _start_of(opened)
+    may_be_json = type_ is None and start.lstrip()[:1] in (b"{", b"[") and opened.size <= JSON_LOOKED_MAX
+    if may_be_json and is_json(await opened.read()):
         return TYPES[Form.JSON]
-    return type_by_start(start)
+    return with_charset(type_ or type_by_start(start), start)
+
+
+async def _start_of(opened: OpenedContent) -> bytes:
+    """At least SNIFFED_BYTES, and as much more as the same blocks hold, up to CHARSET_BYTES_MAX."""
+    start = b""
+    async with contextlib.aclosing(opened.read_range(0, CHARSET_BYTES_MAX, sure=0)) as pieces:
+        async for piece in pieces:
+            start += piece
+            if len(start) >= SNIFFED_BYTES:
+                break
+    return start
 
 
 async def _listing(asked: Asked, reading: Reading, found: Found) -> Answer:
+    asked.wanted.require_known()
     if not asked.wanted.takes_any:
         raise not_in(asked.wanted.form)
     text = asked.fields.get("page", "1")
-    if not (text.isascii() and text.isdecimal() and 0 < int(text[:9]) <= PAGES_MAX):
-        raise Refusal(400, f"there is no page {text[:20]!r} of this directory")
+    if not (text.isascii() and text.isdecimal() and len(text) < 9 and 0 < int(text) <= PAGES_MAX):
+        raise Refusal(400, f"invalid page number {text[:20]!r}", f"pages go from 1 to {PAGES_MAX}")
     number = int(text)
     etag = f'"DirIndex-{VERSION}{f".{number}" if number > 1 else ""}_CID-{found.end.text}"'
     made = about(asked, found, etag, headers.FOR_A_WEEK)
-    if asked.has(etag):
+    made.pop("Content-Location", None)
+    if asked.is_unmodified(etag):
         return Answer(304, made)
     made |= {"Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": headers.OWN_PAGE}
     if asked.is_head:
         return Answer(200, made)
-    page = listing_page(asked.place, await read_page(found.end.ref, number, reading.fetch))
-    return Answer(200, made, page, len(page))
+    page = await read_page(found.end.ref, number, reading.fetch)
+    served = [row for row in page.rows if reading.is_served(row.cid)]
+    body = listing_page(asked.place, replace(page, rows=served, withheld=len(page.rows) - len(served)))
+    return Answer(200, made, body, len(body))

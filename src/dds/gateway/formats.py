@@ -1,6 +1,5 @@
-"""Which form of a content is wanted: by `?format=`, else by the header Accept.
+"""The response format that a request selects, by `?format=` or else by Accept, and the parameters of a CAR.
 
-Decides the form, and the parameters of a CAR. Does not decide whether a content has that form.
 Source: the IPFS specifications of the path gateway and the trustless gateway.
 """
 
@@ -44,12 +43,30 @@ ACCEPT_TYPES_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """`parameters`: of the type in Accept. `is_named`: the address says it, so caches tell it from other forms."""
+    """`parameters`: of the type in Accept. `is_named`: selected by the URL, not negotiated."""
 
     form: Form = Form.PLAIN
     parameters: Mapping[str, str] = field(default_factory=dict)
     is_named: bool = True
-    takes_any: bool = True  # something else will do where there is no such form
+    takes_any: bool = True  # another format is acceptable if this one is unavailable
+    unknown: str = ""  # a value of `?format=` that is not ours; websites use it too, as in photo.jpg?format=webp
+
+    @property
+    def takes_file(self) -> bool:
+        """Whether a website's file can satisfy the request."""
+        if self.form in (Form.DAG_JSON, Form.DAG_CBOR):
+            return self.takes_any
+        return self.form in (Form.PLAIN, Form.JSON, Form.CBOR)
+
+    def require_known(self) -> None:
+        """For responses that are no file of a website.
+
+        Raises:
+            Refusal: the format is unknown.
+        """
+        if self.unknown:
+            known = ", ".join(each.value for each in Form if each.value)
+            raise Refusal(400, f"unknown format {self.unknown[:40]!r}", f"supported formats: {known}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,18 +89,13 @@ class CarWanted:
 
 
 def read_form(fields: Mapping[str, str], accept: str) -> Wanted:
-    """
-    Raises:
-        Refusal: there is no such form.
-    """
     types = _accepted(accept)
     name = fields.get("format", "")
     if name:
         try:
             form = Form(name)
         except ValueError:
-            known = ", ".join(each.value for each in Form if each.value)
-            raise Refusal(400, f"there is no format {name[:40]!r}", f"there are {known}") from None
+            return Wanted(unknown=name)
         return Wanted(form, types.get(TYPES[form], {}), takes_any=False)
     for type_, parameters in types.items():
         if type_ in _FORMS:
@@ -118,13 +130,13 @@ def _weight(text: str) -> float:
 def read_car(fields: Mapping[str, str], parameters: Mapping[str, str]) -> CarWanted:
     """
     Raises:
-        Refusal: no CAR is made that way.
+        Refusal: a parameter is invalid.
     """
 
     def chosen(name: str, known: tuple[str, ...], usual: str) -> str:
         value = fields.get(f"car-{name}") or parameters.get(name) or usual
         if value not in known:
-            raise Refusal(400, f"no CAR has {name}={value[:40]}", f"possible: {', '.join(known)}")
+            raise Refusal(400, f"unsupported CAR parameter {name}={value[:40]}", f"supported values: {', '.join(known)}")
         return value
 
     chosen("version", ("1",), "1")
@@ -132,7 +144,7 @@ def read_car(fields: Mapping[str, str], parameters: Mapping[str, str]) -> CarWan
     repeats = chosen("dups", ("y", "n"), "n") == "y"
     scope, span = fields.get("dag-scope", ""), fields.get("entity-bytes", "")
     if scope not in ("", "block", "entity", "all"):
-        raise Refusal(400, f"there is no dag-scope {scope[:40]!r}", "there are block, entity and all")
+        raise Refusal(400, f"unknown dag-scope {scope[:40]!r}", "supported values: block, entity, all")
     if not span or scope in ("block", "all"):
         return CarWanted(scope or "all", None, repeats)
     return CarWanted("entity", _entity_bytes(span), repeats)
@@ -145,7 +157,7 @@ def _entity_bytes(text: str) -> tuple[int, int | None]:
             return int(first), None if last == "*" else int(last)
     except ValueError:
         pass
-    raise Refusal(400, f"not a range of bytes: entity-bytes={text[:64]}", "as in 0:1023, 512:* or -1024:*")
+    raise Refusal(400, f"invalid byte range: entity-bytes={text[:64]}", "examples: 0:1023, 512:*, -1024:*")
 
 
 def _last_text(last: int | None) -> str:

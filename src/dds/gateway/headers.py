@@ -1,13 +1,13 @@
-"""The headers that say how long an answer holds, what it is called, and who may use it.
+"""Response headers for caching, file names and cross-origin access, and the comparison of entity tags.
 
-What a ContentID names never changes, so browsers and proxies may keep it for good. A listing is made by this program and may
-look different tomorrow. On the path gateway all contents share one origin: a page there runs in a sandbox, so that its scripts
-reach neither the pages of others nor what these have stored in the browser.
+A ContentID's bytes never change, so caches may keep them indefinitely. Generated pages change between releases. On the path
+gateway all content shares one origin, so pages run in a sandbox that keeps their scripts and storage apart.
 Source: the IPFS specification of the path gateway; RFC 6266, RFC 8187, RFC 9110.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final
 from urllib.parse import quote
 
@@ -20,30 +20,37 @@ SANDBOX: Final = (
 OWN_PAGE: Final = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; base-uri 'none'"
 FILENAME_CHARS_MAX: Final = 255
 
-# Contents are public, and read only: pages of all origins may use them.
+# Content is public and read-only, so pages of any origin may use it.
 CORS: Final = {
     "Access-Control-Allow-Origin": "*",
     "Access-Control-Allow-Methods": "GET, HEAD, OPTIONS",
-    "Access-Control-Allow-Headers": "Content-Type, Range, User-Agent, X-Requested-With",
+    "Access-Control-Allow-Headers": "Content-Type, If-Match, If-None-Match, If-Range, Range, User-Agent, X-Requested-With",
     "Access-Control-Expose-Headers": (
-        "Content-Length, Content-Range, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, X-Stream-Output"
+        "Accept-Ranges, Content-Length, Content-Range, ETag, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, X-Stream-Output"
     ),
 }
+# Every request header that selects a response. Host is listed because nginx's default cache key leaves it out.
+COMMON: Final = {**CORS, "Vary": "Accept, Host, Service-Worker, X-Forwarded-Host, X-Forwarded-Proto"}
+
+_TAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 
 
 def for_seconds(seconds: int) -> str:
-    """Cache-Control of what may change."""
+    """Cache-Control of a mutable resource."""
     return f"public, max-age={seconds}"
 
 
-def matches_etag(if_none_match: str, etag: str) -> bool:
-    """Whether the client has what `etag` names; weak ones are as good here."""
-    bare = etag.removeprefix("W/")
-    return any(each.strip().removeprefix("W/") in (bare, "*") for each in if_none_match.split(","))
+def matches_etag(listed: str, etag: str, *, is_strong: bool = False) -> bool:
+    """Whether a list of tags names `etag`. If-None-Match compares weakly, If-Match strongly (RFC 9110, 8.8.3.2)."""
+    if listed.strip() == "*":
+        return True
+    if is_strong:
+        return not etag.startswith("W/") and etag in _TAG.findall(listed)
+    return etag.removeprefix("W/") in (tag.removeprefix("W/") for tag in _TAG.findall(listed))
 
 
 def disposition(kind: str, name: str) -> str:
-    """`kind`: "inline" or "attachment". A name that is not ASCII is told twice, for old programs and new ones."""
+    """`kind`: "inline" or "attachment". A non-ASCII name gets an ASCII fallback for old clients."""
     name = "".join(char for char in name if char.isprintable() and char not in "/\\")[:FILENAME_CHARS_MAX]
     if not name:
         return kind

@@ -1,26 +1,28 @@
-"""The gateway of a home, put together: the same for `dds gateway run` and for a node with the role.
-
-Decides which doors it has, and which of the home's files it obeys. Does not decide who opens the client, nor for how long.
-"""
+"""Assembles a home's gateway, for `dds gateway run` and for a node with the role: its routes, denylist and names."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from dds.client.client import Client
-from dds.gateway.name_text import ed25519_key
+from dds.client.find.pointers import is_indexed
+from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names
 from dds.gateway.page.doors import page_doors
 from dds.gateway.port import Door, refused_by
+from dds.gateway.proxies import LOOPBACK, Proxies
 from dds.gateway.routing import Routing
+from dds.gateway.served import ServedContents
 from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway, serving
 from dds.primitives.hashing import tagged_hash
+from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
-from dds.storage.home import Home
-from dds.storage.refused import RefusedList
+from dds.storage.homes.home import Home
+from dds.storage.node_state.refused import RefusedList
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
 
 OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + REQUESTS_MAX + STREAMS_MAX  # a connection each, and a temporary file
@@ -28,12 +30,11 @@ OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + REQUESTS_MAX + STREAMS_MAX
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What its operator says."""
-
     host: str = "127.0.0.1"
     ports: Sequence[int] = (0,)  # the first that is free is taken
     domains: Sequence[str] = ()  # that lead here, besides localhost
     dns: str = ""  # who is asked for DNSLink names: "system", or an address; empty: nobody
+    trusted_proxies: Sequence[str] = LOOPBACK  # addresses and networks whose X-Forwarded headers count
 
 
 @asynccontextmanager
@@ -41,27 +42,41 @@ async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterat
     """Serve what `client` reads; gives the port.
 
     Raises:
-        ConfigError: the address cannot be bound, or there is no such DNS resolver.
+        ConfigError: the address cannot be bound, or the DNS resolver or a trusted proxy is invalid.
     """
     need_open_files(0, OPEN_FILES_WANTED)
+    if home.client_config().cache != "off":
+        client.use_disk_cache()
     domains = (*(name.lower().strip(".") for name in settings.domains), *DOMAINS)
-    refused = refused_by(RefusedList(home.node.root))
-    names = _names(home, settings.dns)
-    doors: dict[str, Door] = {"routing": Routing(client, refused, names, _peer(client.network.key))}
-    async with page_doors(client, home, refused) as pages:
-        gateway = Gateway(client, domains=domains, refused=refused, doors=doors | pages, names=names)
+    denylist, proxies = RefusedList.of_home(home), Proxies(settings.trusted_proxies)
+    refused, served = refused_by(denylist), ServedContents(client, denylist, partial(is_indexed, client.network))
+    names = _names(client, home, settings.dns)
+    doors: dict[str, Door] = {
+        "routing": Routing(served, refused, names, _peer(client.network.key)),
+        "api": KuboRpc(client, home),
+    }
+    async with page_doors(client, home, served, refused) as pages:
+        gateway = Gateway(
+            served,
+            domains=domains,
+            refused=refused,
+            revision=denylist.revision,
+            doors=doors | pages,
+            names=names,
+            proxies=proxies,
+        )
         async with serving(gateway, settings.host, *settings.ports) as port:
             await client.network.dht()  # joined before the first reader waits for that
             await client.network.connections.open()
             yield port
 
 
-def _names(home: Home, dns: str) -> Names:
+def _names(client: Client, home: Home, dns: str) -> Names:
     if not dns:
-        return Names(home.names_dir)
+        return Names(home.names_dir, heads=client.heads.names.record)
     from dds.gateway.dnslink import DnsLinks  # its library is loaded only for who asks the DNS
 
-    return Names(home.names_dir, DnsLinks(dns).find)
+    return Names(home.names_dir, DnsLinks(dns).find, heads=client.heads.names.record)
 
 
 def _peer(identity: SigningKey) -> bytes:

@@ -1,15 +1,10 @@
-"""Small answers that were given lately, whole: pages, scripts, pictures that visitors of a site all ask for.
-
-What a ContentID names never changes, so an answer to the same request is the same, until the operator refuses a part of it.
-Decides which answers are kept, and for how long: KEPT_BYTES_MAX of them, the one that was longest not asked for goes first.
-"""
+"""An LRU cache of small, complete, immutable responses. Entries are valid for one revision of the denylist."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 from dds.gateway.headers import FOR_GOOD
-from dds.gateway.port import Refused
 from dds.gateway.reply import Answer
 from dds.primitives.units import KIB, MIB
 
@@ -24,25 +19,22 @@ class Request(NamedTuple):
     target: str
     host: str
     accept: str
+    revision: int  # of the denylist
 
 
 class KeptAnswers:
-    def __init__(self, refused: Refused, bytes_max: int = KEPT_BYTES_MAX) -> None:
-        self._refused, self._bytes_max, self._bytes = refused, bytes_max, 0
+    def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
+        self._bytes_max, self._bytes = bytes_max, 0
         self._answers: dict[Request, Answer] = {}  # asked for last at the end
 
     def get(self, request: Request) -> Answer | None:
         answer = self._answers.pop(request, None)
-        if answer is None:
-            return None
-        if any(self._refused(cid) is not None for cid in answer.parts):
-            self._bytes -= _bytes_of(answer)
-            return None
-        self._answers[request] = answer
+        if answer is not None:
+            self._answers[request] = answer
         return answer
 
     def keep(self, request: Request, answer: Answer) -> None:
-        """Where it is one of those that are kept."""
+        """Cache it if it qualifies."""
         is_whole = answer.status == 200 and isinstance(answer.body, bytes) and len(answer.body) <= SMALL_BYTES_MAX
         if not is_whole or answer.headers.get("Cache-Control") != FOR_GOOD or request in self._answers:
             return

@@ -45,6 +45,7 @@ class Page:
     rows: list[Row]
     number: int = 1
     has_more: bool = False
+    withheld: int = 0  # entries on the denylist, which have no row
 
 
 async def read_page(directory: Ref, number: int, fetch: Fetch) -> Page:

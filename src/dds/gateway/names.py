@@ -1,10 +1,10 @@
-"""What names under /ipns/ stand for now: by the operator's files, else by the DNS. No DHT is asked.
+"""Resolves names under /ipns/: by the operator's files first, then keys by their heads and domains by the DNS.
 
     names/example.org           a line of text: /ipfs/CID/path, /ipns/NAME/path or a ContentID
     names/KEY.ipns-record       a signed record
 
-Files are read for each request, so a change counts at once. Decides who is believed first, how far names may lead to names, and
-for how long the result may be kept.
+Files are read for each request, so a change applies at once. Decides the order of these sources, how far names may lead to
+names, and how long the result may be cached.
 """
 
 from __future__ import annotations
@@ -15,18 +15,19 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dds.gateway.address import Named, Place, names_of
-from dds.gateway.ipns_record import RECORD_BYTES_MAX, Record, open_record
-from dds.gateway.name_text import key_text, peer_text, read_key, read_name
 from dds.gateway.refusal import Refusal
-from dds.primitives.errors import FormatError, InputError
+from dds.primitives.edited import decode_lenient
+from dds.primitives.errors import FormatError, InputError, UnavailableError
 from dds.primitives.foreign_cid import read_spelled_cid
-from dds.storage.clock import wall_clock_ms
+from dds.primitives.ipns_names import ed25519_public, key_text, peer_text, read_key, read_name
+from dds.storage.disk.clock import wall_clock_ms
+from dds.wire.ipns import RECORD_BYTES_MAX, Record, open_record
 
 STEPS_MAX: Final = 8  # names, one leading to the next
 USUAL_TTL_S: Final = 60  # where nobody says
 TTL_S_MAX: Final = 86_400
 RECORD_ENDING: Final = ".ipns-record"
-_ELSE: Final = "find out what the name stands for now, as with 'ipfs name resolve', and open /ipfs/ with that"
+_ELSE: Final = "resolve it with 'ipfs name resolve' and open the /ipfs/ path"
 
 
 class Pointer(NamedTuple):
@@ -37,15 +38,16 @@ class Pointer(NamedTuple):
 
 
 class Names:
-    """`directory`: of the operator's files. `dns`: asks for a DNSLink. Without both no name is known."""
+    """`directory`: of the operator's files. `dns` looks up a DNSLink, and `heads` the record of a key on the network."""
 
     def __init__(
         self,
         directory: Path | None = None,
         dns: Callable[[str], Awaitable[Pointer | None]] | None = None,
         clock_ms: Callable[[], int] = wall_clock_ms,
+        heads: Callable[[str], Awaitable[Record | None]] | None = None,
     ) -> None:
-        self._directory, self._dns, self._clock_ms = directory, dns, clock_ms
+        self._directory, self._dns, self._clock_ms, self._heads = directory, dns, clock_ms, heads
 
     async def place(self, named: Named) -> Place:
         """
@@ -62,10 +64,10 @@ class Names:
                 try:
                     root, spelled = read_spelled_cid(text)
                 except InputError as error:
-                    raise Refusal(502, f"{name} leads to no content: {error.message}") from None
+                    raise Refusal(502, f"{name} does not lead to content: {error.message}") from None
                 return Place(root, spelled, named.names, named.has_slash, named.prefix, named.parent, named.name, base, ttl_s)
             if kind != "ipns" or (further := read_name(text)) is None:
-                raise Refusal(502, f"{name} leads neither to a content nor to a name")
+                raise Refusal(502, f"{name} leads neither to content nor to a name")
             name = further
         raise Refusal(502, f"{named.name} leads through more than {STEPS_MAX} names")
 
@@ -76,40 +78,47 @@ class Names:
             Refusal: that cannot be found out.
         """
         if (raw := self._read(name)) is not None:
-            path = raw.decode("utf-8-sig", "replace").strip().removeprefix("dnslink=")
+            path = decode_lenient(raw).strip().removeprefix("dnslink=")
             return Pointer(path if path.startswith("/") else f"/ipfs/{path}", USUAL_TTL_S)
         return None if self._dns is None else await self._dns(name)
 
-    def record(self, key: bytes) -> Record:
-        """Genuine and current; its `ttl_s` ends with it at the latest.
+    async def record(self, key: bytes) -> Record:
+        """A verified record that has not expired. Its `ttl_s` ends with its validity at the latest.
 
         Raises:
-            Refusal: the operator has supplied none that is.
+            Refusal: there is none, or with status 503 that is not known now.
         """
         name = key_text(key)
         raw = self._read(name + RECORD_ENDING) or self._read(peer_text(key) + RECORD_ENDING)
-        if raw is None:
-            raise Refusal(501, f"{name} is not resolved here: this gateway has no record of it, and asks no DHT", _ELSE)
         try:
-            record = open_record(key, raw)
+            record = await self._head(name) if raw is None else open_record(key, raw)
         except FormatError as error:
-            raise Refusal(502, f"the record of {name} does not hold: {error.message}") from None
+            raise Refusal(502, f"the record of {name} is invalid: {error.message}") from None
         left_ms = record.ends_ms - self._clock_ms()
         if left_ms <= 0:
             raise Refusal(502, f"the record of {name} has expired", "this gateway's operator can supply a newer one")
         return replace(record, ttl_s=min(record.ttl_s or USUAL_TTL_S, left_ms // 1000, TTL_S_MAX))
 
+    async def _head(self, name: str) -> Record:
+        if self._heads is None or ed25519_public(name) is None:
+            raise Refusal(501, f"cannot resolve {name}: this gateway has no record of it, and asks no DHT", _ELSE)
+        try:
+            record = await self._heads(name)
+        except UnavailableError as error:
+            raise Refusal(503, error.message, "check the address, or try again later") from None
+        if record is None:
+            raise Refusal(404, f"nothing is published under {name} on this network", f"for a name of IPFS, {_ELSE}")
+        return record
+
     async def _pointer(self, name: str) -> Pointer:
         if (key := read_key(name)) is not None:
-            record = self.record(key)
+            record = await self.record(key)
             return Pointer(record.path, record.ttl_s)
         if (pointer := await self.link(name)) is not None:
             return pointer
         if self._dns is None:
-            raise Refusal(
-                501, f"{name} is not resolved here: this gateway asks no DNS", f"run it with --dns system; or {_ELSE}"
-            )
-        raise Refusal(404, f"{name} has no DNSLink", f"that is a TXT record of _dnslink.{name}: dnslink=/ipfs/CONTENTID")
+            raise Refusal(501, f"cannot resolve {name}: this gateway asks no DNS", f"run it with --dns system, or {_ELSE}")
+        raise Refusal(404, f"{name} has no DNSLink", f"add a TXT record for _dnslink.{name}: dnslink=/ipfs/CONTENTID")
 
     def _read(self, name: str) -> bytes | None:
         if self._directory is None:
@@ -120,4 +129,4 @@ class Names:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            raise Refusal(500, f"the file of {name} cannot be read: {error.strerror}") from None
+            raise Refusal(500, f"cannot read the file of {name}: {error.strerror}") from None

@@ -21,6 +21,7 @@ from dds.primitives.units import KIB, human_bytes
 
 SHOWN_BYTES_MAX: Final = 256 * KIB  # of a block of data
 SHOWN_LINKS_MAX: Final = 1000
+MARKUP_REVISION: Final = 2  # increase it when the markup below changes
 
 
 def _page(title: str, body: Iterable[str]) -> bytes:
@@ -50,7 +51,10 @@ def listing_page(place: Place, page: Page) -> bytes:
         body.append(f"<tr><td class=n>{up}<td class=h><td class=s>")
     body += [_row(place, row) for row in page.rows]
     body.append("</tbody></table>")
-    if not page.rows:
+    if page.withheld:
+        what = "1 entry is" if page.withheld == 1 else f"{page.withheld} entries are"
+        body.append(f"<p class=q>{what} blocked by this gateway's operator.</p>")
+    elif not page.rows:
         body.append("<p class=q>This directory is empty.</p>")
     turns = []
     if page.number > 1:
@@ -59,7 +63,7 @@ def listing_page(place: Place, page: Page) -> bytes:
         turns.append(_link(f"?page={page.number + 1}", "Next page", 'rel="next" '))
     if turns:
         body.append(f"<nav>{''.join(turns)}<span>page {page.number}</span></nav>")
-    forms = _link("?format=tar&download=true", "Download as .tar") + _link("?format=car", "as .car")
+    forms = _link("?format=tar&download=true", "Download as .tar") + _link("?format=car", "Download as .car")
     body.append(f"<footer>{forms}</footer>")
     return _page(_title(place), body)
 
@@ -100,7 +104,7 @@ def data_page(place: Place, block: bytes, form: str, links: Sequence[str]) -> by
         body.append(f"<p class=q>{len(block)} bytes of {escape(form)}</p>")
     start = f"//{place.parent}" if place.is_isolated else ""
     body += [f"<p>{_link(f'{start}/ipfs/{cid}', cid)}</p>" for cid in links[:SHOWN_LINKS_MAX]]
-    body.append(f"<footer>{_link(f'?format={form}', f'Download as {form}')}{_link('?format=raw', 'as a block')}</footer>")
+    body.append(f"<footer>{_link(f'?format={form}', f'Download as {form}')}{_link('?format=raw', 'Raw block')}</footer>")
     return _page(_title(place), body)
 
 
@@ -111,4 +115,4 @@ def error_page(status: int, words: str, hint: str) -> bytes:
     return _page(f"{status}", body)
 
 
-VERSION: Final = hashlib.sha256(STYLE.encode() + FRAME.encode()).hexdigest()[:8]  # of the look: a part of a listing's ETag
+VERSION: Final = hashlib.sha256(f"{MARKUP_REVISION}{STYLE}{FRAME}".encode()).hexdigest()[:8]  # part of these pages' ETags

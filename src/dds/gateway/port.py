@@ -1,7 +1,8 @@
-"""What the gateway needs from whoever has the contents: a client of DDS, or blocks in a test's memory."""
+"""The interfaces that the gateway depends on: a source of content, extra routes and the denylist."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
@@ -10,12 +11,14 @@ from aiohttp import web
 
 from dds.client.read.held import HeldContent
 from dds.content.block import Ref
+from dds.gateway.proxies import Origin
 from dds.primitives.cid import CID, cid_text
-from dds.storage.refused import RefusedList
+from dds.runtime.logs import TOLD
+from dds.storage.node_state.refused import RefusedList
 
 
 class Contents(Protocol):
-    """As client/client.py says it."""
+    """The part of client/client.py that the gateway uses."""
 
     def reading(self, cid: CID) -> AbstractAsyncContextManager[tuple[HeldContent, Ref]]: ...
 
@@ -24,28 +27,30 @@ class Contents(Protocol):
     def has_at_hand(self, cid: CID) -> bool: ...
 
 
-# Answers requests of every method that are not for a content; it may raise Refusal or DDSError.
-Door = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+# A route for requests of any method that are not for content. It may raise Refusal or DDSError.
+Door = Callable[[web.BaseRequest, Origin], Awaitable[web.StreamResponse]]
 
-# Whether the operator refuses to serve this one: a status, 410 or 451, and why; None: served.
+# For a CID on the denylist, the status (410 or 451) and message; otherwise None.
 Refused = Callable[[CID], tuple[int, str] | None]
 
 
-def host_of(request: web.BaseRequest) -> str:
-    """By which the asker has come, with its port."""
-    return request.headers.get("X-Forwarded-Host") or request.headers.get("Host") or ""
+def refused_by(denylist: RefusedList) -> Refused:
+    """Checks against the file's current state, and warns about its invalid lines once."""
+    reported: tuple[str, ...] = ()
 
-
-def scheme_of(request: web.BaseRequest) -> str:
-    return "https" if request.headers.get("X-Forwarded-Proto", "").lower() == "https" else "http"
-
-
-def refused_by(operator: RefusedList) -> Refused:
-    """By what `dds node refuse` and the operator's editor have put on the list: it counts from the next request on."""
+    def listed() -> frozenset[CID]:
+        nonlocal reported
+        found = denylist.look()
+        if found.problems != reported:
+            reported = found.problems
+            for problem in reported:
+                logging.getLogger(TOLD).warning("%s: %s", denylist.path, problem)
+        return found.contents
 
     def refused(content: CID) -> tuple[int, str] | None:
-        return (410, f"this gateway does not serve {cid_text(content)}") if content in operator.look().contents else None
+        return (410, f"this gateway does not serve {cid_text(content)}") if content in listed() else None
 
+    listed()
     return refused
 
 

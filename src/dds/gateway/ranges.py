@@ -1,6 +1,6 @@
-"""Which bytes of a file are wanted, by the headers Range and If-Range. Source: RFC 9110, section 14.
+"""The bytes of a file that Range and If-Range select. Source: RFC 9110, sections 13.1.5 and 14.
 
-Of several ranges the first one is given, which is what players and download managers go on from.
+Of several ranges only the first satisfiable one is sent; section 15.3.7 allows a subset.
 """
 
 from __future__ import annotations
@@ -10,35 +10,40 @@ from typing import Final
 
 from dds.gateway.refusal import Refusal
 
-_RANGE: Final = re.compile(r"bytes=\s*(\d{0,19})-(\d{0,19})\s*(?:,[\d\s,-]*)?", re.IGNORECASE | re.ASCII)
+_RANGE: Final = re.compile(r"([0-9]{0,100})-([0-9]{0,100})")
 
 
 class NotInFile(Refusal):
-    """The range lies behind the file's end."""
+    """Every requested range starts past the end of the file."""
 
     def __init__(self, size: int) -> None:
-        super().__init__(416, f"the file has {size} bytes: there are none at that place")
+        super().__init__(416, f"the range is outside the file, which has {size} bytes")
         self.size = size
 
 
 def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int] | None:
-    """[start, stop), or None for the whole file: also where the header is malformed, or was meant for another file.
+    """[start, stop), or None for the whole file: the header is malformed, If-Range names another version, or the file is
+    empty (no Content-Range can describe it, and players open every file with `bytes=0-`).
 
     Raises:
         NotInFile
     """
-    match = _RANGE.fullmatch(text.strip())
-    if match is None or (if_range and if_range.strip() != etag):
+    unit, _, ranges = text.strip().partition("=")
+    if unit.lower() != "bytes" or not size or (if_range and if_range.strip() != etag):
         return None
-    first, last = match[1], match[2]
-    if not first:
-        if not last:
+    spans = []
+    for part in filter(None, map(str.strip, ranges.split(","))):
+        match = _RANGE.fullmatch(part)
+        if match is None or part == "-":
             return None
-        if not int(last) or not size:
-            raise NotInFile(size)
-        return max(0, size - int(last)), size
-    if last and int(last) < int(first):
-        return None
-    if int(first) >= size:
+        first, last = match.groups()
+        if not first:
+            spans.append((max(0, size - int(last)), size))
+        elif not last or int(first) <= int(last):
+            spans.append((int(first), min(int(last) + 1, size) if last else size))
+        else:
+            return None
+    found = next(((start, stop) for start, stop in spans if start < stop), None)
+    if spans and found is None:
         raise NotInFile(size)
-    return int(first), min(int(last) + 1 if last else size, size)
+    return found

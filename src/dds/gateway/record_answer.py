@@ -4,29 +4,28 @@ from __future__ import annotations
 
 from dds.gateway import headers
 from dds.gateway.formats import TYPES, Form
-from dds.gateway.name_text import read_key
 from dds.gateway.names import RECORD_ENDING, Names
 from dds.gateway.refusal import Refusal
 from dds.gateway.reply import Answer
 from dds.primitives.hashing import sha256
+from dds.primitives.ipns_names import read_key
 
 
-def record_answer(names: Names, name: str, if_none_match: str, filename: str = "") -> Answer:
+async def record_answer(names: Names, name: str, if_none_match: str, filename: str = "") -> Answer:
     """
     Raises:
         Refusal: it is no key's name, or has no record that holds.
     """
     key = read_key(name)
     if key is None:
-        raise Refusal(400, "only the name of a key has an IPNS record")
-    record = names.record(key)
+        raise Refusal(400, "only key names have an IPNS record; DNS names do not")
+    record = await names.record(key)
     made = {
         "ETag": f'"{sha256(record.raw).hex()}"',
         "Cache-Control": headers.for_seconds(record.ttl_s),
         "Content-Type": TYPES[Form.IPNS_RECORD],
         "Content-Disposition": headers.disposition("attachment", filename or name + RECORD_ENDING),
         "X-Content-Type-Options": "nosniff",
-        "Vary": "Accept",
     }
     if headers.matches_etag(if_none_match, made["ETag"]):
         return Answer(304, made)

@@ -1,4 +1,4 @@
-"""What the gateway answers where it has no content to give: a status, and words for people."""
+"""Error responses: a status, a message and a hint."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 
 from dds.primitives.errors import (
     BadBytesError,
+    ContentRefused,
     DDSError,
     FormatError,
     IntegrityError,
@@ -20,7 +21,8 @@ from dds.primitives.errors import (
 
 RETRY_AFTER_S: Final = 10
 
-_BY_KIND: Final = (  # the first that fits
+_BY_KIND: Final = (  # the first match wins
+    (ContentRefused, HTTPStatus.GONE),
     (NoEntryError | NotFoundError, HTTPStatus.NOT_FOUND),
     (IntegrityError | BadBytesError, HTTPStatus.BAD_GATEWAY),
     (FormatError, HTTPStatus.NOT_FOUND),  # a DAG that leads nowhere
@@ -44,7 +46,7 @@ class Refusal(Exception):
 
 
 def refusal_of(error: DDSError) -> Refusal:
-    """How a failed read is told. What a person typed wrong is the rest: 400."""
+    """The response for a failed read. Errors of other kinds are invalid input: 400."""
     status = next((status for kind, status in _BY_KIND if isinstance(error, kind)), HTTPStatus.BAD_REQUEST)
     hint = "" if isinstance(error, NoEntryError) else error.hint or ""  # that one is for the command line
     return Refusal(status, error.message, hint)

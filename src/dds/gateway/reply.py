@@ -1,13 +1,12 @@
-"""What a request asks for, what it gets, and what all answers have in common.
-
-Decides the headers of any answer about content, when a client has it already, and which part of it goes out.
-"""
+"""A request for content and its response: common headers, preconditions and ranges. Source: RFC 9110, sections 13 and 14."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+import re
+from collections.abc import AsyncGenerator, Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
+from urllib.parse import unquote
 
 from dds.gateway import headers
 from dds.gateway.address import Place, fields_of
@@ -15,13 +14,14 @@ from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.ranges import read_range
 from dds.gateway.refusal import Refusal
 from dds.gateway.walk import Found
-from dds.primitives.cid import CID
 
 Pieces = AsyncGenerator[bytes, None]
 
+_PERCENT_ENCODED: Final = re.compile(r"(?:[\w.~-]|%[0-9A-F]{2})+", re.ASCII)
+
 
 class Span(NamedTuple):
-    """Bytes [start, stop) of a file, and what gives any of them."""
+    """Bytes [start, stop) of a file, and the function that reads any range of it."""
 
     read: Callable[[int, int], Pieces]
     start: int
@@ -30,34 +30,29 @@ class Span(NamedTuple):
 
 @dataclass(slots=True)
 class Answer:
-    """`body`: the bytes, or what makes them; nothing runs before it is iterated. `size`: None where it is not known yet.
-    `parts`: what it was made of, as far as an operator might refuse it. `span`: the body once more, where it is of a file."""
+    """`body`: bytes, or a generator that has not started. `size`: None if unknown.
+    `span`: the body again, if it is part of a file."""
 
     status: int
     headers: dict[str, str]
     body: bytes | Pieces = b""
     size: int | None = None
-    parts: Sequence[CID] = ()
     span: Span | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What of a request matters here; names of `headers` in small letters."""
+    """A request for content. Names in `headers` are lowercase."""
 
     place: Place
     query: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
     is_head: bool = False
-    is_in_crowd: bool = False  # many others are being answered
+    is_in_crowd: bool = False  # many other requests are in progress
     fields: Mapping[str, str] = field(init=False)  # of the query
     wanted: Wanted = field(init=False)
 
     def __post_init__(self) -> None:
-        """
-        Raises:
-            Refusal: the query cannot be read, or there is no such form.
-        """
         object.__setattr__(self, "fields", fields_of(self.query))
         object.__setattr__(self, "wanted", read_form(self.fields, self.header("accept")))
 
@@ -68,22 +63,27 @@ class Asked:
     def is_saved(self) -> bool:
         return self.fields.get("download") == "true"
 
-    def has(self, etag: str) -> bool:
-        """Whether the client has what `etag` names."""
-        known = self.header("if-none-match")
-        return bool(known) and headers.matches_etag(known, etag)
+    @property
+    def filename(self) -> str:
+        """From `?filename=`. Directory listings encode it twice, as the conformance suite requires."""
+        name = self.fields.get("filename", "")
+        return unquote(name) if _PERCENT_ENCODED.fullmatch(name) else name
+
+    def is_unmodified(self, etag: str) -> bool:
+        """Whether to respond with 304. Content has no modification date, so the date preconditions do not apply.
+
+        Raises:
+            Refusal: If-Match names another version.
+        """
+        if (required := self.header("if-match")) and not headers.matches_etag(required, etag, is_strong=True):
+            raise Refusal(412, "If-Match does not match the current ETag")
+        return bool(cached := self.header("if-none-match")) and headers.matches_etag(cached, etag)
 
 
 def about(asked: Asked, found: Found, etag: str, keep: str = headers.FOR_GOOD) -> dict[str, str]:
-    """The headers that every answer about content has."""
-    made = {
-        "ETag": etag,
-        "Cache-Control": keep,
-        "X-Ipfs-Path": asked.place.shown,
-        "X-Ipfs-Roots": found.roots,
-        "Vary": "Accept",
-    }
-    if not asked.wanted.is_named:  # caches keep one form for an address
+    """The headers of every response with content."""
+    made = {"ETag": etag, "Cache-Control": keep, "X-Ipfs-Path": asked.place.shown, "X-Ipfs-Roots": found.roots}
+    if not asked.wanted.is_named:  # the URL of the negotiated format
         path = asked.place.address(asked.place.names, has_slash=asked.place.has_slash)
         query = f"{asked.query}&" if asked.query else ""
         made["Content-Location"] = f"{path}?{query}format={asked.wanted.form.value}"
@@ -91,7 +91,7 @@ def about(asked: Asked, found: Found, etag: str, keep: str = headers.FOR_GOOD) -
 
 
 def part_of(asked: Asked, made: dict[str, str], size: int, read: Callable[[int, int], Pieces]) -> Answer:
-    """The whole, or the range that was asked for.
+    """The whole body or the requested range. HEAD honours Range too, as in common servers: clients probe for support that way.
 
     Raises:
         NotInFile
@@ -110,8 +110,8 @@ def part_of_block(asked: Asked, made: dict[str, str], block: bytes) -> Answer:
     async def read(start: int, stop: int) -> Pieces:
         yield block[start:stop]
 
-    return replace(part_of(asked, made, len(block), read), span=None)  # it is in memory, however it is sent
+    return replace(part_of(asked, made, len(block), read), span=None)  # already in memory
 
 
 def not_in(form: Form) -> Refusal:
-    return Refusal(406, f"this content is not to be had as {TYPES[form]}", "as it is: without format, or with format=raw")
+    return Refusal(406, f"this content is not available as {TYPES[form]}", "request it without a format, or with format=raw")

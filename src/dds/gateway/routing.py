@@ -1,7 +1,8 @@
-"""The door `/routing/v1`: IPFS programs ask who has a content, and are told of this gateway where it can read that.
+"""The route `/routing/v1`: IPFS clients ask who provides a CID, and the gateway names itself if it can read that block.
 
-Nodes of DDS speak no protocol of IPFS, so the gateway is the only provider and the only peer. Decides when it names itself, and
-by which address: the one that the asker came by. Source: the IPFS specification "Delegated Routing V1 HTTP API".
+DDS nodes speak no IPFS protocol, so the gateway is the only provider and peer. It gives the address that the client used.
+
+Source: the IPFS specification "Delegated Routing V1 HTTP API".
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import asyncio
 import json
 import re
 from email.utils import formatdate
+from http import HTTPStatus
 from ipaddress import ip_address
 from typing import Final
 
@@ -19,14 +21,15 @@ from libipld import decode_multibase
 from dds.gateway import headers
 from dds.gateway.address import fields_of, split_host
 from dds.gateway.formats import TYPES, Form
-from dds.gateway.name_text import peer_text, read_key
 from dds.gateway.names import Names
-from dds.gateway.port import Contents, Refused, host_of, scheme_of
+from dds.gateway.port import Contents, Refused
+from dds.gateway.proxies import Origin
 from dds.gateway.record_answer import record_answer
 from dds.gateway.refusal import Refusal
 from dds.gateway.walk import Reading, Step
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, linked_cid, read_spelled_cid
+from dds.primitives.ipns_names import peer_text, read_key
 
 LOOK_S: Final = 20.0  # for a content's first block
 FOUND_S: Final = 300  # how long an answer may be kept
@@ -43,22 +46,22 @@ class Routing:
     def __init__(self, contents: Contents, refused: Refused, names: Names, peer: bytes) -> None:
         self._contents, self._refused, self._names, self._peer = contents, refused, names, peer
 
-    async def __call__(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def __call__(self, request: web.BaseRequest, origin: Origin) -> web.StreamResponse:
         if request.method == "OPTIONS":
             return web.Response(status=204, headers=headers.CORS)
         if request.method not in ("GET", "HEAD"):
-            raise Refusal(501, "nothing is announced or published through this gateway")
+            raise Refusal(501, "this gateway does not accept announcements or records")
         match request.path.split("/")[2:]:
             case ["v1", "providers", text]:
-                return self._listed(request, "Providers", is_found=await self._has(text))
+                return self._listed(request, origin, "Providers", is_found=await self._has(text))
             case ["v1", "peers", text]:
-                return self._listed(request, "Peers", is_found=_key(text) == self._peer)
+                return self._listed(request, origin, "Peers", is_found=_key(text) == self._peer)
             case ["v1", "ipns", text]:
-                return self._record(request, text)
+                return await self._record(request, text)
             case ["v1", "dht", *_]:
-                raise Refusal(501, "this gateway is in no DHT of IPFS")
+                raise Refusal(501, "this gateway is not part of the IPFS DHT")
             case _:
-                raise Refusal(400, f"nothing is at {request.path[:200]}", "ask for /routing/v1/providers/CONTENTID")
+                raise Refusal(400, f"unknown routing request: {request.path[:200]}", "try /routing/v1/providers/CONTENTID")
 
     async def _has(self, text: str) -> bool:
         """Whether the block comes: it is in memory then, for the request that follows."""
@@ -77,8 +80,8 @@ class Routing:
             return False
         return True
 
-    def _listed(self, request: web.BaseRequest, what: str, *, is_found: bool) -> web.Response:
-        address, records = _multiaddr(request), []
+    def _listed(self, request: web.BaseRequest, origin: Origin, what: str, *, is_found: bool) -> web.Response:
+        address, records = _multiaddr(origin, request.remote), []
         if is_found and _passes(address, fields_of(request.rel_url.raw_query_string)):
             records.append({"Schema": "peer", "ID": peer_text(self._peer), "Addrs": [address], "Protocols": [PROTOCOL]})
         made = _headers(FOUND_S if records else ABSENT_S)
@@ -87,14 +90,16 @@ class Routing:
             return web.Response(body=lines.encode(), headers=made, content_type=NDJSON)
         return web.Response(body=json.dumps({what: records}).encode(), headers=made, content_type=TYPES[Form.JSON])
 
-    def _record(self, request: web.BaseRequest, name: str) -> web.Response:
+    async def _record(self, request: web.BaseRequest, name: str) -> web.Response:
         _key(name)
         type_, accept = TYPES[Form.IPNS_RECORD], request.headers.get("Accept", "")
         if type_ not in accept and "*/*" not in accept:
-            raise Refusal(406, "a record has one form", f"ask again with Accept: {type_}")
+            raise Refusal(406, "IPNS records are available in one format only", f"send Accept: {type_}")
         try:
-            found = record_answer(self._names, name, request.headers.get("If-None-Match", ""))
+            found = await record_answer(self._names, name, request.headers.get("If-None-Match", ""))
         except Refusal as refusal:  # any other type says that there is none
+            if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE:  # nobody knows whether there is one
+                raise
             return web.Response(text=refusal.message + "\n", headers=_headers(ABSENT_S))
         return web.Response(status=found.status, body=found.body, headers=_headers(FOUND_S) | found.headers)
 
@@ -102,29 +107,28 @@ class Routing:
 def _key(text: str) -> bytes:
     key = read_key(text)
     if key is None:
-        raise Refusal(422, f"not the name of a key: {text[:80]!r}", "one looks like 12D3Koo... or k51...")
+        raise Refusal(422, f"not a key name: {text[:80]!r}", "key names look like 12D3Koo... or k51...")
     return key
 
 
 def _headers(keep_s: int) -> dict[str, str]:
-    return headers.CORS | {
+    return headers.COMMON | {
         "Cache-Control": headers.for_seconds(keep_s),
         "Last-Modified": formatdate(usegmt=True),
-        "Vary": "Accept, X-Forwarded-Host, X-Forwarded-Proto",
         "X-Content-Type-Options": "nosniff",
     }
 
 
-def _multiaddr(request: web.BaseRequest) -> str:
-    (name, port), scheme = split_host(host_of(request)), scheme_of(request)
+def _multiaddr(origin: Origin, peer: str | None) -> str:
+    (name, port), scheme = split_host(origin.host), origin.scheme
     if (name, scheme) == ("localhost", "http"):  # without TLS boxo dials numbers only
-        name = "::1" if request.remote == "::1" else "127.0.0.1"
+        name = "::1" if peer == "::1" else "127.0.0.1"
     try:
         number = ip_address(name.strip("[]"))
         where = f"ip{number.version}/{number}"
     except ValueError:
         if _HOST.fullmatch(name) is None:
-            raise Refusal(400, "this request names no host") from None
+            raise Refusal(400, "the Host header is missing or invalid") from None
         where = f"dns/{name}"
     return f"/{where}/tcp/{port[1:] or _PORTS[scheme]}/{scheme}"
 

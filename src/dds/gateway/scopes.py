@@ -40,7 +40,7 @@ async def car_blocks(
         async for cid, block in blocks:
             count += 1
             if count > DISTINCT_MAX and not wanted.has_repeats:
-                raise LimitError(f"this CAR has more than {DISTINCT_MAX} blocks", hint="ask for it with car-dups=y")
+                raise LimitError(f"this CAR has more than {DISTINCT_MAX} blocks", hint="request it with car-dups=y")
             if kept_cid(cid) is not None:
                 yield cid, block
 

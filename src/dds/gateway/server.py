@@ -1,7 +1,6 @@
-"""The gateway's server: HTTP/1.1 on one address, for browsers and tools; contents are only read.
+"""The gateway's HTTP/1.1 server: concurrency limits, timeouts, and how failures reach the client.
 
-Decides how much at a time, how long anybody may take, and what is told when something fails. Does not decide what is answered
-(answers.py). A reader that takes nothing is let go after a while; what it holds until then: file_streams.py.
+answers.py builds the responses; file_streams.py bounds the memory that slow clients hold.
 """
 
 from __future__ import annotations
@@ -10,8 +9,8 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager
+import struct
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, Self
@@ -34,37 +33,33 @@ from dds.gateway.answers import answer
 from dds.gateway.file_streams import FileStreams
 from dds.gateway.formats import Form, read_form
 from dds.gateway.kept import SMALL_BYTES_MAX, KeptAnswers, Request
-from dds.gateway.name_text import is_dns_name
 from dds.gateway.names import Names
 from dds.gateway.page import assets
 from dds.gateway.pages import error_page
-from dds.gateway.port import Contents, Door, Refused, host_of, nothing_refused, scheme_of
+from dds.gateway.port import Contents, Door, Refused, nothing_refused
+from dds.gateway.proxies import Origin, Proxies
 from dds.gateway.ranges import NotInFile
 from dds.gateway.record_answer import record_answer
 from dds.gateway.refusal import RETRY_AFTER_S, Refusal, refusal_of
 from dds.gateway.reply import Answer, Asked, Pieces
-from dds.primitives.errors import ConfigError, DDSError
+from dds.primitives.errors import DDSError
+from dds.primitives.ipns_names import is_dns_name
 from dds.primitives.units import KIB
+from dds.runtime.http_server import listening
 
 REQUESTS_MAX: Final = 3072  # under way at once; more are told to come back
 STREAMS_MAX: Final = 2048  # of them, that are too long to be sent in one piece
 HELD_MAX: Final = 256  # of those, that are no files: blocks and archives stay in memory while their readers are slow
 CROWD: Final = 16  # requests under way; for further ones little of an archive is fetched ahead
-BACKLOG: Final = 1024  # connections that wait to be taken
 UNSENT_BYTES_MAX: Final = 64 * KIB  # in the kernel for one reader among many; by itself it takes some MiB
 ANSWER_S: Final = 120.0  # until the first byte
 STALLED_S: Final = 60.0  # without taking a byte
-IDLE_S: Final = 75.0  # of a connection without a request
-LINE_BYTES_MAX: Final = 8 * KIB
-HEADERS_MAX: Final = 100
 HOSTS_KEPT_MAX: Final = 64
-SPECIAL: Final = ("Range", "If-None-Match", "Cache-Control", "Service-Worker")  # headers that change an answer
+SPECIAL: Final = ("Range", "If-Match", "If-None-Match", "Cache-Control", "Service-Worker")  # these bypass the response cache
 CHECKED: Final = (Form.RAW, Form.CAR, Form.IPNS_RECORD)  # by programs; no browser runs them
 DOMAINS: Final = ("localhost",)  # browsers lead each name below it to this machine
 
 _log = logging.getLogger(__name__)
-_QUIET_LOG: Final = logging.getLogger(__name__ + ".http")  # malformed requests of strangers, with tracebacks
-_QUIET_LOG.setLevel(logging.CRITICAL)
 
 
 @dataclass(slots=True)
@@ -76,8 +71,9 @@ class Times:
 
 
 class Gateway:
-    """Answers requests; `domains`: below which each content has an origin of its own. `doors`: who answers what is no content,
-    by the first name of the path; never in the origin of a content. `names`: what is known under /ipns/."""
+    """`domains`: names below which each content has its own origin. `doors`: other routes, by the first component of the path;
+    they are never served in a content's origin. `names`: resolves /ipns/. `revision`: changes whenever the answers of
+    `refused` do."""
 
     def __init__(
         self,
@@ -85,16 +81,18 @@ class Gateway:
         *,
         domains: Collection[str] = DOMAINS,
         refused: Refused = nothing_refused,
+        revision: Callable[[], int] = lambda: 0,
         doors: Mapping[str, Door] | None = None,
         names: Names | None = None,
+        proxies: Proxies | None = None,
         times: Times | None = None,
         requests_max: int = REQUESTS_MAX,
         streams_max: int = STREAMS_MAX,
     ) -> None:
-        self._contents, self._refused, self._kept = contents, refused, KeptAnswers(refused)
+        self._contents, self._refused, self._revision, self._kept = contents, refused, revision, KeptAnswers()
         self._domains, self._times, self._requests_max = tuple(domains), times or Times(), requests_max
         self._streams_max, self._doors = streams_max, doors or {}
-        self._names, self._files = names or Names(), FileStreams()
+        self._names, self._files, self._proxies = names or Names(), FileStreams(), proxies or Proxies()
         self._under_way = self._streams = self._held = 0
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -108,22 +106,22 @@ class Gateway:
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
-            host = host_of(request)
-            site = await self._site(host)
+            origin = await self._origin(request)
+            site = await self._site(origin.host)
             door = self._doors.get(request.path[1:].partition("/")[0])
-            if door is not None and not site and await self._is_own_origin(request):
-                return await door(request)
+            if door is not None and not site and not is_of_content(origin.host, self._domains):
+                return await door(request, origin)
             if request.method == "OPTIONS":
                 return web.Response(status=204, headers={**headers.CORS, "Allow": "GET, HEAD, OPTIONS"})
             if request.method not in ("GET", "HEAD"):
-                raise Refusal(405, "this gateway is for reading only")
+                raise Refusal(405, "this gateway is read-only")
             known = request.headers
-            same = Request(request.raw_path, host, known.get("Accept", ""))
+            same = Request(request.raw_path, origin.host, _header(request, "Accept"), self._revision())
             is_plain = request.method == "GET" and not site and not any(map(known.__contains__, SPECIAL))
             found: Answer | Elsewhere | None = self._kept.get(same) if is_plain else None
             if found is None:
                 async with asyncio.timeout(self._times.answer_s):
-                    found = await self._find(request, site)
+                    found = await self._find(request, origin, site)
                 if is_plain and isinstance(found, Answer):
                     self._kept.keep(same, found)
         except Refusal as refusal:
@@ -131,10 +129,19 @@ class Gateway:
         except DDSError as error:
             return _refused(request, refusal_of(error))
         except TimeoutError:
-            return _refused(request, Refusal(504, "nobody has given this content in time", "try again"))
+            return _refused(request, Refusal(504, "timed out while fetching this content", "try again"))
         if isinstance(found, Elsewhere):
-            return web.Response(status=found.status, headers={**headers.CORS, "Location": found.location})
+            caching = {"Cache-Control": found.cache_control} if found.cache_control else {}
+            return web.Response(status=found.status, headers={**headers.COMMON, **caching, "Location": found.location})
         return await self._send(request, found)
+
+    async def _origin(self, request: web.BaseRequest) -> Origin:
+        """A public name in Host shows that no proxy replaced it. X-Forwarded-Host is then the visitor's own, or a script's."""
+        origin, host = self._proxies.origin(request), request.headers.get("Host", "")
+        if origin.host == host or (name := split_host(host)[0]) == split_host(origin.host)[0]:
+            return origin
+        is_public = (name in self._domains and name not in DOMAINS) or is_of_content(host, self._domains)
+        return origin._replace(host=host) if is_public or await self._site(host) else origin
 
     async def _site(self, host: str) -> str:
         """The host's name, where that stands for a content by a DNSLink; else nothing."""
@@ -144,31 +151,23 @@ class Gateway:
         async with asyncio.timeout(self._times.answer_s):
             return name if await self._names.link(name) else ""
 
-    async def _is_own_origin(self, request: web.BaseRequest) -> bool:
-        """By Host too: a content's script may say X-Forwarded-Host as it likes."""
-        for host in {host_of(request), request.headers.get("Host", "")}:
-            if is_of_content(host, self._domains) or await self._site(host):
-                return False
-        return True
-
-    def _address(self, request: web.BaseRequest, site: str, form: Form) -> Place | Named | Elsewhere | Front:
-        target = request.raw_path if request.raw_path.startswith("/") else request.rel_url.raw_path_qs  # as sent to a proxy
-        host = host_of(request)
-        name, port = split_host(host)
+    def _address(self, target: str, origin: Origin, site: str, form: Form) -> Place | Named | Elsewhere | Front:
+        name, port = split_host(origin.host)
         if site:
             return at_own_origin(site, target, (self._domains or DOMAINS)[0] + port)
-        stays = form in CHECKED and name in self._domains  # it needs no origin, and not all who want it follow to one
-        return read_address(target, host, () if stays else self._domains, scheme_of(request))
+        stays = form in CHECKED and name in self._domains  # these need no origin, and not all clients follow a redirect
+        return read_address(target, origin.host, () if stays else self._domains, origin.scheme)
 
-    async def _find(self, request: web.BaseRequest, site: str) -> Answer | Elsewhere:
-        """The answer, with the first of its bytes there if it has any: what fails up to then is told as it should be."""
-        known, query = request.headers, request.raw_path.partition("?")[2]
+    async def _find(self, request: web.BaseRequest, origin: Origin, site: str) -> Answer | Elsewhere:
+        """The response with its first bytes already fetched, so that early failures get a proper status."""
+        target = request.raw_path if request.raw_path.startswith("/") else request.rel_url.raw_path_qs  # as sent to a proxy
+        known, query = request.headers, target.partition("?")[2]
         fields = fields_of(query)
-        form = read_form(fields, known.get("Accept", "")).form
-        place = self._address(request, site, form)
+        form = read_form(fields, _header(request, "Accept")).form
+        place = self._address(target, origin, site, form)
         if isinstance(place, Named):
             if form is Form.IPNS_RECORD and not place.names:
-                return record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
+                return await record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
             place = await self._names.place(place)
         if isinstance(place, Front):
             page = assets.page_text("home").encode()
@@ -176,8 +175,8 @@ class Gateway:
         if isinstance(place, Elsewhere):
             return place
         if known.get("Service-Worker") == "script" and not place.is_isolated:
-            raise Refusal(400, "no service worker runs where contents share one origin", "open the content at its own one")
-        wanted = {name.lower(): value for name, value in known.items()}
+            raise Refusal(400, "service workers are not allowed on the shared origin", "open the site at its subdomain")
+        wanted = {name.lower(): _header(request, name) for name in known}
         asked = Asked(place, query, wanted, is_head=request.method == "HEAD", is_in_crowd=self._under_way > CROWD)
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
@@ -191,8 +190,8 @@ class Gateway:
 
     async def _send(self, request: web.BaseRequest, found: Answer) -> web.StreamResponse:
         if isinstance(found.body, bytes) and request.method != "HEAD":
-            return web.Response(status=found.status, headers={**headers.CORS, **found.headers}, body=found.body)
-        response = web.StreamResponse(status=found.status, headers={**headers.CORS, **found.headers})
+            return web.Response(status=found.status, headers={**headers.COMMON, **found.headers}, body=found.body)
+        response = web.StreamResponse(status=found.status, headers={**headers.COMMON, **found.headers})
         response.content_length = found.size
         if isinstance(found.body, bytes) or request.method == "HEAD":
             await response.prepare(request)
@@ -206,15 +205,22 @@ class Gateway:
                     return _refused(request, _busy())
                 if self._files.is_crowded:
                     _keep_little_unsent(request.transport)
+                # HTTP/1.0, nginx's default towards upstreams, ends a body of unknown length by closing the connection. Until
+                # the body is complete, every close must be a reset, or a truncated archive would be cached as complete.
+                if found.size is None:
+                    _reset_on_close(request.transport, is_on=True)
                 await response.prepare(request)
                 with _Patience(request.transport, self._times.stalled_s) as patience:
                     async for piece in pieces:
                         await response.write(piece)
                         patience.sent += 1
+                    if found.size is None:
+                        await response.write_eof()
+                        _reset_on_close(request.transport, is_on=False)
         except DDSError as error:
-            _log.info("%s ended early: %s", request.path[:200], error.message)
+            _log.info("aborted %s: %s", request.path[:200], error.message)
             if request.transport is not None:
-                request.transport.abort()  # the only way to say that this is not all
+                request.transport.abort()
         finally:
             self._streams -= 1
             self._held -= is_held
@@ -222,7 +228,7 @@ class Gateway:
 
 
 class _Patience:
-    """Ends a connection whose reader has taken nothing for so long, while there was something to take."""
+    """Aborts a connection whose client has stopped reading."""
 
     def __init__(self, transport: asyncio.Transport | None, seconds: float) -> None:
         self.sent = 0
@@ -239,7 +245,7 @@ class _Patience:
             return
         waiting = self._transport.get_write_buffer_size()
         if waiting and (self.sent, waiting) == self._seen:
-            _log.info("a reader has taken nothing for %g s", self._seconds)
+            _log.info("disconnecting a client that has read nothing for %g s", self._seconds)
             self._transport.abort()
             return
         self._seen = self.sent, waiting
@@ -273,19 +279,33 @@ def _foreign_name(host: str, domains: tuple[str, ...]) -> str:
     return name if name not in domains and is_dns_name(name) and not is_of_content(name, domains) else ""
 
 
+def _header(request: web.BaseRequest, name: str) -> str:
+    """Repeated lines are one list (RFC 9110, 5.3)."""
+    return ", ".join(request.headers.getall(name, ()))
+
+
 def _keep_little_unsent(transport: asyncio.Transport | None) -> None:
+    if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        _set_option(transport, socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+
+
+def _reset_on_close(transport: asyncio.Transport | None, *, is_on: bool) -> None:
+    _set_option(transport, socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
+
+
+def _set_option(transport: asyncio.Transport | None, level: int, option: int, value: int | bytes) -> None:
     connection = None if transport is None else transport.get_extra_info("socket")
-    if connection is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+    if connection is not None:
         with contextlib.suppress(OSError):
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+            connection.setsockopt(level, option, value)
 
 
 def _busy() -> Refusal:
-    return Refusal(503, "this gateway has too much to do", "try again in a moment")
+    return Refusal(503, "this gateway is overloaded", "try again in a moment")
 
 
 def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
-    made = {**headers.CORS, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+    made = {**headers.COMMON, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
     if refusal.is_passing:
         made["Retry-After"] = str(RETRY_AFTER_S)
     if refusal.status == 405:
@@ -302,40 +322,6 @@ def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
     return web.Response(status=refusal.status, headers=made, body=body)
 
 
-@asynccontextmanager
-async def serving(gateway: Gateway, host: str, *ports: int) -> AsyncIterator[int]:
-    """Serve on the first of the ports that is free; gives it.
-
-    Raises:
-        ConfigError: the address cannot be bound.
-    """
-    server = web.Server(
-        gateway.handle,
-        access_log=None,
-        auto_decompress=False,
-        keepalive_timeout=IDLE_S,
-        max_line_size=LINE_BYTES_MAX,
-        max_field_size=LINE_BYTES_MAX,
-        max_headers=HEADERS_MAX,
-        logger=_QUIET_LOG,
-    )
-    runner = web.ServerRunner(server, shutdown_timeout=1.0)
-    await runner.setup()
-    try:
-        yield await _bound(runner, host, ports)
-    finally:
-        await runner.cleanup()
-
-
-async def _bound(runner: web.ServerRunner, host: str, ports: Sequence[int]) -> int:
-    for port in ports:
-        try:
-            await web.TCPSite(runner, host, port, backlog=BACKLOG).start()
-        except OSError as error:
-            if port != ports[-1]:
-                continue
-            raise ConfigError(
-                f"cannot serve on {host}, port {port}: {error.strerror or error}", hint="--port 0 takes a free one"
-            ) from None
-        return int(runner.addresses[0][1])
-    raise AssertionError("no port is given")
+def serving(gateway: Gateway, host: str, *ports: int) -> contextlib.AbstractAsyncContextManager[int]:
+    """Serve on the first of the ports that is free; gives it."""
+    return listening(gateway.handle, host, ports)

@@ -1,28 +1,34 @@
-"""Finding what lies at a path, with the blocks that prove it.
+"""Resolves a path through directories, symbolic links and data blocks, and records the blocks that prove it.
 
-Decides what a path means across files, directories and blocks of data, and that nothing on the way is refused. What lies below:
-scopes.py. Source: the IPFS specification of the path gateway, "Content resolution".
+Every block of a response is fetched through `Reading`, which checks it against the denylist.
+Source: the IPFS specification of the path gateway, "Content resolution".
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from dds.client.read.held import HeldContent
 from dds.client.read.opened import OpenedContent, open_ref
 from dds.content.block import Ref
 from dds.content.dag_path import follow
+from dds.content.names import name_text
+from dds.content.nodes import SymlinkNode, parse_node
 from dds.content.reader import EMPTY_BLOCK, resolve
 from dds.gateway.port import Refused
 from dds.gateway.refusal import Refusal
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, codec_of, digest_of
-from dds.primitives.errors import InputError
+from dds.primitives.errors import ContentRefused, InputError, NoEntryError
 from dds.primitives.foreign_cid import DAG_JSON, cid_in_text, inline_block, kept_cid, split_cid, why_unkept
 
 CID_V0_HEAD: Final = b"\x12\x20"
 DATA_CODECS: Final = (DAG_CBOR, DAG_JSON)
+LINKS_FOLLOWED_MAX: Final = 40  # symbolic links in one path, as in Linux
+LOOKUPS_MAX: Final = 1024  # names in one path, with those that its links add
+SYMLINK_BLOCK_BYTES_MAX: Final = 8192  # a larger block is not parsed to see whether it is a link
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +65,70 @@ class Found:
 
 
 class Reading:
-    """One content, for one request."""
+    """One content for one request, restricted by the denylist. Implements `Held` (client/read/opened.py)."""
 
     def __init__(self, held: HeldContent, root: Step, refused: Refused, saw: Callable[[CID, Ref, bytes], None]) -> None:
-        self.held, self.fetch, self._root, self._refused, self._saw = held, held.fetch, root, refused, saw
-        self.checked: list[CID] = []  # all that was found to be served
+        self.root, self.shelf = held.root, held.shelf
+        self._held, self._root, self._refused, self._saw = held, root, refused, saw
 
     def at(self, step: Step) -> Reading:
-        """The same, with paths that begin there."""
-        other = Reading(self.held, step, self._refused, self._saw)
-        other.checked = self.checked
-        return other
+        """The same, with paths that start at `step`."""
+        return Reading(self._held, step, self._refused, self._saw)
+
+    def is_served(self, cid: CID) -> bool:
+        return self._refused(cid) is None
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        """
+        Raises:
+            ContentRefused: a block is on the denylist. DDSError: fetching failed.
+        """
+        for ref in refs:
+            if (refused := self._refused(ref.cid)) is not None:
+                raise ContentRefused(refused[1])
+        return await self._held.fetch(refs)
+
+    def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        return self._held.in_background(work)
+
+    async def follow(self, names: Sequence[bytes], *, start: Found | None = None, is_last_followed: bool = True) -> Found:
+        """Like `find`, but follows symbolic links that stay within the root, and records no proof.
+
+        Raises:
+            NoEntryError: no such path, or a link leaves the root or loops. Otherwise as `find`.
+        """
+        steps = list((start or await self.find([])).steps)
+        rest, links, lookups = list(reversed(names)), 0, len(names)
+        while rest:
+            if steps[-1].codec in DATA_CODECS:
+                return Found(steps + (await self.at(steps[-1]).find(rest[::-1])).steps[1:])
+            name = rest.pop()
+            if name == b"..":
+                if len(steps) == 1:
+                    raise NoEntryError("a symbolic link on this path points outside the content")
+                steps.pop()
+                continue
+            step = (await self.at(steps[-1]).find([name])).end
+            target = await self._link_target(step) if rest or is_last_followed else None
+            if target is None:
+                steps.append(step)
+                continue
+            if target.startswith(b"/"):
+                raise NoEntryError(f"the symbolic link {name_text(name)!r} points outside the content")
+            parts = [part for part in target.split(b"/") if part not in (b"", b".")]
+            links, lookups = links + 1, lookups + len(parts)
+            if links > LINKS_FOLLOWED_MAX or lookups > LOOKUPS_MAX:
+                raise NoEntryError("too many levels of symbolic links")
+            rest += reversed(parts)
+        return Found(steps)
+
+    async def _link_target(self, step: Step) -> bytes | None:
+        if step.codec != DAG_PB:
+            return None
+        block = inline_block(step.ref.cid)
+        block = (await self.fetch([step.ref]))[0] if block is None else block
+        node = parse_node(step.ref.cid, block) if len(block) <= SYMLINK_BLOCK_BYTES_MAX else None
+        return node.target if isinstance(node, SymlinkNode) else None
 
     async def find(self, names: Sequence[bytes]) -> Found:
         """
@@ -90,7 +149,7 @@ class Reading:
 
     async def open(self, step: Step, name: str = "") -> OpenedContent:
         """What lies there, to be read."""
-        return await open_ref(self.held, step.ref, name)
+        return await open_ref(self, step.ref, name)
 
     async def block(self, ref: Ref) -> bytes:
         """Of a CID that may carry its block inside itself. Whoever gets it may go on to what it links to."""
@@ -98,7 +157,7 @@ class Reading:
         if held is not None:
             return held
         block = (await self.fetch([ref]))[0]
-        self._saw(self.held.root.cid, ref, block)
+        self._saw(self.root.cid, ref, block)
         return block
 
     async def _enter(self, found: Found, name: bytes) -> None:
@@ -119,7 +178,7 @@ class Reading:
         block = await self.block(found.end.ref)
         link, rest = follow(block, names)
         if link is None:
-            raise Refusal(501, "this path ends inside a block of data", "only the whole block is to be had")
+            raise Refusal(501, "this path ends inside a data block", "request the whole block instead")
         found.proof.append((found.end.spelled, block))
         found.steps.append(_step(link, Ref(CID(link), None)))
         return rest
@@ -127,7 +186,6 @@ class Reading:
     def _check(self, cid: CID) -> None:
         if (refused := self._refused(cid)) is not None:
             raise Refusal(*refused)
-        self.checked.append(cid)
 
 
 def _step(spelled: bytes, ref: Ref) -> Step:

@@ -1,7 +1,7 @@
-"""Checking a whole state: is every unit of money where it should be, does every counter agree with what it counts?
+"""Checks the invariants of a whole state: money is conserved, and every counter matches what it counts.
 
-Decides nothing: it looks at all entries and lists what is wrong. Tests, the state machine of Hypothesis and `dds ledger verify`
-use it; no rule does, for it reads everything.
+It reads every entry and lists the violations, so it is used by tests, the Hypothesis state machine and `dds ledger verify`, but
+never by a rule.
 Source: docs/spec/ledger.md, "Conservation".
 """
 
@@ -22,14 +22,18 @@ from dds.ledger.records import (
     EARNINGS,
     ENDOWMENTS,
     LANES,
+    MOVE_BUDGETS,
     NODES,
     NUMBERS,
     OPERATORS,
     PAID,
     PARAMS,
+    READ_FUNDS,
+    READ_OFFERS,
     RENT,
     RESERVATIONS,
     SEGMENTS,
+    UPGRADE,
     Assignment,
     Chain,
     Contract,
@@ -41,9 +45,11 @@ from dds.ledger.records import (
     Segment,
     SponsorEntry,
     Table,
+    Upgrade,
     number_key,
 )
-from dds.ledger.rules.rates import rates, subsidy
+from dds.ledger.rent import subsidy
+from dds.ledger.rules.rates import rates
 from dds.ledger.rules.settlement import UNIT
 from dds.primitives.money import AMOUNT_MAX
 
@@ -56,6 +62,7 @@ COUNTERS: Final[tuple[tuple[Table[Any], tuple[str, ...]], ...]] = (
     (CONTRACTS, ("escrow", "reservations", "segments", "rent_bytes", "reserved", "endowed")),
     (ENDOWMENTS, ("pool", "given", "spent")),
     (DEPOSITS, ("amount", "leaving")),
+    (MOVE_BUDGETS, ("pool", "spent", "moves")),
     (PAID, ("amount",)),
     (CHAIN, ("minted", "burned", "burned_for_subsidy", "treasury", "repair_reserve", "emission_budget", "subsidy_due")),
 )  # what may never be negative, nor beyond what an amount can be
@@ -84,7 +91,12 @@ def check_state(entries: Iterable[tuple[bytes, Any]]) -> list[str]:
     if chain is None or params is None:
         return ["there is no chain entry or no parameters: genesis was not applied"]
     checks = (_supply(tables, chain, params), _ranges(tables), _numbering(tables, chain), _segments(tables, chain, params))
-    return [problem for check in (*checks, _endowments(tables)) for problem in check]
+    return [problem for check in (*checks, _endowments(tables), _read_funds(tables)) for problem in check]
+
+
+def _rules(tables: dict[bytes, dict[bytes, Any]]) -> int:
+    upgrade: Upgrade = tables[UPGRADE.prefix].get(b"") or Upgrade()
+    return upgrade.version
 
 
 def _supply(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Params) -> Problems:
@@ -92,7 +104,7 @@ def _supply(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Params)
     total, owed = sum(sums.values()), owed_to_all(chain)
     if total != owed:
         parts = ", ".join(f"{name} {amount}" for name, amount in sums.items())
-        yield f"conservation: purses hold {total}, genesis + minted - burned is {owed}, {total - owed:+d} ({parts})"
+        yield f"conservation: balances total {total}, genesis + minted - burned is {owed}, {total - owed:+d} ({parts})"
     if chain.genesis_supply + chain.minted + chain.emission_budget > params.supply_cap:
         yield f"supply: {chain.genesis_supply} + {chain.minted} minted + {chain.emission_budget} to mint > {params.supply_cap}"
     if chain.minted > chain.burned_for_subsidy:
@@ -139,7 +151,7 @@ def _segments(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Param
     recount = _Recount()
     for key, segment in tables[SEGMENTS.prefix].items():
         _count(segment, recount, tables[RENT.prefix].get(b"") or Rent())
-        for problem in _sponsors(segment, tables[CONTRACTS.prefix], params):
+        for problem in _sponsors(segment, tables[CONTRACTS.prefix], params.sponsors_limit(_rules(tables))):
             yield f"segment {key.hex()[:16]}: {problem}"
     yield from _node_sums(tables[NODES.prefix].values(), recount)
     yield from _contract_sums(tables, recount)
@@ -158,7 +170,7 @@ def _rates(tables: dict[bytes, dict[bytes, Any]], recount: _Recount, params: Par
         if rate != recount.rates.pop(number, 0):
             yield f"node {number}: earns {rate} an epoch, its assignments pay something else"
         earned += found.due * UNIT + found.due_part + found.missed_part + rate * (clock.clock - found.clock)
-        recount.subsidy_due += subsidy(params, found.rate)
+        recount.subsidy_due += subsidy(params, found.rate, _rules(tables))
     if +recount.rates:
         yield f"nodes {sorted(recount.rates)} earn nothing for what they hold"
     if clock.between * UNIT + recount.owed - earned != clock.rounded:
@@ -209,10 +221,10 @@ def is_held(assignment: Assignment) -> bool:
     return assignment.state != Holding.FREED
 
 
-def _sponsors(segment: Segment, contracts: dict[bytes, Contract], params: Params) -> Problems:
+def _sponsors(segment: Segment, contracts: dict[bytes, Contract], most: int) -> Problems:
     names = [sponsor.contract for sponsor in segment.sponsors]
-    if len(names) != len(set(names)) or len(names) > params.sponsors_max:
-        yield f"{len(names)} sponsors, {len(set(names))} different ones, at most {params.sponsors_max} allowed"
+    if len(names) != len(set(names)) or len(names) > most:
+        yield f"{len(names)} sponsors, {len(set(names))} different ones, at most {most} allowed"
     for sponsor in segment.sponsors:
         yield from _sponsor(sponsor, segment, contracts)
     holders = [assignment.node for assignment in segment.assignments if is_held(assignment)]
@@ -266,3 +278,20 @@ def _endowments(tables: dict[bytes, dict[bytes, Any]]) -> Problems:
             yield f"endowment {key.hex()[:16]}: given {endowment.given}, spent {endowment.spent}, left {endowment.pool}"
         if key not in tables[CONTRACTS.prefix]:
             yield f"endowment {key.hex()[:16]}: there is no such contract"
+        elif endowment.content and tables[CONTRACTS.prefix][key].escrow:
+            yield f"endowment {key.hex()[:16]}: its contract has no key, but holds an escrow"
+
+
+def _read_funds(tables: dict[bytes, dict[bytes, Any]]) -> Problems:
+    funds, epoch = tables[READ_FUNDS.prefix], tables[CHAIN.prefix][b""].epoch
+    left: Counter[bytes] = Counter()
+    for subject, entry in tables[READ_OFFERS.prefix].items():
+        for offer in entry.offers:
+            left[offer.fund] += offer.left
+            if offer.fund not in funds or subject not in funds[offer.fund].subjects:
+                yield f"sponsored reads of {subject.hex()[:16]}: no fund lists the offer"
+            if not all(0 <= claimed <= offer.released(epoch) for claimed in offer.claimed):
+                yield f"sponsored reads of {subject.hex()[:16]}: {offer.claimed} claimed, {offer.released(epoch)} released"
+    for key, fund in funds.items():
+        if fund.given != fund.spent + fund.returned + left[key]:
+            yield f"read fund {key.hex()[:16]}: given {fund.given}, but {fund.spent} + {fund.returned} + {left[key]} are found"

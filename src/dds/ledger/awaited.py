@@ -1,6 +1,6 @@
-"""Who is to take up an index of a segment and has not said yet that it did: for those who bring it the bytes, and for itself.
+"""The nodes that are assigned an index of a segment but have not confirmed it yet. Used by uploaders and by those nodes.
 
-Decides nothing; reads one entry of the ledger. An index may have a holder and somebody awaited at the same time.
+Reads one ledger entry. An index can have both a holder and a pending node.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 

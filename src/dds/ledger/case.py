@@ -1,8 +1,8 @@
-"""Whether a slash followed from the rules: one pure function for every kind, which needs no network and no ledger.
+"""Verifies that a slash followed from the rules: one pure function for every kind, without a network or ledger.
 
-A case is a block between two signed heads, with the entries that it touches. It is applied by the rules themselves and must
-lead from one root to the other; so no rule is written a second time here, and a slash of later rules needs nothing new. Decides
-what a case must hold, and what is told of each slash. That the state before the block is true is the word of who signed.
+A case is a block between two signed heads, with the entries that it touches. The real rules apply it and must lead from one
+root to the other, so no rule is duplicated here and later rules need no change. Defines what a case must contain and what is
+reported of each slash. The state before the block is trusted to the signer.
 Source: docs/spec/proofs.md, "Evidence files".
 """
 
@@ -75,12 +75,12 @@ def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
     case = decode_case(raw)
     head, host = open_head(case.after, case.network)
     if host not in hosts:
-        raise IntegrityError(f"it is signed by {id_text(host)}, which is not the ledger's host that is believed here")
+        raise IntegrityError(f"it is signed by {id_text(host)}, which is not a trusted ledger host")
 
     def opened(excerpt: Excerpt) -> tuple[Head, Shown]:
         earlier, signer = open_head(excerpt.head, case.network)
         if signer not in hosts or earlier.genesis_hash != head.genesis_hash:
-            raise IntegrityError("its heads are not all of one ledger and its known hosts")
+            raise IntegrityError("its heads are not all from one ledger and its known hosts")
         return earlier, Shown(excerpt, earlier.root)
 
     before, shown = opened(case.before)
@@ -89,11 +89,11 @@ def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
     try:
         slashes = _apply(state, case.txs, head, case.votes, challenges)
     except (*MISTAKES, MsgspecError, Refused):
-        raise IntegrityError("its host has signed a state that no rule makes") from None
+        raise IntegrityError("its host signed a state that the rules cannot produce") from None
     if head.height != before.height + 1 or shown.root_after(state.changes()) != head.root:
-        raise IntegrityError(f"by the rules its transactions do not lead from block {before.height} to block {head.height}")
+        raise IntegrityError(f"replaying its transactions does not lead from block {before.height} to block {head.height}")
     if not slashes:
-        raise IntegrityError(f"block {head.height} slashes nobody")
+        raise IntegrityError(f"block {head.height} contains no slashing")
     return Verdict(host, head, slashes)
 
 

@@ -1,7 +1,7 @@
-"""Whether a checkpoint's parts are the state that a head speaks of.
+"""Verifies that a checkpoint's parts match the state root of a head.
 
-Decides that from the leaves of the tree: they must give the head's root, and each part's entries must give the leaves of its
-buckets. So a part that is damaged, cut short or made up is known for what it is before the next one is asked for.
+The tree's leaves must hash to the head's root, and each part's entries to the leaves of its buckets. So a damaged, truncated or
+forged part is detected before the next one is fetched.
 Source: docs/spec/ledger.md, "Checkpoints".
 """
 
@@ -56,11 +56,11 @@ class Checkpoint:
         for entry in decode(raw, CheckpointPart, max_bytes=PART_BYTES_MAX).entries:
             buckets.setdefault(bucket_of(entry[0]), []).append(entry)
         if list(buckets) != [bucket for bucket in wanted if bucket in self.leaves]:
-            raise IntegrityError(f"part {number + 1} of the checkpoint lacks buckets, or has others")
+            raise IntegrityError(f"part {number + 1} of the checkpoint has missing or unexpected buckets")
         for bucket, entries in buckets.items():
             is_ascending = all(first[0] < second[0] for first, second in pairwise(entries))
             if not is_ascending or leaf_of([(key, sha256(value)) for key, value in entries]) != self.leaves[bucket]:
-                raise IntegrityError(f"part {number + 1} of the checkpoint does not fit the ledger's root")
+                raise IntegrityError(f"part {number + 1} of the checkpoint does not match the ledger's root")
         return buckets
 
 
@@ -73,12 +73,12 @@ def open_index(raw: bytes, root: bytes) -> Checkpoint:
     rows = [index.leaves[at : at + LEAF_ROW_BYTES] for at in range(0, len(index.leaves), LEAF_ROW_BYTES)]
     numbers = [int.from_bytes(row[:2], "big") for row in rows]
     if len(index.leaves) % LEAF_ROW_BYTES or any(first >= second for first, second in pairwise(numbers)):
-        raise FormatError("a checkpoint whose leaves are out of order")
+        raise FormatError("the checkpoint's leaves are out of order")
     if index.starts[0] or any(first >= second for first, second in pairwise(index.starts)):
-        raise FormatError("a checkpoint whose parts are out of order")
+        raise FormatError("the checkpoint's parts are out of order")
     leaves = {number: row[2:] for number, row in zip(numbers, rows, strict=True)}
     if EMPTY_LEAF in leaves.values() or BucketTree(leaves=leaves.items()).root != root:
-        raise IntegrityError("the checkpoint does not fit the ledger's root")
+        raise IntegrityError("the checkpoint does not match the ledger's root")
     return Checkpoint(index, leaves)
 
 

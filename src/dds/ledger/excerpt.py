@@ -1,4 +1,4 @@
-"""A part of the ledger's state that proves itself: cut out of a whole tree, and read and changed without the rest.
+"""A self-verifying excerpt of the ledger's state, which can be read and changed without the rest of the tree.
 
 Decides what an excerpt must hold to give a root. Knows no rule. Source: docs/spec/proofs.md, "Evidence files".
 """
@@ -46,12 +46,12 @@ class Shown:
         numbers = [bucket.number for bucket in excerpt.buckets]
         places = list(_siblings_of(numbers))
         if len(places) != len(excerpt.siblings) or any(first >= second for first, second in pairwise(numbers)):
-            raise IntegrityError("the ledger's entries come without their proof")
+            raise IntegrityError("the ledger entries have no proof")
         self._siblings = dict(zip(places, excerpt.siblings, strict=True))
         self._buckets = {each.number: {entry.key: entry.value_hash for entry in each.entries} for each in excerpt.buckets}
         self._values = {sha256(value): value for value in excerpt.values}
         if self.root_after({}) != root:
-            raise IntegrityError("the ledger's entries do not fit the root that its host signed")
+            raise IntegrityError("the ledger's entries do not match the root that its host signed")
 
     def get(self, key: bytes) -> bytes | None:
         value_hash = self._buckets[self._bucket_of(key)].get(key)
@@ -82,7 +82,7 @@ class Shown:
 
 
 def _left_out(key: bytes) -> IntegrityError:
-    return IntegrityError(f"the ledger's entry {key.hex()[:16]} is needed, and left out")
+    return IntegrityError(f"the required ledger entry {key.hex()[:16]} is missing")
 
 
 def _siblings_of(buckets: Collection[int]) -> Iterator[int]:

@@ -131,6 +131,16 @@ def asked_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     return Asked(chain.network, epoch, record.beacon, number, node.node_id, targets, segments)
 
 
+def target_at(reader: Reader, number: int, point: int) -> Found | None:
+    """A leaf of the node's frozen inventory, chosen by any large number; None: it has none.
+
+    Raises:
+        NotLoaded: by `Entries` only.
+    """
+    chain, total = each(lambda: reader.find(CHAIN), lambda: total_leaves(reader, number))
+    return _drawn(reader, number, chain.epoch, point % total)() if chain is not None and total else None
+
+
 def was_audited(record: EpochRecord, number: int) -> bool:
     """Whether the node had something to prove when the epoch began."""
     return number // 8 < len(record.audited) and bool(record.audited[number // 8] >> number % 8 & 1)

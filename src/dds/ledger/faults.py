@@ -28,4 +28,4 @@ def require_ascending(items: Sequence[Any], what: str) -> None:
     Raises:
         Refused: `what` is a set, and `items` are not in ascending order, each once.
     """
-    require(all(one < two for one, two in pairwise(items)), "not-ascending", f"{what} are to be strictly ascending")
+    require(all(one < two for one, two in pairwise(items)), "not-ascending", f"{what} must be strictly ascending")

@@ -118,7 +118,7 @@ def read_genesis(raw: bytes) -> Genesis:
     if genesis.rules > NEWEST:
         raise UnsupportedVersion(newer("the ledger's rules", genesis.rules, NEWEST), hint=UPGRADE_HINT)
     if genesis_bytes(genesis) != raw:
-        raise FormatError("a genesis that is not in its canonical form")
+        raise FormatError("the genesis is not in canonical form")
     return genesis
 
 
@@ -131,17 +131,20 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
     """
     version, rules = genesis.version, genesis.rules
     known = GENESIS_VERSION, RULED_GENESIS_VERSION
-    _check(version in known, f"it is of version {version}, this release knows versions {known[0]} and {known[1]}")
+    _check(version in known, f"it has version {version}, but this release supports versions {known[0]} and {known[1]}")
     newest = FIRST if version == GENESIS_VERSION else NEWEST
-    _check(FIRST <= rules <= newest, f"it begins with rules {rules}, this release knows rules {FIRST} to {newest} there")
+    _check(
+        FIRST <= rules <= newest,
+        f"it begins with rules {rules}, but this release supports rules {FIRST} to {newest} for this version",
+    )
     supply = 0
     state.put(PARAMS, b"", known_params(genesis.params, _spelled_as(genesis)))
     for entry in genesis.accounts:
-        _check(state.find(ACCOUNTS, entry.account) is None, f"account {entry.account.hex()[:16]} is there twice")
+        _check(state.find(ACCOUNTS, entry.account) is None, f"account {entry.account.hex()[:16]} is listed twice")
         state.put(ACCOUNTS, entry.account, Account(entry.balance))
         supply += entry.balance
     for operator in genesis.operators:
-        _check(state.find(OPERATORS, operator.account) is None, f"operator {operator.account.hex()[:16]} is there twice")
+        _check(state.find(OPERATORS, operator.account) is None, f"operator {operator.account.hex()[:16]} is listed twice")
         state.put(OPERATORS, operator.account, Operator(operator.bond, regions=operator.regions))
         if state.find(ACCOUNTS, operator.account) is None:
             state.put(ACCOUNTS, operator.account, Account())
@@ -149,9 +152,11 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
     for number, node in enumerate(genesis.nodes):
         _add_node(state, number, node)
         supply += node.pool
-    _check(supply <= genesis.params.supply_cap, "more money than the supply's cap")
+    _check(supply <= genesis.params.supply_cap, "the balances exceed the supply cap")
     leaves, window = genesis.params.unbonding_epochs, genesis.params.evidence_epochs
-    _check(leaves >= window, f"bond leaves after {leaves} epochs, evidence holds for {window}: it would come too late")
+    _check(
+        leaves >= window, f"unbonding takes {leaves} epochs, but evidence is valid for {window}, so it could arrive too late"
+    )
     lanes = (Lane(price=genesis.params.price_start, reference=genesis.params.price_start),) * len(LANES)
     chain = Chain(nodes=len(genesis.nodes), genesis_supply=supply, lanes=lanes, network=genesis.network)
     state.put(CHAIN, b"", chain)
@@ -162,7 +167,7 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
 def _add_node(state: State, number: int, node: GenesisNode) -> None:
     operator = state.find(OPERATORS, node.operator)
     _check(operator is not None, f"node {node.node_id.hex()[:16]} has no operator")
-    _check(state.find(NUMBERS, node.node_id) is None, f"node {node.node_id.hex()[:16]} is there twice")
+    _check(state.find(NUMBERS, node.node_id) is None, f"node {node.node_id.hex()[:16]} is listed twice")
     assert operator is not None
     state.put(OPERATORS, node.operator, Operator(operator.bond, regions=operator.regions, nodes=(*operator.nodes, number)))
     state.put(NUMBERS, node.node_id, NumberOf(number))

@@ -21,6 +21,7 @@ from dds.ledger.events import Event
 from dds.ledger.faults import Refused
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.rules import (
+    content_endowments,
     contracts,
     emission,
     endowments,
@@ -37,8 +38,11 @@ from dds.ledger.rules import (
     roster,
     sealing,
     segments,
+    serving,
+    sponsored_reads,
     sponsors,
     succession,
+    tiering,
     traffic,
     transfer,
     upgrade,
@@ -51,14 +55,20 @@ from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
     AcceptRules,
     AddReceipts,
+    AllowMoves,
+    BeginMove,
     Bond,
     CancelContract,
     CancelReservations,
+    ClaimReads,
     CollectPay,
     Deposit,
     DrainPool,
     Endow,
+    EndowContent,
     ExtendSegments,
+    FinishMove,
+    ForbidMoves,
     FundPool,
     HandOver,
     Heartbeat,
@@ -66,11 +76,13 @@ from dds.wire.ledger import (
     RedeemVouchers,
     Redraw,
     Reencode,
+    RefundReads,
     RegisterHeld,
     RegisterNode,
     RegisterSegments,
     ReleaseBond,
     ReportLoss,
+    ReportRefusals,
     ReportRollback,
     RequestWithdrawal,
     Reserve,
@@ -78,11 +90,14 @@ from dds.wire.ledger import (
     SealStripes,
     SetAsk,
     SetContract,
+    SetMoveBudget,
     SetRenewing,
     SetRoles,
     Settle,
     SpendEndowment,
     Sponsor,
+    SponsorReads,
+    StopReads,
     SubmitEvidence,
     TakeUp,
     TopUp,
@@ -90,6 +105,7 @@ from dds.wire.ledger import (
     Tx,
     Unbond,
     Unsponsor,
+    VoteMoves,
     Withdraw,
     WithdrawEscrow,
     WitnessReport,
@@ -140,11 +156,23 @@ RULES: Final[dict[type, Rule]] = {
     RequestWithdrawal: retrieval.request_withdrawal,
     Withdraw: retrieval.withdraw,
     RedeemVouchers: retrieval.redeem_vouchers,
+    SponsorReads: sponsored_reads.sponsor_reads,
+    ClaimReads: sponsored_reads.claim_reads,
+    StopReads: sponsored_reads.stop_reads,
+    RefundReads: sponsored_reads.refund_reads,
     Endow: endowments.endow,
+    EndowContent: content_endowments.endow_content,
     SpendEndowment: endowments.spend_endowment,
     WitnessReport: witnesses.witness_report,
     SubmitEvidence: evidence.submit_evidence,
     Heartbeat: presence.heartbeat,
+    ReportRefusals: serving.report_refusals,
+    SetMoveBudget: tiering.set_move_budget,
+    AllowMoves: tiering.allow_moves,
+    ForbidMoves: tiering.forbid_moves,
+    VoteMoves: tiering.vote_moves,
+    BeginMove: tiering.begin_move,
+    FinishMove: tiering.finish_move,
     AcceptRules: upgrade.accept_rules,
 }
 
@@ -153,8 +181,11 @@ BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
     TakeUp: MENDED,
     SealStripes: ON_REQUEST,
     Heartbeat: upgrade.UNATTENDED,
+    ReportRefusals: upgrade.UNATTENDED,
+    **dict.fromkeys((SetMoveBudget, AllowMoves, ForbidMoves, VoteMoves, BeginMove, FinishMove), upgrade.UNATTENDED),
     ReportRollback: upgrade.UNATTENDED,
     RegisterHeld: upgrade.UNATTENDED,
+    **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), upgrade.UNATTENDED),
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
@@ -239,7 +270,9 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
     """One transaction whose signature holds."""
     if not _is_known(state, tx):
         since = BODIES_SINCE[type(tx.body)]
-        return TxResult("rules-to-come", f"there is {tx_name(tx.body)} from rules {since} on, and rules {state.rules} hold")
+        return TxResult(
+            "rules-to-come", f"{tx_name(tx.body)} requires rules {since} or later, but the ledger uses rules {state.rules}"
+        )
     try:
         _use_nonce(state, tx)
     except Refused as refusal:
@@ -253,7 +286,7 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
         return TxResult(refusal.code, refusal.message, tuple(paid))
     except MISTAKES as mistake:  # the same everywhere, so it is an outcome too: a chain must not stop for a transaction
         state.drop()
-        return TxResult(INTERNAL, f"a mistake in the ledger's rules: {type(mistake).__name__}", tuple(paid))
+        return TxResult(INTERNAL, f"internal error in the ledger's rules: {type(mistake).__name__}", tuple(paid))
     return TxResult(OK, "", (*paid, *state.keep()))
 
 

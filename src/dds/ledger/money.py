@@ -1,8 +1,8 @@
-"""How money moves: out of one purse into another, never made but by emission, never gone but by burning.
+"""Money transfers between balances. Only emission creates money, and only burning destroys it.
 
-An account's balance changes only through `credit` and `debit`, which say so in an event. Every other purse is a field of a
-record, changed by the rule that owns it next to the call here. `PURSES` names them all: `held` adds them up, and the sum must
-be genesis + minted - burned (docs/spec/ledger.md, "Conservation").
+An account's balance changes only through `credit` and `debit`, which emit an event. Every other balance is a record field that
+its rule changes next to the call here. `PURSES` lists them all, and `held` sums them; the sum must equal genesis + minted -
+burned (docs/spec/ledger.md, "Conservation").
 """
 
 from __future__ import annotations
@@ -13,14 +13,17 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import require
+from dds.ledger.read_records import ReadOffers
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
     CONTRACTS,
     DEPOSITS,
     ENDOWMENTS,
+    MOVE_BUDGETS,
     NODES,
     OPERATORS,
+    READ_OFFERS,
     RENT,
     SEGMENTS,
     Account,
@@ -28,6 +31,7 @@ from dds.ledger.records import (
     Contract,
     DepositEntry,
     Endowment,
+    MoveBudget,
     Node,
     Operator,
     Rent,
@@ -110,8 +114,16 @@ def _endowment(endowment: Endowment) -> int:
     return endowment.pool
 
 
+def _move_budget(budget: MoveBudget) -> int:
+    return budget.pool
+
+
 def _deposit(deposit: DepositEntry) -> int:
     return deposit.amount + deposit.leaving
+
+
+def _read_offers(entry: ReadOffers) -> int:
+    return sum(offer.left for offer in entry.offers)
 
 
 def _chain(chain: Chain) -> int:
@@ -129,7 +141,9 @@ PURSES: Final[dict[bytes, tuple[str, Callable[[Any], int]]]] = {
     CONTRACTS.prefix: ("escrow", _contract),
     SEGMENTS.prefix: ("prepaid rent", _segment),
     ENDOWMENTS.prefix: ("endowments", _endowment),
+    MOVE_BUDGETS.prefix: ("tiering budgets", _move_budget),
     DEPOSITS.prefix: ("retrieval deposits", _deposit),
+    READ_OFFERS.prefix: ("sponsored reads", _read_offers),
     CHAIN.prefix: ("treasury and repair reserve", _chain),
     RENT.prefix: ("rent on its way", _rent),
 }

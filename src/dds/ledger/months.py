@@ -1,4 +1,4 @@
-"""A ledger counts by the epoch; people compare prices and pay by the month."""
+"""Converts between the ledger's epochs and the months in which people compare prices."""
 
 from __future__ import annotations
 

@@ -28,6 +28,7 @@ DEVNET_UNSEAT_MS: Final = 30_000
 DEVNET_UNSEAT_EPOCHS_MIN: Final = 6
 GRACE_MS: Final = 7 * 24 * HOUR_MS
 DEVNET_GRACE_MS: Final = HOUR_MS
+UNATTENDED: Final = 7  # the rules under which content, its price and the committee last for years in which nobody intervenes
 SHARES: Final = 10**12  # the emission's rate is a share of what may still be minted
 
 Ppm = Annotated[int, Meta(ge=0, le=MILLION)]
@@ -49,11 +50,11 @@ class Params(Message, frozen=True):
     # rent
     price_start: Amount = 1_325  # per MiB-epoch: one token per TiB and 30 days
     fee_ppm: Ppm = 20_000  # of the rent
-    fee_burned_ppm: Ppm = 500_000  # of the fee; the rest goes to the treasury
+    fee_burned_ppm: Ppm = 500_000  # of the fee, before rules 7; the rest goes to the treasury
     repair_reserve_ppm: Ppm = 100_000  # of the rent, on top of it; what is not spent comes back
     collateral_epochs: Number = 1_440  # of its rent, locked for an assignment: 60 days
     reservation_epochs: Number = 24  # then a pending assignment expires
-    sponsors_max: Annotated[int, Meta(ge=1, le=8)] = 8  # of one segment
+    sponsors_max: Annotated[int, Meta(ge=1, le=8)] = 8  # of one segment, before rules 7
     release_epochs: Annotated[int, Meta(ge=2, le=1 << 40)] = 2  # that a node keeps what was freed: it may be asked for it still
 
     # operators
@@ -127,10 +128,21 @@ class Params(Message, frozen=True):
     # since rules 7
     offline_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # without a sign of life, then a node is not selected
     unseat_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # of silence, then a witness is left out of committees
-    excused_epochs: Number = 24 * 7  # once in so many an operator's witness may fail without a fine for its secrets
+    excused_epochs: Number = 24 * 7  # in so many an operator earns one excuse for a secret that an outage kept back
     witness_pay_ppm: Ppm = 500  # of the treasury, for the committee of one judged epoch: half of it in two months
     recovery_epochs: Number = 24 * 90  # after a reported rollback, in which held segments can be registered again
     grace_ms: Number = GRACE_MS  # that nodes keep ended content, so that it can be paid for again unsent; no rule sees it
+    segment_sponsors_max: Annotated[int, Meta(ge=1, le=120)] = 64  # replaces sponsors_max
+    endowed_term_epochs: Annotated[int, Meta(ge=1, le=1 << 20)] = 24 * 30  # that a content's endowment pays at a time
+    reward_fee_ppm: Ppm = 800_000  # of the fee, burned to back subsidies; replaces fee_burned_ppm
+
+    def sponsors_limit(self, rules: int) -> int:
+        """Of one segment."""
+        return self.segment_sponsors_max if rules >= UNATTENDED else self.sponsors_max
+
+    def burned_ppm(self, rules: int) -> int:
+        """Of a fee."""
+        return self.reward_fee_ppm if rules >= UNATTENDED else self.fee_burned_ppm
 
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms

@@ -2,7 +2,7 @@
 
 A key is one byte for the table and the entry's identifier; a value is the struct's msgpack array. Records are immutable: a rule
 puts a new one in its place. Nodes are numbered in the order of their registration, because segments name them often.
-Source: docs/spec/ledger.md, "State".
+The records of a segment are in segment_records.py. Source: docs/spec/ledger.md, "State".
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ import msgspec
 from msgspec.structs import astuple
 
 from dds.ledger.params import Params
+from dds.ledger.read_records import ReadFund, ReadOffers
+from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
+from dds.ledger.segment_records import Segment, segment_fields
 from dds.placement.roles import ASN, SSN
 from dds.primitives.hashing import tagged_hash
 from dds.wire.codec import Message
-from dds.wire.ledger import EPOCH_MAX, StripeRun
 
 V = TypeVar("V", bound=Message)
-NOBODY: Final = -1  # a node number that is none
 
 
 class Account(Message, frozen=True):
@@ -87,6 +88,7 @@ class Standing(Message, frozen=True):
     window_epoch: int = 0  # the first of the window that bit 0 stands for
     windows_judged: int = 0  # bit i: there was a verdict in that window
     silent: int = 0  # rules 7: judged epochs since its last sign of life
+    refusing_ppm: int = 0  # rules 7: what its serving score lacks (ledger/rules/serving.py)
 
 
 class Seat(Message, frozen=True):
@@ -145,130 +147,22 @@ class Reservation(Message, frozen=True):
     earmarked: int = 0  # of the contract's escrow, until it is used or gone
 
 
-class Holding(IntEnum):
-    """An assignment's life."""
-
-    PENDING = 0  # drawn; no receipt yet
-    ACTIVE = 1  # receipted: counts for inventory, audits and pay
-    DRAINING = 2  # leaving, still provable; no rule enters it yet, its number is kept for the one that will
-    FREED = 3  # ended; nobody holds this index now
-
-
-class Assignment(Message, frozen=True):
-    """Who holds one index of a segment."""
-
-    node: int = NOBODY
-    state: int = Holding.FREED
-    bytes: int = 0
-    leaf_count: int = 0
-    first_epoch: int = 0  # the first that it can be paid for
-    settled_epoch: int = 0  # the first that it has not been settled for
-    collateral: int = 0
-    draw: int = 0  # 0: the reservation's; r: the segment's r-th redraw. Its receipt names receipt_contract(reservation, draw)
-    expires_epoch: int = 0  # while it is pending
-
-
-class Course(IntEnum):
-    """What becomes of a sponsorship when its paid time ends."""
-
-    PAID = 0  # it is renewed, or its grace begins
-    GRACE = 1  # it is renewed, or it ends
-    LEAVING = 2  # it ends: its publisher wants it so
-
-
-class SponsorEntry(Message, frozen=True):
-    """One contract's part in paying for a segment. Rules 2 count its epochs by the rent's clock (`Rent`)."""
-
-    contract: bytes
-    stripes: int  # bit s: stripe s
-    price: int  # per MiB-epoch, that it pays by
-    start_epoch: int  # the first that it pays for
-    end_epoch: int  # the first that it does not pay for
-    prepaid: int  # rent not yet paid out
-    reserve: int  # for repairs; comes back at the end
-    subsidy: int = 0  # of the fee burned for it: what its assignments may still earn from emission
-    subsidy_rate: int = 0  # of it, an epoch, when every assignment passes
-    carries: tuple[int, ...] = ()  # by index, owed and not paid: less than one base unit, in 1/(840 x 2^20) of it; or none
-    part: int = 0  # rules 2: the same, of all indices together
-    course: int = Course.PAID  # rules 2
-    sealed: int = 0  # rules 6: of its stripes, those that it has sealed
-    ceiling: int = 0  # rules 7: the highest price that it pays a holder who asks more than `price`; 0: it pays no more
-    aid: int = 0  # rules 7: from the common repair reserve, for that; what is not needed goes back there
-
-
-class HolderAsk(Message, frozen=True):
-    """Rules 7: a node that came by a repair or a handover and asks more than the segment's sponsors pay."""
-
-    node: int
-    price: int  # per MiB-epoch
-
-
-class Seal(Message, frozen=True):
-    """Rules 6: stripes of which each holder keeps a copy of its own."""
-
-    stripes: int  # bit s: stripe s
-    since_epoch: int  # in which it was asked for
-    last_epoch: int = EPOCH_MAX  # in which the last sponsor that asked for it left
-
-
-class Successor(Message, frozen=True):
-    """Rules 3: who is to take an index over from its holder, which has it until then."""
-
-    index: int
-    taker: Assignment  # pending
-    is_forced: bool = False  # a sponsor wants it, for the holder had missed its audit: one that passes again stays
-
-
-class Lost(Message, frozen=True):
-    """Rules 3: an index whose holder was let go for a fault, until another one has it, or it again."""
-
-    index: int
-    node: int  # that held it last
-    draw: int  # that it held it by
-    withheld: int  # of its collateral
-    repair: int  # of that: for who repairs it
-    is_barred: bool = False  # it had answered falsely, and does not come back
-    asked_epoch: int = -1  # it is back, and is asked for a leaf of it in that epoch; -1: nobody had room to ask
-    due_clock: int = -1  # of the rent's clock: when it is seen what it answered
-
-
-class Former(Message, frozen=True):
-    """What a segment was before it was re-encoded: challenges that were frozen before are about that."""
-
-    segment_root: bytes
-    stripes: tuple[StripeRun, ...]
-    registered_epoch: int
-    role: str = ""  # rules 5
-    seals: tuple[Seal, ...] = ()  # rules 6
-
-
-class Segment(Message, frozen=True):
-    segment_root: bytes
-    encoding_hash: bytes
-    reservation: bytes
-    price: int  # per MiB-epoch: collateral goes by it, and who joins pays by it
-    loss_tolerance: int
-    stripes: tuple[StripeRun, ...]
-    released: int  # bit s: nobody sponsors stripe s any more
-    assignments: tuple[Assignment, ...]  # by index
-    sponsors: tuple[SponsorEntry, ...]
-    registered_epoch: int  # since when root and stripes are what they are
-    redraws: int = 0  # ever made
-    role: str = SSN  # of the nodes that it is drawn among
-    former: Former | None = None  # its last encoding before this one
-    charged: int = -1  # rules 2: the rent's clock when its sponsors were charged last; -1: as rules 1 keep it
-    successors: tuple[Successor, ...] = ()  # rules 3, by index
-    lost: tuple[Lost, ...] = ()  # rules 3, by index
-    drawn: tuple[int, ...] = ()  # rules 4: nodes of its redraws that have not come, the latest last
-    seals: tuple[Seal, ...] = ()  # rules 6
-    asks: tuple[HolderAsk, ...] = ()  # rules 7
-
-
 class Endowment(Message, frozen=True):
     pool: int = 0
     spent_through: int = 0  # the first epoch that was not spent for
     given: int = 0
     spent: int = 0
+    content: bytes = b""  # rules 7: the ContentID that it is for; its contract is then its own publisher, and has no key
+    manifest_key: bytes = b""  # whose manifest of that content nodes keep
+
+
+class MoveBudget(Message, frozen=True):
+    """Rules 7: what pays for the moves that a publisher has allowed."""
+
+    pool: int = 0
+    archive_rent_ppm: int = 0  # of a segment's rent: the most that it may cost in the archive
+    spent: int = 0  # ever
+    moves: int = 0  # of a segment, ever
 
 
 class DepositEntry(Message, frozen=True):
@@ -304,6 +198,13 @@ class LossVotes(Message, frozen=True):
     segment_id: bytes
     index: int
     votes: int  # bit i: committee[i]
+
+
+class Refusals(Message, frozen=True):
+    """Rules 7: which nodes the witnesses of an open epoch could not read from."""
+
+    reported: int = 0  # bit i: committee[i] has reported
+    votes: tuple[tuple[int, int], ...] = ()  # node number, witnesses; ascending
 
 
 class Lane(Message, frozen=True):
@@ -450,16 +351,20 @@ TRAFFIC: Final = Table(b"f", Traffic, hot=True)  # identifier: empty
 EARNINGS: Final = Table(b"p", Earning)  # number_key
 ROSTERS: Final = Table(b"w", Roster, hot=True)  # storing role; with a page's number (u32) behind it that page
 SEATS: Final = Table(b"h", Seat, hot=True)  # number_key
-EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the last round whose missing secret was forgiven
+EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the epoch by which it has earned back every excuse it used
 KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its programs know
 ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report; empty -> first epoch without recovery
+MOVE_BUDGETS: Final = Table(b"B", MoveBudget)  # publisher
+REFUSALS: Final = Table(b"J", Refusals)  # number_key of the epoch
+READ_FUNDS: Final = Table(b"b", ReadFund)  # read_fund_id
+READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     RENT, EARNINGS, TRAFFIC,
-    ROLLBACKS,
-    ROSTERS, SEATS, EXCUSED,
+    ROLLBACKS, MOVE_BUDGETS, REFUSALS,
+    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
 
@@ -478,41 +383,22 @@ def encoded(record: Message) -> bytes:
     """A record's canonical bytes. What older rules wrote has no place for the fields that came later, and keeps its bytes as
     long as it has nothing in them."""
     if type(record) is Segment:
-        return _encoder.encode(_segment_fields(record))
-    if type(record) is Standing and not record.silent:
-        return _encoder.encode(astuple(record)[:-1])
+        return _encoder.encode(segment_fields(record))
+    if type(record) is Standing and not record.refusing_ppm:
+        return _encoder.encode(astuple(record)[: -1 if record.silent else -2])
+    if type(record) is Endowment and not record.content:
+        return _encoder.encode(astuple(record)[:-2])
     if type(record) is Params:
         known = next((rules for rules in _PARAMS_SINCE if record == known_params(record, rules)), None)
         return _encoder.encode(record if known is None else params_fields(record, known))
     if type(record) is Contract and not record.renews:
-        return _encoder.encode(astuple(record)[: _FIRST_FIELDS[Contract]])
+        return _encoder.encode(astuple(record)[:_FIRST_CONTRACT_FIELDS])
     return _encoder.encode(record)
 
 
-def _segment_fields(segment: Segment) -> list[Any]:
-    fields = list(astuple(segment))
-    if segment.former is not None and not segment.former.seals:
-        fields[_FORMER] = astuple(segment.former)[: -1 if segment.former.role else -2]
-    if segment.charged < 0:
-        fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
-        return fields[: _FIRST_FIELDS[Segment]]
-    fields[_SPONSORS] = [_sponsor_fields(entry) for entry in segment.sponsors]
-    while not fields[-1] and len(fields) > _RATED_FIELDS:
-        fields.pop()
-    return fields
-
-
-def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
-    fields = astuple(entry)
-    return fields if entry.ceiling or entry.aid else fields[:-2] if entry.sealed else fields[:-3]
-
-
 _encoder: Final = msgspec.msgpack.Encoder()
-_FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10, Contract: 15}  # that rules 1 know
+_FIRST_CONTRACT_FIELDS: Final = 15  # that rules 1 know
 _PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57, 5: 60, 6: 60}  # by rules, how many there were; the newest know all
-_RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
-_FORMER: Final = Segment.__struct_fields__.index("former")
-_SPONSORS: Final = Segment.__struct_fields__.index("sponsors")
 
 
 def contract_id(publisher: bytes, class_name: str) -> bytes:

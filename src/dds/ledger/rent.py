@@ -73,9 +73,14 @@ def _for_seals(segment: Segment, entry: SponsorEntry, today: int) -> int:
     return mul_div_ceil(sponsored_bytes(segment.stripes, entry.sealed) * today, SEALED_RENT_PPM, MILLION) if entry.sealed else 0
 
 
-def fee_burned(params: Params, fee: int) -> int:
+def fee_burned(params: Params, fee: int, rules: int = 1) -> int:
     """The part of a fee that ceases to be; the rest is the treasury's."""
-    return share_ppm(fee, params.fee_burned_ppm)
+    return share_ppm(fee, params.burned_ppm(rules))
+
+
+def subsidy(params: Params, pay: int, rules: int) -> int:
+    """The most that emission adds to so much rent: a part of what was burned of its fee."""
+    return pay * params.fee_ppm * params.burned_ppm(rules) * params.subsidy_ppm // MILLION**3
 
 
 def collateral(params: Params, fragment_bytes: int, price: int) -> int:

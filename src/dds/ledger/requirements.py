@@ -1,4 +1,4 @@
-"""What a network asks of its nodes at least: capacity, bandwidth, uptime, as the parameters say.
+"""A network's minimum requirements for nodes: capacity, bandwidth and uptime.
 
 Decides which requirement stands for what and whether a measured value meets it. The ledger refuses too little capacity and
 draws no node whose uptime is too low; bandwidth is measured by operators alone (`dds doctor`), for no rule can see it.
@@ -37,7 +37,7 @@ def requirements(params: Params) -> tuple[Requirement, ...]:
         Requirement("capacity", params.capacity_bytes_min, "bytes", True, "registering and asking are refused"),
         Requirement("bandwidth", params.bandwidth_bytes_per_s_min, "bytes per second", False, "reads and proofs come too late"),
         Requirement(
-            "uptime", params.downtime_suspend_ppm, f"ppm {window}", True, "it is suspended: nothing new is drawn for it"
+            "uptime", params.downtime_suspend_ppm, f"ppm {window}", True, "it is suspended and not selected for new data"
         ),
     )
 

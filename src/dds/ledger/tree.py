@@ -124,11 +124,15 @@ class BucketTree:
         self._load = load
         self._buckets: dict[int, Bucket] = {}  # the latest last
         self._cached = 0  # entries in them
-        self._nodes = [EMPTY_LEAF] * (2 * BUCKET_COUNT)
+        nodes = self._nodes = _empty_nodes()
+        level = set()
         for bucket, leaf in leaves:
-            self._nodes[BUCKET_COUNT + bucket] = leaf
-        for at in range(BUCKET_COUNT - 1, 0, -1):
-            self._nodes[at] = _sha256(b"\x01" + self._nodes[2 * at] + self._nodes[2 * at + 1]).digest()
+            nodes[BUCKET_COUNT + bucket] = leaf
+            level.add(BUCKET_COUNT + bucket)
+        for _ in range(PROOF_DEPTH):
+            level = {at >> 1 for at in level}
+            for at in level:
+                nodes[at] = _sha256(b"\x01" + nodes[2 * at] + nodes[2 * at + 1]).digest()
 
     @property
     def root(self) -> bytes:
@@ -218,6 +222,17 @@ class BucketTree:
                 left, right = 2 * at, 2 * at + 1
                 nodes[at] = _sha256(b"\x01" + (find(left) or old[left]) + (find(right) or old[right])).digest()
             level = above
+
+
+def _empty_nodes() -> list[bytes]:
+    """All nodes of one level are alike in an empty tree."""
+    hashes = [EMPTY_LEAF]
+    for _ in range(PROOF_DEPTH):
+        hashes.append(_sha256(b"\x01" + 2 * hashes[-1]).digest())
+    nodes = [b""]  # there is no node 0
+    for depth, each in enumerate(reversed(hashes)):
+        nodes += [each] * (1 << depth)
+    return nodes
 
 
 def _leaf(bucket: Bucket) -> bytes:

@@ -1,6 +1,6 @@
-"""Whose turn it is to repair a segment, as the ledger pays for it: pure, so that nodes, clients and rules come to the same.
+"""The repair schedule of a segment, as the ledger pays for it. Pure, so that nodes, clients and rules agree.
 
-Decides among whom the order of `placement/turns.py` is made. What is paid: rules/losses.py.
+Chooses the candidates that `placement/turns.py` orders. rules/losses.py computes the payment.
 Source: docs/spec/ledger.md, "Leaving, losing, coming back".
 """
 

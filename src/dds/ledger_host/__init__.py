@@ -1,1 +1,1 @@
-"""A ledger's host: an engine behind HTTP, and the process around it."""
+"""The ledger host: a daemon that serves an engine over HTTP."""

@@ -31,11 +31,11 @@ from dds.runtime.logs import event, log_to_file, stop_logging
 from dds.runtime.ready import announce
 from dds.runtime.signals import stop_requests
 from dds.runtime.tasks import cancel_all
-from dds.storage.checkpoint_file import CheckpointShelf
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import Ports, keep_ports, private_directory
-from dds.storage.keyfile import load_or_create_key
-from dds.storage.ledger_home import LedgerConfig, LedgerHome, LedgerState
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import Ports, keep_ports, private_directory
+from dds.storage.homes.keyfile import load_or_create_key
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, LedgerState
 from dds.transport.routes import Route
 from dds.wire.discovery import format_address
 
@@ -45,9 +45,12 @@ _log: Final = logging.getLogger("dds.ledger")
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="dds.ledger_host.daemon", allow_abbrev=False)
     parser.add_argument("--home", type=Path, required=True, help="the host's directory: ledger.toml, genesis.bin, ledger.key")
-    parser.add_argument("--ready-fd", type=int, help="write one byte to this descriptor when the host serves")
+    parser.add_argument("--ready-fd", type=int, help="write one byte to this descriptor when the host is ready")
     parser.add_argument(
-        "--today", type=date.fromisoformat, metavar="YYYY-MM-DD", help="the day, where the clock alone is doubted"
+        "--today",
+        type=date.fromisoformat,
+        metavar="YYYY-MM-DD",
+        help="confirm today's date when the clock is far ahead of the ledger",
     )
     arguments = parser.parse_args(argv)
     return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd), today=arguments.today)

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from dds.primitives.errors import InputError
 from dds.protocol.addresses import is_wildcard
 from dds.runtime.ports import free_ports
-from dds.storage.addresses import parse_host_port
-from dds.storage.config_file import checked
-from dds.storage.home import HostPort
+from dds.storage.disk.config_file import checked
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import HostPort
 from dds.transport.interfaces import interface_addresses
 from dds.wire.discovery import format_address
 
@@ -30,7 +30,9 @@ def choose_endpoint(host: str | None, port: int, advertise: str | None) -> Endpo
     host = host or (None if advertise else "127.0.0.1")
     name, public_port = _split(advertise) if advertise else (_dialable(host or ""), 0)
     if is_wildcard(name):
-        raise InputError(f"nobody can dial {name}", hint="give --advertise an address or DNS name of this machine")
+        raise InputError(
+            f"other machines cannot connect to {name}", hint="give --advertise an address or DNS name of this machine"
+        )
     port = port or public_port or free_ports(1)[0]
     return Endpoint(host or _bound_for(name), port, checked(format_address(name, public_port or port), HostPort))
 

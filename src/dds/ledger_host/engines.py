@@ -1,6 +1,6 @@
-"""Which engine a ledger's configuration means: the one place that knows them all.
+"""Creates the engine that a ledger's configuration selects.
 
-Decides nothing but that. Engines are imported when they are asked for: one host carries one of them.
+Engines are imported on demand, so a host loads only its own.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from dds.ledger.genesis import Genesis
 from dds.primitives.errors import ConfigError
 from dds.primitives.ids import parse_id
 from dds.primitives.keys import SigningKey
-from dds.storage.checkpoint_file import CheckpointShelf
-from dds.storage.ledger_home import CHECKPOINTS_NAME, LedgerConfig
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
+from dds.storage.ledger_state.ledger_home import CHECKPOINTS_NAME, LedgerConfig
 
 ABCI_SOCKET: Final = "abci.sock"  # beside the ledger's file
 
@@ -53,7 +53,7 @@ def _open_nats(config: LedgerConfig, path: Path, genesis: Genesis, key: SigningK
     from dds.engines.nats_log import NatsLog
 
     if not config.nats_servers:
-        raise ConfigError("the engine is nats, and nats_servers names no server", hint='nats_servers = ["nats://host:4222"]')
+        raise ConfigError("the engine is nats, but nats_servers is empty", hint='nats_servers = ["nats://host:4222"]')
     sequencers = [parse_id(text, "sequencer") for text in config.nats_sequencers] or [key.public]
     log = NatsLog(config.nats_servers, genesis.network)
     return NatsEngine(Replica.open(path, genesis, engine=config.engine), key, sequencers, log)

@@ -1,9 +1,9 @@
-"""A ledger's host: an engine behind HTTP, for clients who trust this host's key.
+"""A ledger host: serves an engine over HTTP to clients that trust this host's key.
 
-Decides what is answered and how much of it, and signs heads. Does not order transactions (the engine does) nor judge them (the
-rules do). Transactions are taken from anybody: they carry their own signatures. Whatever may touch the disk runs in a small
-pool of threads. A client that lost an answer sends the same bytes again and says so: it is told what became of them.
-Without its saying so the same bytes are a second transaction with a used nonce: two programs with one key make equal ones.
+Bounds the responses and signs heads. The engine orders transactions and the rules validate them. Anyone may submit
+transactions, because they are signed. Disk access runs in a small thread pool. A client that lost a response resends the same
+bytes marked as a retry, and gets the original outcome. Unmarked, the same bytes count as a second transaction with a used
+nonce, because two programs with one key can create identical ones.
 
 Source: docs/spec/ledger.md, "App hash and proofs" and "Blocks"; wire/ledger_api.py.
 """
@@ -34,8 +34,8 @@ from dds.primitives.units import KIB, MIB
 from dds.runtime.daemon_metrics import add_process_metrics, add_request_metrics
 from dds.runtime.metrics import CONTENT_TYPE as METRICS_TYPE
 from dds.runtime.metrics import Registry
-from dds.storage.clock import wall_clock_ms
-from dds.storage.ledger_store import BlockRecord, StoredEvent, StoredHead
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.ledger_state.ledger_store import BlockRecord, StoredEvent, StoredHead
 from dds.transport.limits import ServerLimits
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.transport.server import PeerServer
@@ -73,7 +73,7 @@ READ_THREADS: Final = 2
 METRICS_REPLY_BYTES_MAX: Final = 128 * KIB
 BODIES_BYTES_MAX: Final = 192 * MIB  # requests and answers in memory, together
 STOP_GRACE_S: Final = 8.0  # for requests under way
-ANOTHERS: Final = Outcome(0, BAD_NONCE, "another transaction with this nonce, and equal to this one, was there before")
+ANOTHERS: Final = Outcome(0, BAD_NONCE, "an identical transaction with this nonce was already submitted")
 ROW_OVERHEAD_BYTES: Final = 160  # of an event or entry in an answer, beside its own bytes
 
 Params = ParamSpec("Params")
@@ -169,7 +169,7 @@ class LedgerHost:
 
     def _require_sync(self, request: Request) -> None:
         if IN_SYNC_QUERY in request.query() and (problem := self.engine.sync_problem()):
-            raise StaleHost(f"the ledger's host is out of sync: {problem}")
+            raise StaleHost(f"the ledger host is out of sync: {problem}")
 
     # ---- transactions
 
@@ -240,7 +240,7 @@ class LedgerHost:
         record = await self._run(self.replica.block, height)
         if record is None:
             first = self.replica.store.kept().first_height
-            why = f"; blocks are kept from {first} on, an archive has more" if 0 < height < first else ""
+            why = f"; this host keeps blocks from {first} on; an archive has more" if 0 < height < first else ""
             raise NotFoundError(f"there is no block {height}{why}")
         return record
 
@@ -327,12 +327,16 @@ class LedgerHost:
 
     def _add_metrics(self) -> None:
         metrics, replica = self.metrics, self.replica
-        self._txs = metrics.counter("dds_ledger_txs_total", "Transactions answered, by what became of them.", "result")
-        metrics.gauge("dds_ledger_height", "The last durable block.", lambda: replica.height)
-        metrics.gauge("dds_ledger_first_height", "The first block that is kept.", lambda: replica.store.kept().first_height)
+        self._txs = metrics.counter("dds_ledger_txs_total", "Transactions processed, by result.", "result")
+        metrics.gauge("dds_ledger_height", "Height of the last durable block.", lambda: replica.height)
+        metrics.gauge(
+            "dds_ledger_first_height", "Height of the oldest retained block.", lambda: replica.store.kept().first_height
+        )
         metrics.gauge("dds_ledger_epoch", "The epoch of the last durable block.", lambda: replica.epoch)
-        metrics.gauge("dds_ledger_epochs_behind", "Epochs that the clock has begun and the ledger has not.", self.epochs_behind)
-        metrics.gauge("dds_ledger_in_sync", "0 while it may be missing blocks.", lambda: int(not self.engine.sync_problem()))
+        metrics.gauge("dds_ledger_epochs_behind", "Epochs by which the ledger lags the clock.", self.epochs_behind)
+        metrics.gauge(
+            "dds_ledger_in_sync", "0 while this host may be missing blocks.", lambda: int(not self.engine.sync_problem())
+        )
         metrics.gauges("dds_ledger_engine", "Which engine orders transactions.", "engine", lambda: {self.engine.name: 1})
         add_request_metrics(metrics, self.server.counters)
         add_process_metrics(metrics)
@@ -355,5 +359,5 @@ def _row(stored: StoredEvent) -> EventRow:
 
 def _height(text: str) -> int:
     if not text.isascii() or not text.isdigit() or len(text) > 18 or str(int(text)) != text:
-        raise InputError(f"not a height: {text[:32]!r}")
+        raise InputError(f"invalid height: {text[:32]!r}")
     return int(text)

@@ -1,14 +1,14 @@
-"""What a ledger's host keeps of the past: it takes checkpoints, and lets old blocks and events go.
+"""A ledger host's retention: takes checkpoints and prunes old blocks and events.
 
-Decides when, by the ledger's own time, and up to where; how is ledger_pruning.py's. A block goes when it is older than the
-window and two checkpoints are newer, so there is always one to begin with and every block after it. Between two pieces of
-pruning the disk is the ledger's for as long as the piece took.
+Decides when, by ledger time, and how far; ledger_pruning.py does the pruning. A block is pruned when it is older than the
+retention window and two checkpoints are newer, so a checkpoint with all later blocks always exists. After each batch, pruning
+pauses for as long as the batch took.
 
     every 3 hours       a checkpoint of the first block of the period, the same on every host; more often in a short window
     the last two stay   whoever fetches the older one can finish
     of older ones       a few in even distances, for who applies a part of the history anew
 
-Source: docs/spec/ledger.md, "What a host keeps"; docs/manual/engines.md, "How large it gets".
+Source: docs/spec/ledger.md, "What a host keeps"; docs/manual/engines.md, "Retention".
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis, genesis_bytes
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
-from dds.storage.checkpoint_file import CheckpointShelf, written
-from dds.storage.home import private_directory
-from dds.storage.ledger_home import KEEP_MS_DEFAULT
-from dds.storage.ledger_pruning import prune_piece
-from dds.storage.ledger_store import StoredHead
+from dds.storage.homes.home import private_directory
+from dds.storage.ledger_state.checkpoint_file import CheckpointShelf, written
+from dds.storage.ledger_state.ledger_home import KEEP_MS_DEFAULT
+from dds.storage.ledger_state.ledger_pruning import prune_piece
+from dds.storage.ledger_state.ledger_store import StoredHead
 from dds.wire.ledger_api import open_head, sign_head
 from dds.wire.ledger_checkpoint import HEAD_PART, CheckpointOffer, KeptReply
 
@@ -109,10 +109,10 @@ class Keeper:
                 trouble = ""
             except DDSError as error:  # the disk, or the engine: it is tried again
                 if error.message != trouble:
-                    _log.error("old blocks stay, or no checkpoint is taken: %s", error.message)
+                    _log.error("pruning or checkpointing failed: %s", error.message)
                 trouble = error.message
             except Exception:  # a bug of ours: the ledger itself goes on
-                _log.exception("unexpected error; old blocks stay")
+                _log.exception("unexpected error; old blocks were not pruned")
             await asyncio.sleep(min(LOOK_S, self.period_ms / 1000))
 
     async def once(self) -> int:
@@ -127,7 +127,7 @@ class Keeper:
             pieces += 1
             await asyncio.sleep(max(PAUSE_S_MIN, time.monotonic() - piece_s))
         if pieces > 1:
-            _log.info("blocks up to %d are pruned: %d pieces, %.1f s", to_height, pieces, time.monotonic() - began_s)
+            _log.info("pruned blocks up to %d in %d batches, %.1f s", to_height, pieces, time.monotonic() - began_s)
         return to_height
 
     def take_due(self) -> None:

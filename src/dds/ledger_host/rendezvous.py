@@ -24,7 +24,7 @@ def rendezvous_routes(network: str, is_registered: Callable[[bytes], Awaitable[b
         if node != request.peer:
             raise InputError("a node may push only its own record")
         if not await is_registered(node):
-            return refusal(FORBIDDEN, "not-registered", "this node is not on the ledger", hint="dds node join")
+            return refusal(FORBIDDEN, "not-registered", "this node is not registered on the ledger", hint="dds node join")
         records.pop(node, None)
         records[node] = request.body
         if len(records) > PEERS_MAX:

@@ -1,1 +1,1 @@
-"""The storage node: `node.py` and the process around it. Below it, a room for each thing it does."""
+"""The storage node: `node.py`, its daemon, and one subpackage per task."""

@@ -1,4 +1,4 @@
-"""What a node lends to its parts."""
+"""The shared context that a node passes to its parts."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from dds.node.reads.repairs import Repairs
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.home import NodeConfig, NodeHome
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.homes.home import NodeConfig, NodeHome
+from dds.storage.node_state.log_store import LogStore
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
@@ -31,6 +32,7 @@ class NodeContext:
     key: SigningKey
     seed: bytes  # 32 secret bytes of this node, for draws of its own
     store: FragmentStore
+    logs: LogStore
     pool: Executor  # for whatever waits for the disk
     metrics: Registry
     bandwidth: Bandwidth

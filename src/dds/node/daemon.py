@@ -7,23 +7,37 @@ carries no command-line or terminal library. Exit codes: 0 stopped as asked, 1 f
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
 from dds.runtime.ready import announce
-from dds.storage.home import NodeHome, load_node_config
+from dds.storage.homes.home import NodeHome, load_node_config
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="dds.node.daemon", allow_abbrev=False)
     parser.add_argument("--home", type=Path, required=True, help="the node's directory: node.toml, node.key, store/")
-    parser.add_argument("--ready-fd", type=int, help="write one byte to this descriptor when the node serves")
+    parser.add_argument("--ready-fd", type=int, help="write one byte to this descriptor when the node is ready")
     arguments = parser.parse_args(argv)
     return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd))
+
+
+@contextmanager
+def loading() -> Iterator[None]:
+    """Around the imports of a node. Modules are never garbage, so the collector leaves them alone, now and later."""
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # or numpy starts a spinning thread per core, which folds never use
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def serve(root: Path, ready: Callable[[], None]) -> int:
@@ -31,12 +45,13 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
     try:
         config = load_node_config(NodeHome(root).config_file)
         os.chdir(root)  # hold no other directory open for as long as the node lives
-        import asyncio
+        with loading():
+            import asyncio
 
-        import uvloop
+            import uvloop
 
-        from dds.node.node import run_node
-        from dds.transport.heap import keep_freed_memory
+            from dds.node.node import run_node
+            from dds.transport.heap import keep_freed_memory
 
         keep_freed_memory()
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -1,8 +1,8 @@
-"""A node gives away what its operator does not want to serve, and nothing else: no loss of collateral, no loss for the content.
+"""Hands the shares on the operator's denylist to other nodes, without losing collateral or redundancy.
 
-Whoever reads is refused from the moment on in which something stands on the list (keep/service.py). Here it is found out in
-which segments a listed content lies, and those that this node holds go to others: to successors where a ledger pays, else to
-nodes of a new draw. Until somebody has a share the node keeps it and proves it to witnesses. Decides when that is tried.
+Reads are refused as soon as an entry is listed (keep/service.py). This module finds the segments of listed content and
+schedules the handover of those that the node holds: to successors on a paid network, otherwise to newly selected nodes. Until
+another node has a share, this node keeps it and proves it to witnesses.
 Source: docs/spec/repair.md, "Denylist".
 """
 
@@ -27,7 +27,7 @@ from dds.primitives.ids import SegmentID
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
-from dds.storage.refused import Refused, RefusedList
+from dds.storage.node_state.refused import Refused, RefusedList
 
 SEGMENTS_AT_ONCE: Final = 16
 LOOK_S: Final = 1.0  # between looks at the list
@@ -62,12 +62,12 @@ class Denylist(Part):
                 event(
                     _log,
                     logging.INFO,
-                    "the list of what is refused",
+                    "denylist loaded",
                     contents=len(listed.contents),
                     segments=len(listed.segments),
                 )
                 for problem in listed.problems:
-                    event(_log, logging.WARNING, "the list of what is refused has a line that says nothing", problem=problem)
+                    event(_log, logging.WARNING, "problem in the denylist", problem=problem)
             if listed != before or (listed and now() >= again_at):
                 pause_s = AGAIN_S if listed != before else min(AGAIN_S_MAX, 2 * pause_s)
                 before = listed
@@ -83,7 +83,7 @@ class Denylist(Part):
             except DDSError as error:
                 is_known = False
                 event(
-                    _log, logging.INFO, "where a refused content lies is not known yet", content=cid_text(content), error=error
+                    _log, logging.INFO, "cannot find the segments of denied content yet", content=cid_text(content), error=error
                 )
         wanted = sorted(self._refused.segments())
         left = 0
@@ -93,25 +93,25 @@ class Denylist(Part):
                 left += await (self._copy(batch) if self._ledger is None else self._hand_over(batch, self._ledger))
             except DDSError as error:
                 left += len(batch)
-                event(_log, logging.WARNING, "what is refused could not be handed over", error=error)
+                event(_log, logging.WARNING, "cannot hand over denied shares", error=error)
         self.left = left
         return is_known and not left
 
     async def _segments_of(self, content: CID) -> Sequence[SegmentID]:
-        """By its manifest, from whoever has one; if nobody has, by the one that is here.
+        """By its manifest, from whoever has one; if nobody has, by the one that is here, or as a part of indexed content.
 
         Raises:
             DDSError: nobody knows.
         """
-        from dds.client.read.get import Reading  # few nodes ever need it
+        from dds.client.read.get import Reading  # few nodes ever need these
+        from dds.client.read.indexed_part import segments_of_part
 
+        network = await self._client.network()
         try:
-            _, rows = await Reading(await self._client.network(), content).segments()
+            _, rows = await Reading(network, content).segments()
         except UnavailableError:
             kept = await asyncio.to_thread(self._node.store.manifests, content, 1)
-            if not kept:
-                raise
-            return named_segments(own_manifest(kept[0]))
+            return named_segments(own_manifest(kept[0])) if kept else sorted(await segments_of_part(network, content))
         return [row.segment_id for row in rows]
 
     async def _hand_over(self, batch: Sequence[SegmentID], ledger: LedgerClient) -> int:
@@ -141,6 +141,6 @@ class Denylist(Part):
 
     def _tell(self, made: int, problems: Set[str]) -> None:
         if made:
-            event(_log, logging.INFO, "refused shares are with others now", shares=made)
+            event(_log, logging.INFO, "handed over denied shares", shares=made)
         for problem in sorted(problems):
-            event(_log, logging.INFO, "refused shares stay for now", why=problem)
+            event(_log, logging.INFO, "denied shares are not handed over yet", why=problem)

@@ -1,4 +1,4 @@
-"""The metrics page of a node: names, and where numbers are read (docs/manual/node.md).
+"""The metrics page of a node: names, and where numbers are read (docs/manual/monitoring.md).
 
 Decides names and help texts. Reads other modules' own counters at the scrape; only the time of syncs is measured here, where
 the store's file operations pass by.
@@ -13,8 +13,8 @@ from pathlib import Path
 from dds.protocol.peers import PeerTable
 from dds.runtime.daemon_metrics import add_process_metrics, add_request_metrics
 from dds.runtime.metrics import Histogram, Registry
-from dds.storage.fileops import FileOps
-from dds.storage.fragment_store import Stats
+from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments.fragment_store import Stats
 from dds.transport.limits import ServerCounters
 
 
@@ -52,7 +52,7 @@ def _add_store(metrics: Registry, stats: Callable[[], Stats]) -> None:
     kinds = ("committed", "staged", "trash", "overhead")
     metrics.gauges(
         "dds_store_bytes",
-        "Used space by kind; their sum is what counts against the capacity.",
+        "Used space by kind; the sum counts against the capacity.",
         "kind",
         lambda: {kind: getattr(stats(), f"{kind}_bytes") for kind in kinds},
     )
@@ -62,6 +62,6 @@ def _add_store(metrics: Registry, stats: Callable[[], Stats]) -> None:
         "state",
         lambda: {kind: getattr(stats(), f"{kind}_count") for kind in ("committed", "staged", "trash")},
     )
-    metrics.gauge("dds_store_holds", "Shares of segments that are held, in the trash or not.", lambda: stats().hold_count)
-    metrics.gauge("dds_store_capacity_bytes", "The quota.", lambda: stats().capacity_bytes)
-    metrics.gauge("dds_store_free_bytes", "What is left of the quota.", lambda: stats().free_bytes)
+    metrics.gauge("dds_store_holds", "Segment shares held, including those in the trash.", lambda: stats().hold_count)
+    metrics.gauge("dds_store_capacity_bytes", "Storage quota.", lambda: stats().capacity_bytes)
+    metrics.gauge("dds_store_free_bytes", "Unused storage quota.", lambda: stats().free_bytes)

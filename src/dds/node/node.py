@@ -1,7 +1,7 @@
 """The storage node daemon: opens what a node is made of, in order, and closes it in the opposite order.
 
 Decides the order of starting and stopping, what counts as ready and what is reported. Does not decide what a request means
-(keep/routes.py, keep/service.py), nor what a part does: part.py is the shape of all of them.
+(keep/routes.py, keep/service.py), nor which parts there are (assembly.py); part.py is the shape of all of them.
 
 Starting: log, key, store (with its recovery), DHT, port, then the parts in their order; then state.json is
 written and the starter is told. Stopping: state.json goes, jobs are left as a restart can take them up, no new connections,
@@ -21,48 +21,23 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dds import __version__
-from dds.node.audit.committee import Committee
+from dds.node.assembly import Assembly
 from dds.node.context import NodeContext
-from dds.node.keep.folds import Folds
-from dds.node.keep.let_go import keep_without_ledger
-from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.own_store import open_own_store, serve_until
-from dds.node.keep.routes import NodeFaces, NodeRoutes
-from dds.node.keep.service import NodeService, Receipted
 from dds.node.keep.staging import STAGED_SHARE_OF_CAPACITY, StagingQuota
-from dds.node.keep.upkeep import StoreKeeper, pace_for
 from dds.node.metrics_page import TimedFileOps, add_node_metrics
-from dds.node.part import Part
 from dds.node.peers.announce import Announcer, AnnouncerConfig
-from dds.node.peers.announcements import AllHeld, open_announce_queue, still_held
+from dds.node.peers.announcements import open_announce_queue, still_held
 from dds.node.peers.host import PeerHost, parse_bootstrap
-from dds.node.peers.lan_peers import NodeOnLan
 from dds.node.peers.questions import PeerQuestions
 from dds.node.peers.reach import NodeReach
-from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.repairs import Repairs
 from dds.node.roles import (
-    make_audits,
-    make_dialback,
-    make_edge,
-    make_exit,
-    make_home,
-    make_letting_go,
-    make_manifest_sync,
-    make_meter,
-    make_own_losses,
-    make_paying,
-    make_peer_cache,
-    make_provider_index,
     make_purse,
-    make_recovery,
-    make_rendezvous,
-    make_repair,
 )
 from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import tagged_hash
@@ -74,10 +49,9 @@ from dds.runtime.logs import event, log_to_file, stop_logging
 from dds.runtime.metrics import Registry
 from dds.runtime.signals import stop_requests
 from dds.runtime.supervisor import supervise
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.head_file import HeadFile
-from dds.storage.home import (
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.homes.home import (
     Home,
     NodeConfig,
     NodeHome,
@@ -87,23 +61,16 @@ from dds.storage.home import (
     parse_host_port,
     private_directory,
 )
-from dds.storage.keyfile import load_or_create_key
-from dds.storage.leaving_notes import LeavingFiles
-from dds.storage.refused import RefusedList
+from dds.storage.homes.keyfile import load_or_create_key
+from dds.storage.node_state.log_store import LogStore
+from dds.storage.node_state.refused import RefusedList
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 from dds.transport.limits import ServerLimits
 from dds.transport.server import PeerServer
 from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
-from dds.wire.manifest import Manifest
 from dds.wire.providers import INDEX_FEATURE
-
-if TYPE_CHECKING:
-    from dds.client.pay.purse import Purse
-    from dds.node.audit.audits import NodeAudits
-    from dds.node.keep.let_go import LetGo
-    from dds.node.reads.meter import PaidMeter
 
 STOP_GRACE_S: Final = 8.0  # for requests under way; a devnet waits 10 s before it kills
 STORE_THREADS: Final = 4
@@ -161,7 +128,7 @@ async def open_node(config: NodeConfig, files: NodeHome) -> AsyncIterator[Node]:
 def _check_config(config: NodeConfig, files: NodeHome) -> None:
     if "origin" in config.roles and files.root != Home(files.root.parent).node.root:
         raise ConfigError(
-            f"an origin belongs to a home, and {files.root} is not the node of one", hint="dds node init --role origin"
+            f"the origin role needs a home's own node, and {files.root} is not one", hint="dds node init --role origin"
         )
     if config.memory_bytes_max < MEMORY_BYTES_MIN:
         raise ConfigError(f"memory_bytes_max is {config.memory_bytes_max}", hint=f"at least {MEMORY_BYTES_MIN}")
@@ -175,7 +142,7 @@ async def _open_store(
     config: NodeConfig, files: NodeHome, pool: ThreadPoolExecutor, metrics: Registry, stack: AsyncExitStack
 ) -> FragmentStore:
     loop = asyncio.get_running_loop()
-    ops = TimedFileOps(metrics.histogram("dds_fsync_seconds", "Time of one sync of a file or directory."))
+    ops = TimedFileOps(metrics.histogram("dds_fsync_seconds", "Duration of one file or directory sync."))
     store = await loop.run_in_executor(pool, open_own_store, config, files, ops)
     stack.push_async_callback(loop.run_in_executor, pool, store.close)
     return store
@@ -222,6 +189,7 @@ class Node:
             key=key,
             seed=seed,
             store=store,
+            logs=LogStore(files.root),
             pool=pool,
             metrics=metrics,
             bandwidth=bandwidth,
@@ -237,74 +205,19 @@ class Node:
             repairs=repairs,
         )
         self._stores = context.stores
-        self._service = NodeService(store, key, config.network, self.refused)
-        self._parts = self._make_parts(context, purse)
-        self.server = PeerServer(
-            key,
-            network=config.network,
-            routes=[
-                *self._committee.routes(repairs.routes(self.routes.routes(stores=self._stores))),
-                *(route for part in self._parts for route in part.routes()),
-            ],
-            limits=ServerLimits(bodies_bytes_max=config.memory_bytes_max),
-            bandwidth=bandwidth,
-        )
-
-    def _make_parts(self, context: NodeContext, purse: Purse | None) -> list[Part]:
-        """Everything that the node does, in the order in which it starts."""
-        audits = make_audits(context)
-        self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
-        self._manifests = make_manifest_sync(context, audits, self._service, self._published)
-        meter, let_go = make_meter(context, audits), make_letting_go(context, audits)
-        popularity = context.repairs.popularity = PopularityCounter(self.store, self.files.root) if self._stores else None
-        (origin, home), edge = make_home(context), make_edge(context, meter)
-        self.edge = None if edge is None else edge.edge
-        self.routes = self._routes(audits, meter, popularity, let_go)
-        self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
-        if self.edge is not None:
-            self.routes.count_contents(self.edge.popularity.served_bytes)
-        repair = make_repair(context, audits, let_go)
-        losses = make_own_losses(context, audits, repair, let_go, self.refused)
-        recheck = partial(keep_without_ledger, self.store, self.announcer) if let_go is None else let_go.recheck
-        config = self.config
-        pace = replace(
-            pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
-        )
-        parts = [
-            make_paying(context, purse, audits),
+        made = Assembly(
+            context,
+            purse,
             self._reach,
-            self.announcer,
-            make_peer_cache(context),
-            self.peers,
-            make_rendezvous(context, audits),
-            *make_provider_index(context, audits),
-            NodeOnLan(self.node_id, self.config, self._client, self.peers, context.port) if self.config.lan else None,
-            *home,
-            edge,
-            make_dialback(context),
-            audits,
-            meter,
-            popularity,
-            let_go,
-            make_recovery(context, audits, let_go, self.refused),
-            repair,
-            *make_exit(context, repair, self.refused),
-            losses,
-            None if audits is None or let_go is None else audits.sealing(self.store, let_go, context.repairs.others_wait),
-            Folds(self.store, None if losses is None else losses.damaged, self._committee.includes) if self._stores else None,
-            StoreKeeper(
-                self.store,
-                pace,
-                self.metrics,
-                on_sweep=self._look_again,
-                recheck=recheck,
-                damaged=None if losses is None else losses.damaged,
-            ),
-            self._manifests,
-            ManifestKeeper(self.store, None if audits is None else audits.ledger, HeadFile(self.files.root).is_alarmed),
-            AllHeld(self.store, self.announcer),
-        ]
-        return [part for part in parts if part is not None]
+            self.quota,
+            self.refused,
+            health=self.health,
+            metrics_page=self.metrics_page,
+            on_sweep=self._look_again,
+        )
+        self._parts, self.routes, self.edge = made.parts, made.routes, made.edge
+        limits = ServerLimits(bodies_bytes_max=config.memory_bytes_max)
+        self.server = PeerServer(key, network=config.network, routes=made.all_routes(), limits=limits, bandwidth=bandwidth)
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)
@@ -341,26 +254,6 @@ class Node:
         region = peer.record.region if peer is not None and peer.record is not None else self.config.region
         return self.config.simulated_rtt_ms / 1000 if region != self.config.region else 0.0
 
-    def _routes(
-        self, audits: NodeAudits | None, meter: PaidMeter | None, popularity: PopularityCounter | None, let_go: LetGo | None
-    ) -> NodeRoutes:
-        service = self._service
-        if not self.config.ledger:  # a ledger draws it no more, and what was drawn before is taken and handed over
-            service.is_leaving = LeavingFiles(self.files.root).is_wished
-        faces = NodeFaces(
-            self.peers.own_record,
-            self.peers.shared,
-            self.health,
-            self.metrics_page,
-            self._committed,
-            self._published,
-            None if audits is None else audits.admission(),
-            meter,
-            popularity,
-            None if let_go is None else let_go.committed,
-        )
-        return NodeRoutes(service, self._pool, self.quota, faces)
-
     # ---- starting
 
     async def start(self, stack: AsyncExitStack) -> None:
@@ -382,7 +275,7 @@ class Node:
             await part.start()
         add_node_metrics(self.metrics, self.server.counters, lambda: self.stats, self.peers.table)
         self.metrics.gauge("dds_dht_running", "1 while the DHT node runs.", lambda: float(self.dht.running))
-        self.metrics.gauge("dds_announcements", "Announcements that are kept up.", lambda: len(self.announcer))
+        self.metrics.gauge("dds_announcements", "Announcements being maintained.", lambda: len(self.announcer))
         background = asyncio.create_task(self._background())
         stack.push_async_callback(_cancel, background)
         stack.callback(self.files.state_file.unlink, missing_ok=True)
@@ -390,7 +283,7 @@ class Node:
     async def _background(self) -> None:
         """Everything that a node does unasked. A failing job is logged, counted and begun again, and hinders no other."""
         failures = self.metrics.counter(
-            "dds_background_failures_total", "Background tasks that failed and began again.", "task"
+            "dds_background_failures_total", "Background tasks that failed and were restarted.", "task"
         )
         async with asyncio.TaskGroup() as group:
             for part in self._parts:
@@ -475,26 +368,9 @@ class Node:
         self.stats = await asyncio.get_running_loop().run_in_executor(self._pool, self.store.stats)
 
     async def _look_again(self) -> None:
-        before = self._free_bytes()
         await self._look()
         self.quota.expire(asyncio.get_running_loop().time())
-        if self._free_bytes() != before:
-            self.peers.changed()
-
-    # ---- news from requests
-
-    def _committed(self, done: Receipted) -> None:
-        segment_id, manifest = done.encoding.segment_id, done.manifest
-        rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
-        hinted = any(row.segment_id == segment_id and self.node_id in row.holders for row in rows)
-        self.announcer.announce_segment(segment_id, done.index, hinted=hinted)
-        if done.manifest is not None:
-            self._published(done.manifest)
-        elif self._manifests is not None:
-            self._manifests.arrived(done.encoding.segment_id)
-
-    def _published(self, manifest: Manifest) -> None:
-        self.announcer.announce_content(manifest.content, "manifest")
+        self.peers.free_space_is(self._free_bytes())
 
 
 async def _cancel(task: asyncio.Task[None]) -> None:

@@ -1,6 +1,6 @@
-"""The shape of everything that a node does beside serving fragments: it runs a list of such parts (node.py, roles.py).
+"""The interface of a node's parts: everything that it runs besides serving fragments (node.py, roles.py).
 
-A part has whatever of this it needs; the rest stays as it is here.
+A part overrides the members that it needs and inherits the rest.
 """
 
 from __future__ import annotations

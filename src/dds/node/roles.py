@@ -1,7 +1,6 @@
-"""What a node does beside keeping fragments, made from its configuration: origin, edge, prover, witness, repairer, paid server.
+"""Builds a node's optional parts from its configuration: origin, edge, prover, witness, repairer and paid server.
 
-Decides which parts a node has, and what each is made of. A part is imported only where the configuration asks for it, so that a
-node carries nothing of what it does not do. Does not decide when they start and stop (node.py), nor what they do.
+A part is imported only if the configuration enables it, so unused roles cost no memory. node.py starts and stops the parts.
 """
 
 from __future__ import annotations
@@ -17,17 +16,18 @@ from dds.node.peers.dialback import DialbackHost, DialbackParts
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.storage import known_nodes
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
-from dds.storage.leaving_notes import LeavingFiles
-from dds.storage.refused import RefusedList
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes import known_nodes
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
+from dds.storage.node_state.leaving_notes import LeavingFiles
+from dds.storage.node_state.refused import RefusedList
 
 if TYPE_CHECKING:
     from dds.client.pay.purse import Purse
     from dds.ledger.records import Segment
     from dds.node.audit.audits import NodeAudits
     from dds.node.edge.part import EdgePart
+    from dds.node.heads import HeadKeeper
     from dds.node.keep.let_go import LetGo
     from dds.node.keep.manifest_sync import ManifestSync
     from dds.node.keep.service import NodeService
@@ -95,9 +95,12 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
     gateway = _make_gateway(node)
     if "origin" not in node.config.roles:
         return None, gateway
+    from dds.node.home.compacting import Compacting
     from dds.node.home.lending import Lending
+    from dds.node.home.packing import Packing
     from dds.node.home.renewing import Renewing
     from dds.node.home.session import HomeSession
+    from dds.node.home.syncing import Syncing
     from dds.node.home.upgrading import Upgrading
     from dds.node.home.watching import Watching
     from dds.node.origin.part import OriginPart
@@ -116,6 +119,9 @@ def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:
         watching,
         Renewing(session, watching),
         Upgrading(session),
+        Compacting(session),
+        Packing(session),
+        Syncing(session),
         Lending(home, node.peers.shared),
         *gateway,
     ]
@@ -145,7 +151,8 @@ def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
         network.learn(node.peers.shared())
         return network
 
-    edge = Edge(node.files.edge_dir, config, EdgeParts(node.pool, node.announcer, with_peers, node.seed))
+    parts = EdgeParts(node.pool, node.announcer, with_peers, node.seed, RefusedList(node.files.root))
+    edge = Edge(node.files.edge_dir, config, parts)
     edge.add_metrics(node.metrics)
     return EdgePart(edge, meter)
 
@@ -172,6 +179,15 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
     return NodeAudits(parts, store=store, witness_dir=witness_dir, settle_epochs=config.settle_epochs)
 
 
+def make_asking(node: NodeContext, audits: NodeAudits | None) -> Part | None:
+    """Of a node that is paid for what it keeps."""
+    if audits is None or not node.stores:
+        return None
+    from dds.node.asking import AskFollower
+
+    return AskFollower(node.key, node.files, audits.ledger)
+
+
 def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Part]:
     """A node that stores keeps a part of the provider index, and lists there what it holds."""
     if not node.stores:
@@ -187,7 +203,7 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Pa
     index = IndexNode(node.files.root, index_bytes_max(node.config.capacity_bytes), node.peers, co_holders)
     sender = ListSender(node.store, index, node.peers, node.questions.send_lists)
     node.announcer.on_stored = sender.changed
-    node.metrics.gauge("dds_provider_index_bytes", "Provider lists that are kept for other nodes.", lambda: index.size_bytes)
+    node.metrics.gauge("dds_provider_index_bytes", "Bytes of provider lists stored for other nodes.", lambda: index.size_bytes)
     return [index, sender]
 
 
@@ -290,6 +306,18 @@ def make_manifest_sync(
     return ManifestSync(SyncParts(node.store, service, exchange, node.client, node.questions.learn, holders, published))
 
 
+def make_heads(node: NodeContext, audits: NodeAudits | None, service: NodeService) -> HeadKeeper | None:
+    """Of a node that keeps something for others."""
+    if not node.stores:
+        return None
+    from dds.node.heads import HeadKeeper
+    from dds.node.repair.own_client import OwnClient
+    from dds.storage.node_state.head_store import HeadStore
+
+    client, ledger = OwnClient(_repair_context(node)), None if audits is None else audits.ledger
+    return HeadKeeper(HeadStore(node.files.root), node.store, service, node.config.network, client, ledger)
+
+
 def make_recovery(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | None, refused: RefusedList) -> Part | None:
     """Of a node that is paid for what it keeps."""
     if audits is None or let_go is None:
@@ -305,6 +333,7 @@ def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None
     if audits is None or not config.read_price:
         return None
     from dds.node.reads.meter import PaidMeter
+    from dds.node.reads.sponsored import SponsoredReads
     from dds.protocol.reading_account import ReadingPolicy
 
     return PaidMeter(
@@ -316,4 +345,5 @@ def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None
         node.pool,
         wall_clock_ms,
         redeem_epochs=config.settle_epochs,
+        sponsored=SponsoredReads(node.key, config.read_price, audits.ledger, node.store, node.pool, wall_clock_ms),
     )

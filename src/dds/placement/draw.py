@@ -1,4 +1,4 @@
-"""Drawing an ordered list of nodes for a segment: candidates + rules + seed -> who, in which order, and what had to bend.
+"""Node selection ("a draw"): candidates + spread rules + seed -> an ordered list of nodes, and any rules that were relaxed.
 
 Decides who is asked, first to last, and which spread rules hold: one fragment per node and per subnet, at most m-1 per region
 (any region may vanish), at most max(1, m//3) per operator. Below m-1 the regions share a segment as evenly as their nodes and
@@ -115,8 +115,8 @@ def draw(
     pool = _canonical(candidates, {c.node_id for c in held})
     if len(pool) < n:
         raise NotEnoughNodes(
-            f"{n} nodes are needed and {len(pool)} are known",
-            hint="start more nodes, or store with fewer: --class custom -k K -m M",
+            f"{n} nodes are needed but only {len(pool)} are known",
+            hint="start more nodes, or use a narrower geometry: --class custom -k K -m M",
             needed=n,
             known=len(pool),
         )

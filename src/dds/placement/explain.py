@@ -1,8 +1,7 @@
-"""Why these nodes and not others: a draw made again, and for every node a reason. Pure.
+"""Explains a node selection by replaying it and giving a reason for every node. Pure.
 
-Decides what is told of a draw, never who is drawn: that is `draw.py`, and why somebody was no candidate is said by whoever
-screened the candidates (`ledger/rules/weights.py` on a ledger). A `Drawing` has all that a draw went by, so that anybody can
-draw again: `redo` does.
+`draw.py` makes the selection, and the code that screened the candidates says why a node was excluded (`ledger/rules/weights.py`
+on a ledger). A `Drawing` holds all inputs of a selection, so anyone can replay it with `redo`.
 Source: docs/spec/placement.md, "Explaining a draw".
 """
 
@@ -54,19 +53,19 @@ TEXTS: Final = {
 }
 
 BRIEF: Final = {  # behind a number of nodes
-    Reason.NOT_ACTIVE: "retiring or caught",
-    Reason.WRONG_ROLE: "of another role",
+    Reason.NOT_ACTIVE: "retiring or penalized",
+    Reason.WRONG_ROLE: "with a different role",
     Reason.NO_BOND: "whose operator has no bond",
     Reason.JAILED: "whose operator is jailed",
-    Reason.HOLDS: "holding a part already",
+    Reason.HOLDS: "already holding a fragment",
     Reason.OFFLINE: "offline",
-    Reason.NO_ROOM: "without room",
+    Reason.NO_ROOM: "without enough space",
     Reason.ASK: "asking more than the price",
-    Reason.TERM: "taking only shorter terms",
+    Reason.TERM: "accepting only shorter terms",
     Reason.NO_COLLATERAL: "without enough free collateral",
     Reason.SUSPENDED: "suspended for downtime",
-    Reason.USED_UP: "full after earlier draws",
-    Reason.NOT_DEALT: "not dealt to the draw",
+    Reason.USED_UP: "full after earlier selections",
+    Reason.NOT_DEALT: "not sampled for this selection",
 }
 
 

@@ -1,9 +1,9 @@
-"""Which storage class a content deserves: facts about it + an ordered list of rules -> a decision that says why.
+"""The class policy: facts about content + an ordered list of rules -> a storage class, with the reason.
 
-Decides what a rule file may say, which rule comes first, and what is told about those that were passed over. Does not decide
-what a class is (erasure/geometry.py), how facts are gathered, where the file lies, nor when a decision is made: a put asks it
-once, tiering asks it again. The rules that come with dds are policy.toml beside this file. What the creator names never comes
-here. Source: docs/spec/policy.md.
+Defines the syntax of policy files, the rule order, and the explanation for rules that did not match. Classes are defined in
+erasure/geometry.py; callers gather the facts and load the file. The built-in rules are in policy.toml next to this file. An
+explicitly chosen class bypasses the policy.
+Source: docs/spec/policy.md.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ def where_archive_fits(decision: Decision, *, has_archive: bool) -> Decision:
     """
     if decision.class_name != ARCHIVE_CLASS or has_archive:
         return decision
-    why = f"{decision.why}; but too few archive nodes with room are known for one segment: {FALLBACK_CLASS} instead"
+    why = f"{decision.why}; but too few archive nodes with free space are known, so {FALLBACK_CLASS} is used instead"
     return replace(decision, class_name=FALLBACK_CLASS, why=why, refused_class=decision.class_name)
 
 
@@ -182,7 +182,7 @@ class _Row:
     def text(self, key: str) -> str:
         value = self.table.get(key, "")
         if type(value) is not str or len(value) > TEXT_CHARS_MAX or value != printable(value):
-            raise self.wrong(key, f"not a text of at most {TEXT_CHARS_MAX} printable characters")
+            raise self.wrong(key, f"must be a string of at most {TEXT_CHARS_MAX} printable characters")
         return value
 
     def term(self, key: str) -> str:
@@ -196,23 +196,25 @@ class _Row:
         value = self.text(key)
         days, rest = divmod(self._parsed(key, value, parse_duration_ms), DAY_MS) if value else (0, 0)
         if value and (rest or not days):
-            raise self.wrong(key, f"not understood: {value!r}", hint='whole days, for example "90d"')
+            raise self.wrong(key, f"invalid value: {value!r}", hint='whole days, for example "90d"')
         return days or None
 
     def _parsed(self, key: str, value: str, parse: Callable[[str], int]) -> int:
         try:
             return parse(value)
         except InputError as error:
-            raise self.wrong(key, f"not understood: {error.message}", hint=error.hint) from None
+            raise self.wrong(key, f"invalid value: {error.message}", hint=error.hint) from None
 
     def globs(self, key: str) -> tuple[str, ...]:
         value = self.table[key]
         globs = [value] if isinstance(value, str) else value
         if not isinstance(globs, list) or not 0 < len(globs) <= GLOBS_MAX:
-            raise self.wrong(key, f"not a pattern, nor a list of 1 to {GLOBS_MAX}", hint=f'for example {key} = "*.iso"')
+            raise self.wrong(
+                key, f"must be a pattern or a list of 1 to {GLOBS_MAX} patterns", hint=f'for example {key} = "*.iso"'
+            )
         for glob in globs:
             if type(glob) is not str or not 0 < len(glob) <= TEXT_CHARS_MAX:
-                raise self.wrong(key, f"a pattern must be a text of 1 to {TEXT_CHARS_MAX} characters")
+                raise self.wrong(key, f"a pattern must be a string of 1 to {TEXT_CHARS_MAX} characters")
         return tuple(map(_comparable, globs))
 
     def size(self, key: str) -> int:
@@ -235,7 +237,7 @@ class _Row:
     def count(self, key: str) -> int | None:
         value = self.table.get(key)
         if value is not None and type(value) is not int:
-            raise self.wrong(key, "not a whole number")
+            raise self.wrong(key, "not an integer")
         return value
 
 
@@ -253,9 +255,7 @@ def _rule(row: _Row) -> Rule:
         raise row.wrong("class", error.message, hint=error.hint) from None
     after = row.days("archive_after")
     if after is not None and after > ARCHIVE_AFTER_DAYS_MAX:
-        raise row.wrong(
-            "archive_after", f"{after} days; at most {ARCHIVE_AFTER_DAYS_MAX}", hint="older reads are not remembered"
-        )
+        raise row.wrong("archive_after", f"{after} days; at most {ARCHIVE_AFTER_DAYS_MAX}", hint="older reads are not tracked")
     return Rule(
         row.number,
         row.text("label"),

@@ -1,7 +1,6 @@
-"""Which nodes keep which class: archive content lies on archive nodes, every other on storage nodes.
+"""The node role for each class: archive nodes store the archive class, and storage nodes all others.
 
-Decides the role that a node must declare to be drawn for a class, and in which words a network is told to be too small for one.
-Does not decide how many nodes a class needs (erasure/geometry.py).
+Also words the errors for a network that is too small for a class. erasure/geometry.py defines how many nodes a class needs.
 Source: docs/spec/placement.md, "Who may be drawn".
 """
 
@@ -10,7 +9,6 @@ from __future__ import annotations
 from typing import Final
 
 from dds.erasure.geometry import ARCHIVE_CLASS
-from dds.placement.sizing import default_geometry
 from dds.primitives.errors import NotEnoughNodes
 
 SSN: Final = "ssn"  # storage nodes
@@ -27,7 +25,7 @@ def too_few(class_name: str, needed: int, known: int) -> NotEnoughNodes:
     """What to say, and to do, when fewer than `needed` nodes of the class's role are there."""
     role = storage_role(class_name)
     return NotEnoughNodes(
-        f"class {class_name} needs {needed} {role} nodes, and {known} are known",
+        f"class {class_name} needs {needed} {role} nodes, but only {known} are known",
         hint="; or ".join(filter(None, (more_nodes(role, needed), fitting_class(known) if role == SSN else ""))),
         needed=needed,
         known=known,
@@ -44,5 +42,7 @@ def more_nodes(role: str, needed: int) -> str:
 
 def fitting_class(nodes: int) -> str:
     """Advice on an explicit geometry for so many nodes; empty if none has any redundancy."""
+    from dds.placement.sizing import default_geometry  # with node selection, which a reader does not load
+
     k, m = default_geometry(nodes) or (1, nodes - 1)
     return f"store with --class custom -k {k} -m {m}, which survives the loss of {m} node{'s' * (m != 1)}" if m > 0 else ""

@@ -1,7 +1,7 @@
-"""Whose turn it is to repair a segment, so that its holders do not all do it at once.
+"""Orders a segment's holders as repairers, so that they do not all repair it at once.
 
-Decides an order that nobody chose and everybody can work out; who counts as a holder, and from when on time is counted, the
-caller says. Source: docs/spec/repair.md.
+Anyone can compute the order, and nobody can choose it. The caller supplies the holders and the start time.
+Source: docs/spec/repair.md.
 """
 
 from __future__ import annotations

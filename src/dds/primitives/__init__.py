@@ -1,1 +1,1 @@
-"""Typed ids, hashes, keys, errors: pure, and importing nothing of ours."""
+"""Typed IDs, hashes, keys and errors. Pure; imports no other DDS package."""

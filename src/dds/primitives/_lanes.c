@@ -1,7 +1,8 @@
-/* SHA-256 (FIPS 180-4) of many messages of one length, side by side. lanes.py is its only caller, and does without it.
+/* SHA-256 (FIPS 180-4) of many messages of one length, side by side, and Reed-Solomon parity in the same pass over the data.
+ * lanes.py is its only caller, and works without it.
  *
  * One message cannot be hashed faster than its chain of rounds allows. Several fill the processor: two with the SHA
- * extensions, eight in the registers of AVX2. No branch and no address depends on what is hashed.
+ * extensions, eight in the registers of AVX2. No branch depends on the data.
  */
 #define Py_LIMITED_API 0x030B0000
 #include <Python.h>
@@ -9,13 +10,23 @@
 #include <string.h>
 
 enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 8, PREFIX_BYTES_MAX = 63, WITH_GIL_BYTES_MAX = 128 << 10 };
+enum { FRAGMENTS_MAX = 128, TABLE_BYTES = 32, VECTOR_BYTES = 32, PARITIES_AT_ONCE = 6, STRIP_ROWS = 4 };
 
 typedef uint32_t State[8];
+
+/* k slots, then m parity fragments. A table has one coefficient's products with the 16 low nibbles, then the 16 high ones. */
+typedef struct {
+    size_t k, m;
+    const uint8_t *tables; /* m rows of k */
+    uint8_t *fragments[FRAGMENTS_MAX];
+    uint64_t *matrices; /* the same coefficients for GFNI */
+} Stripe;
 
 typedef struct {
     const char *name;
     size_t lanes;
     void (*compress)(State *states, const uint8_t *const *data, size_t blocks);
+    void (*code)(const Stripe *stripe, size_t from, size_t to); /* NULL where the processor has no AVX2 */
 } Kernel;
 
 static Kernel kernels[2]; /* that this processor runs, the fastest first */
@@ -42,7 +53,7 @@ static const uint32_t K[64] = {
 #define LOAD(at) _mm_loadu_si128((const __m128i *)(at))
 #define BIG_ENDIAN_WORDS _mm_set_epi8(12, 13, 14, 15, 8, 9, 10, 11, 4, 5, 6, 7, 0, 1, 2, 3)
 
-__attribute__((target("sha,sse4.1"))) static void compress_sha(State *states, const uint8_t *const *data, size_t blocks)
+__attribute__((target("sha,sse4.1"), noinline)) static void compress_sha(State *states, const uint8_t *const *data, size_t blocks)
 {
     __m128i abef[2], cdgh[2], w[2][4];
     UNROLLED for (int lane = 0; lane < 2; lane++) {
@@ -121,14 +132,91 @@ __attribute__((target("avx2"))) static void compress_avx2(State *states, const u
         states[i % 8][i / 8] = s[i / 8][i % 8];
 }
 
+/* The SHA instructions have only the old encoding, 2.5 times slower after ISA-L's CRC has left the wide registers in use. */
+__attribute__((target("avx"))) static void compress_sha_after_avx(State *states, const uint8_t *const *data, size_t blocks)
+{
+    _mm256_zeroupper();
+    compress_sha(states, data, blocks);
+}
+
+#define INLINED static inline __attribute__((always_inline))
+
+typedef struct {
+    const uint8_t *tables;
+    const uint64_t *matrices;
+    uint8_t *parity;
+} Row;
+
+/* 32 bytes of a slot times the row's coefficient for it. */
+__attribute__((target("avx2"))) static inline __m256i times_avx2(Row row, size_t slot, __m256i bytes)
+{
+    const __m256i nibble = _mm256_set1_epi8(0x0f);
+    const uint8_t *table = row.tables + slot * TABLE_BYTES;
+    return _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(LOAD(table)), bytes & nibble) ^
+           _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(LOAD(table + 16)), _mm256_srli_epi16(bytes, 4) & nibble);
+}
+
+__attribute__((target("avx2,gfni"))) static inline __m256i times_gfni(Row row, size_t slot, __m256i bytes)
+{
+    return _mm256_gf2p8affine_epi64_epi8(bytes, _mm256_set1_epi64x(row.matrices[slot]), 0);
+}
+
+/* Columns [from, to) of `count` parity rows, from row `first` on. Rows beyond the stripe's last repeat it. `count` and `times`
+ * must be constants, so that the sums stay in registers. */
+__attribute__((target("avx2"))) INLINED void code_group(const Stripe *stripe, size_t first, int count, size_t from, size_t to,
+                                                        __m256i (*times)(Row, size_t, __m256i))
+{
+    const size_t k = stripe->k;
+    Row rows[PARITIES_AT_ONCE];
+    UNROLLED for (int i = 0; i < count; i++) {
+        const size_t row = first + i < stripe->m ? first + i : stripe->m - 1;
+        rows[i] = (Row){stripe->tables + row * k * TABLE_BYTES, stripe->matrices + row * k, stripe->fragments[k + row]};
+    }
+    for (size_t at = from; at < to; at += VECTOR_BYTES) {
+        __m256i sums[PARITIES_AT_ONCE] = {{0}};
+        for (size_t slot = 0; slot < k; slot++) {
+            const __m256i bytes = _mm256_loadu_si256((const __m256i *)(stripe->fragments[slot] + at));
+            UNROLLED for (int i = 0; i < count; i++)
+                sums[i] ^= times(rows[i], slot, bytes);
+        }
+        UNROLLED for (int i = 0; i < count; i++)
+            _mm256_storeu_si256((__m256i *)(rows[i].parity + at), sums[i]);
+    }
+}
+
+/* The parity of columns [from, to), a whole number of vectors. A repair mostly needs one to three rows. */
+#define CODE_GROUPS(times)                                                                                                     \
+    for (size_t first = 0; first < stripe->m; first += PARITIES_AT_ONCE) {                                                     \
+        if (stripe->m - first == 1)                                                                                            \
+            code_group(stripe, first, 1, from, to, times);                                                                     \
+        else if (stripe->m - first <= 3)                                                                                       \
+            code_group(stripe, first, 3, from, to, times);                                                                     \
+        else                                                                                                                   \
+            code_group(stripe, first, PARITIES_AT_ONCE, from, to, times);                                                      \
+    }
+
+__attribute__((target("avx2"))) static void code_avx2(const Stripe *stripe, size_t from, size_t to)
+{
+    CODE_GROUPS(times_avx2)
+}
+
+__attribute__((target("avx2,gfni"))) static void code_gfni(const Stripe *stripe, size_t from, size_t to)
+{
+    CODE_GROUPS(times_gfni)
+}
+
+/* Only the first kernel codes with GFNI, so that a processor that has it runs the tests of both coders. */
 static void find_kernels(void)
 {
-    unsigned a, b, c, d;
+    unsigned a, b = 0, c = 0, d;
+    const int has_avx2 = __builtin_cpu_supports("avx2");
+    __get_cpuid_count(7, 0, &a, &b, &c, &d);
     kernel_count = 0;
-    if (__get_cpuid_count(7, 0, &a, &b, &c, &d) && (b & bit_SHA) && __builtin_cpu_supports("sse4.1"))
-        kernels[kernel_count++] = (Kernel){"sha", 2, compress_sha};
-    if (__builtin_cpu_supports("avx2"))
-        kernels[kernel_count++] = (Kernel){"avx2", 8, compress_avx2};
+    if ((b & bit_SHA) && __builtin_cpu_supports("sse4.1"))
+        kernels[kernel_count++] = (Kernel){"sha", 2, __builtin_cpu_supports("avx") ? compress_sha_after_avx : compress_sha,
+                                           !has_avx2 ? NULL : c & bit_GFNI ? code_gfni : code_avx2};
+    if (has_avx2)
+        kernels[kernel_count++] = (Kernel){"avx2", 8, compress_avx2, code_avx2};
 }
 #else
 static void find_kernels(void) {}
@@ -140,7 +228,7 @@ typedef struct {
 } Shape;
 
 /* One message for each lane; the first `wanted` digests are written. Only the first block and the padded end are copied. */
-static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *rows, size_t wanted, uint8_t *out)
+static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *rows, size_t wanted, uint8_t *const *digests)
 {
     State states[LANES_MAX];
     uint8_t copies[LANES_MAX][2 * BLOCK_BYTES];
@@ -169,32 +257,93 @@ static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *
             copies[lane][end - 1 - i] = (uint8_t)((uint64_t)total * 8 >> 8 * i);
     }
     kernel->compress(states, copied, end / BLOCK_BYTES);
-    for (size_t i = 0; i < wanted * 8; i++, out += 4) {
+    for (size_t i = 0; i < wanted * 8; i++) {
+        uint8_t *out = digests[i / 8] + i % 8 * 4;
         uint32_t word = states[i / 8][i % 8];
         out[0] = word >> 24, out[1] = word >> 16, out[2] = word >> 8, out[3] = word;
     }
 }
 
-/* Every whole row of every buffer, in order. Lanes that are left over at the end repeat the first. */
+/* Rows that wait until every lane has one, and where their digests go. */
+typedef struct {
+    const Kernel *kernel;
+    Shape shape;
+    size_t filled;
+    const uint8_t *rows[LANES_MAX];
+    uint8_t *digests[LANES_MAX];
+} Queue;
+
+/* Lanes that are left over repeat the first. */
+static void flush(Queue *queue)
+{
+    if (!queue->filled)
+        return;
+    for (size_t lane = queue->filled; lane < queue->kernel->lanes; lane++)
+        queue->rows[lane] = queue->rows[0];
+    hash_lanes(queue->kernel, queue->shape, queue->rows, queue->filled, queue->digests);
+    queue->filled = 0;
+}
+
+static void push(Queue *queue, const uint8_t *row, uint8_t *digest)
+{
+    queue->rows[queue->filled] = row;
+    queue->digests[queue->filled] = digest;
+    if (++queue->filled == queue->kernel->lanes)
+        flush(queue);
+}
+
+/* Every whole row of every buffer, in order. */
 static void hash_buffers(const Kernel *kernel, Shape shape, const Py_buffer *buffers, Py_ssize_t count, uint8_t *out)
 {
-    const uint8_t *rows[LANES_MAX];
-    size_t filled = 0;
-    for (Py_ssize_t i = 0; i < count; i++) {
-        for (size_t row = 0; row < (size_t)buffers[i].len / shape.width; row++) {
-            rows[filled++] = (const uint8_t *)buffers[i].buf + row * shape.width;
-            if (filled == kernel->lanes) {
-                hash_lanes(kernel, shape, rows, filled, out);
-                out += filled * DIGEST_BYTES;
-                filled = 0;
+    Queue queue = {.kernel = kernel, .shape = shape};
+    for (Py_ssize_t i = 0; i < count; i++)
+        for (size_t row = 0; row < (size_t)buffers[i].len / shape.width; row++, out += DIGEST_BYTES)
+            push(&queue, (const uint8_t *)buffers[i].buf + row * shape.width, out);
+    flush(&queue);
+}
+
+/* The matrix that multiplies by a table's coefficient: bit j of byte 7 - i is bit i of the product with 1 << j. */
+static uint64_t matrix_of(const uint8_t *table)
+{
+    uint64_t matrix = 0;
+    for (int j = 0; j < 8; j++) {
+        const uint8_t product = j < 4 ? table[1 << j] : table[16 + (1 << (j - 4))];
+        for (int i = 0; i < 8; i++)
+            matrix |= (uint64_t)(product >> i & 1) << (8 * (7 - i) + j);
+    }
+    return matrix;
+}
+
+static void code_columns(const Kernel *kernel, const Stripe *stripe, size_t from, size_t to)
+{
+    const size_t rest = to - (to - from) % VECTOR_BYTES;
+    kernel->code(stripe, from, rest);
+    for (size_t row = 0; row < stripe->m; row++) {
+        for (size_t at = rest; at < to; at++) {
+            uint8_t sum = 0;
+            for (size_t slot = 0; slot < stripe->k; slot++) {
+                const uint8_t *table = stripe->tables + (row * stripe->k + slot) * TABLE_BYTES;
+                sum ^= table[stripe->fragments[slot][at] & 15] ^ table[16 + (stripe->fragments[slot][at] >> 4)];
             }
+            stripe->fragments[stripe->k + row][at] = sum;
         }
     }
-    if (filled) {
-        for (size_t lane = filled; lane < kernel->lanes; lane++)
-            rows[lane] = rows[0];
-        hash_lanes(kernel, shape, rows, filled, out);
+}
+
+/* Strip by strip, so that rows are hashed while they are in the processor's cache. Digests are ordered as by `hash_buffers`. */
+static void code_and_hash(const Kernel *kernel, Shape shape, const Stripe *stripe, size_t length, uint8_t *out)
+{
+    Queue queue = {.kernel = kernel, .shape = shape};
+    const size_t rows = length / shape.width;
+    for (size_t first = 0; first < rows; first += STRIP_ROWS) {
+        const size_t end = first + STRIP_ROWS < rows ? first + STRIP_ROWS : rows;
+        code_columns(kernel, stripe, first * shape.width, end * shape.width);
+        for (size_t i = 0; i < stripe->k + stripe->m; i++)
+            for (size_t row = first; row < end; row++)
+                push(&queue, stripe->fragments[i] + row * shape.width, out + (i * rows + row) * DIGEST_BYTES);
     }
+    flush(&queue);
+    code_columns(kernel, stripe, rows * shape.width, length);
 }
 
 static PyObject *hash_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
@@ -235,6 +384,70 @@ release:
     return digests;
 }
 
+/* (kernel, slots, tables, width, prefix) -> (the parity fragments, the digests of all fragments' whole rows) */
+static PyObject *code_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *slots, *tables, *prefix, *parity = NULL, *digests, *result = NULL;
+    Py_ssize_t kernel, width;
+    if (!PyArg_ParseTuple(arguments, "nO!SnS", &kernel, &PyTuple_Type, &slots, &tables, &width, &prefix))
+        return NULL;
+    if (kernel < 0 || kernel >= kernel_count || !kernels[kernel].code || width < 1 || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
+        return PyErr_Format(PyExc_ValueError, "no such kernel, width or prefix");
+    const size_t k = PyTuple_Size(slots), table_bytes = PyBytes_Size(tables), m = k ? table_bytes / (k * TABLE_BYTES) : 0;
+    if (!k || k + m > FRAGMENTS_MAX || table_bytes != m * k * TABLE_BYTES)
+        return PyErr_Format(PyExc_ValueError, "the tables do not fit the slots");
+    Stripe stripe = {.k = k, .m = m, .tables = (const uint8_t *)PyBytes_AsString(tables)};
+    Py_buffer buffers[FRAGMENTS_MAX];
+    size_t taken = 0;
+    while (taken < k) {
+        if (PyObject_GetBuffer(PyTuple_GetItem(slots, taken), &buffers[taken], PyBUF_SIMPLE) < 0)
+            goto release;
+        const Py_buffer *slot = &buffers[taken];
+        stripe.fragments[taken++] = slot->buf;
+        if (!slot->len || slot->len != buffers[0].len) {
+            PyErr_Format(PyExc_ValueError, "slots are empty or of unequal length");
+            goto release;
+        }
+    }
+    const Py_ssize_t length = buffers[0].len;
+    stripe.matrices = PyMem_Calloc(m * k + 1, sizeof *stripe.matrices);
+    if (!stripe.matrices || length / width > PY_SSIZE_T_MAX / (DIGEST_BYTES * FRAGMENTS_MAX)) {
+        PyErr_NoMemory();
+        goto release;
+    }
+    for (size_t i = 0; i < m * k; i++)
+        stripe.matrices[i] = matrix_of(stripe.tables + i * TABLE_BYTES);
+    if (!(parity = PyTuple_New(m)))
+        goto release;
+    for (size_t i = 0; i < m; i++) {
+        PyObject *fragment = PyBytes_FromStringAndSize(NULL, length);
+        if (!fragment || PyTuple_SetItem(parity, i, fragment) < 0)
+            goto release;
+        stripe.fragments[k + i] = (uint8_t *)PyBytes_AsString(fragment);
+    }
+    if ((digests = PyBytes_FromStringAndSize(NULL, length / width * (k + m) * DIGEST_BYTES))) {
+        const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width};
+        uint8_t *out = (uint8_t *)PyBytes_AsString(digests);
+        PyThreadState *thread = (size_t)length > WITH_GIL_BYTES_MAX / (k + m) ? PyEval_SaveThread() : NULL;
+        code_and_hash(&kernels[kernel], shape, &stripe, length, out);
+        if (thread)
+            PyEval_RestoreThread(thread);
+        result = PyTuple_Pack(2, parity, digests);
+        Py_DECREF(digests);
+    }
+release:
+    while (taken)
+        PyBuffer_Release(&buffers[--taken]);
+    PyMem_Free(stripe.matrices);
+    Py_XDECREF(parity);
+    return result;
+}
+
+static PyObject *has_coder(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(nothing))
+{
+    return PyBool_FromLong(kernel_count && kernels[0].code);
+}
+
 static PyObject *list_kernels(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(nothing))
 {
     PyObject *list = PyList_New(kernel_count);
@@ -248,6 +461,8 @@ static PyObject *list_kernels(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(n
 
 static PyMethodDef methods[] = {
     {"hash_rows", hash_rows, METH_VARARGS, NULL},
+    {"code_rows", code_rows, METH_VARARGS, NULL},
+    {"has_coder", has_coder, METH_NOARGS, NULL},
     {"kernels", list_kernels, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

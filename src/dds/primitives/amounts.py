@@ -1,9 +1,8 @@
-"""Sizes and spans of time as people write them: on a command line, in a configuration, in a rule file.
+"""Parses sizes and durations from the command line, configuration files and policy files.
 
-Decides what each unit means, once for all of them. KB, MB, GB are powers of 1000 and KiB, MiB, GiB powers of 1024, as IEC
-80000-13 has them; a letter alone (K, M, G) is a power of 1024, as in `ls -h` and `dd`. A comma is refused by its name: half the
-world writes 1,5 for what the other half writes 1.5, and 1,500 is a thousand times as much to one as to the other. Money:
-money.py.
+KB, MB and GB are powers of 1000, and KiB, MiB and GiB powers of 1024 (IEC 80000-13). A single letter (K, M, G) is a power of
+1024, as in `ls -h` and `dd`. Commas are rejected with a specific error, because 1,500 means 1.5 in some locales and 1500 in
+others. For money, see money.py.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ def parse_rate(rate: str | float) -> int:
     bytes_per_s = count // 8 if in_bits else count
     if count and bytes_per_s < RATE_BYTES_PER_S_MIN:
         raise InputError(
-            f"the rate {text!r} is too low: {bytes_per_s:,} bytes a second", hint="the minimum is 16kB/s (128kbit)"
+            f"the rate {text!r} is too low: {bytes_per_s:,} bytes per second", hint="the minimum is 16kB/s (128kbit)"
         )
     return bytes_per_s
 
@@ -106,9 +105,9 @@ def parse_duration_ms(text: str) -> int:
         InputError: not a length of time with its unit.
     """
     hint = "for example 30d, 12h or 90s"
-    number, scale, unit = _split(text, "a length of time", hint=hint)
+    number, scale, unit = _split(text, "a duration", hint=hint)
     if unit not in _SPANS_MS:
-        raise InputError(f"not a length of time: {text[:40]!r}", hint=hint)
+        raise InputError(f"not a duration: {text[:40]!r}", hint=hint)
     return -(-number * _SPANS_MS[unit] // scale)
 
 
@@ -119,10 +118,16 @@ def parse_epochs(text: str, epoch_ms: int) -> int:
         InputError: not a span of time, or none at all.
     """
     hint = "a number of epochs, or for example 30d, 12h, 18 months, 5y"
-    number, scale, unit = _split(text, "a span of time", hint=hint)
+    number, scale, unit = _split(text, "a duration", hint=hint)
     if number == 0 or (unit in EPOCH_UNITS and scale > 1) or (unit not in EPOCH_UNITS and unit not in _SPANS_MS):
-        raise InputError(f"not a span of time: {text[:40]!r}", hint=hint)
+        raise InputError(f"not a duration: {text[:40]!r}", hint=hint)
     return number if unit in EPOCH_UNITS else -(-number * _SPANS_MS[unit] // (scale * epoch_ms))
+
+
+def minutes_warning(term: str) -> str:
+    """For a term such as `6m`, which is minutes although people mean months; empty for any other."""
+    found = re.fullmatch(r"([0-9._]{1,20}) ?[mM]", term.strip())
+    return f"the term {found[0]} means {found[1]} minutes; for {found[1]} months write {found[1]}mo" if found else ""
 
 
 def _split(text: str, what: str, *, hint: str) -> tuple[int, int, str]:

@@ -10,10 +10,13 @@ from __future__ import annotations
 
 import base64
 import hashlib
+from collections.abc import Sequence
+from itertools import groupby
 from typing import NewType
 
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import Buffer
+from dds.primitives.lanes import hash_rows, split_digests
 from dds.primitives.units import CID_BYTES
 from dds.primitives.varint import decode_varint
 
@@ -32,6 +35,18 @@ _PREFIX = {codec: b"\x01" + bytes((codec,)) + _MH_SHA256 for codec in CODEC_NAME
 def cid_of(data: Buffer, codec: int = RAW) -> CID:
     """The CID of a block's bytes."""
     return CID(_PREFIX[codec] + hashlib.sha256(data).digest())
+
+
+def cids_of(blocks: Sequence[Buffer], codec: int = RAW) -> list[CID]:
+    """`cid_of` each block. Neighbours of equal length are hashed side by side, which is several times faster."""
+    cids: list[CID] = []
+    for length, neighbours in groupby(blocks, len):
+        equal = tuple(neighbours)
+        if length and len(equal) > 1:
+            cids += [cid_from_digest(digest, codec) for digest in split_digests(hash_rows(equal, length))]
+        else:
+            cids += [cid_of(block, codec) for block in equal]
+    return cids
 
 
 def cid_from_digest(digest: bytes, codec: int) -> CID:
@@ -60,7 +75,7 @@ def cid_from_bytes(raw: bytes) -> CID:
         FormatError: not a CIDv1 with a known codec and sha2-256.
     """
     if len(raw) != CID_BYTES or raw[0] != 1 or raw[1] not in CODEC_NAMES or raw[2:4] != _MH_SHA256:
-        raise FormatError(f"not a CID that DDS knows: {raw[:CID_BYTES].hex()}")
+        raise FormatError(f"unsupported CID: {raw[:CID_BYTES].hex()}")
     return CID(bytes(raw))
 
 
@@ -91,7 +106,7 @@ def parse_cid(text: str) -> CID:
         cid = cid_from_bytes(raw)
     except FormatError:
         raise InputError(
-            f"not a ContentID that DDS knows: {shown}", hint="CIDv1 with codec raw, dag-pb or dag-cbor and sha2-256"
+            f"not a ContentID that DDS supports: {shown}", hint="CIDv1 with codec raw, dag-pb or dag-cbor and sha2-256"
         ) from None
     if cid_text(cid) != bare:
         raise InputError(f"not a ContentID: {shown!r} is not in canonical form")

@@ -1,8 +1,10 @@
-"""TOML that people wrote: bytes as editors, phones and Windows save them -> text -> a table, or what is wrong in which line.
+"""The one reader of text files that people write: bytes as editors, phones and Windows save them, to text and to TOML tables.
 
-Decides which encodings are understood (UTF-8, and UTF-16 that says so with its byte-order mark), that any kind of space
-separates and any kind of line end ends a line, and how a slip is told. Nothing is guessed: an old code page is refused, since
-its letters cannot be known. Does not decide what a file may say.
+It accepts UTF-8, and UTF-16 or UTF-32 with a byte-order mark, with any line ending. A legacy code page is never guessed.
+
+    decode_text      configuration and keys: any doubt is an error that names the line
+    decode_lenient   lists of independent lines: never fails, so one bad line cannot disable the others
+    unmarked         files that may hold arbitrary bytes, such as file names or a passphrase
 """
 
 from __future__ import annotations
@@ -16,7 +18,14 @@ from dds.primitives.errors import ConfigError
 from dds.primitives.text import printable
 
 SHOWN_CHARS_MAX: Final = 60  # of a line, in a message
-_MARKS: Final = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8"),
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # starts with the mark of UTF-16
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
+)
+_INVISIBLE: Final = re.compile("[\0\x1a\u200b\u200e\u200f\u2060\ufeff]|\udcff\udcfe|\udcfe\udcff")
 _CURLY: Final = frozenset("“”„‟‘’‚‛«»‹›＂＇`´″′")
 _SPACES: Final = "\u00a0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff"  # none of them is a space to TOML
 _SPACE_OR_TEXT = re.compile(
@@ -25,7 +34,7 @@ _SPACE_OR_TEXT = re.compile(
 _PLACE = re.compile(r" \(at (?:line ([0-9]+), column ([0-9]+)|end of document)\)$")
 _SPOKEN_BOOL = re.compile(r"=\s*(true|false|yes|no|on|off)\b", re.IGNORECASE)
 _DECIMAL_COMMA = re.compile(r"=\s*[+-]?[0-9]+,[0-9]")
-_PLAIN_HINT: Final = 'a line is key = value; texts, and numbers with a unit, stand in quotes: "10 GiB"'
+_PLAIN_HINT: Final = 'a line is key = value; strings and numbers with a unit go in quotes: "10 GiB"'
 
 
 def decode_text(raw: bytes, where: str) -> str:
@@ -45,6 +54,15 @@ def decode_text(raw: bytes, where: str) -> str:
         raise ConfigError(
             f"{where}: line {line}: {found} is not {encoding.upper()}", hint="save the file as UTF-8 in your editor", line=line
         ) from None
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def decode_lenient(raw: bytes) -> str:
+    """Like `decode_text`, but undecodable bytes become surrogates, and zero bytes and invisible marks are removed anywhere.
+
+    So ASCII survives UTF-16 without a mark, concatenated files, and PowerShell's `>>`, which appends UTF-16 to any file.
+    """
+    text = _INVISIBLE.sub("", unmarked(raw).decode("utf-8", "surrogateescape"))
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -73,7 +91,7 @@ def parse_toml(text: str, where: str) -> dict[str, Any]:
     try:
         return tomllib.loads(plain)
     except RecursionError:
-        raise ConfigError(f"{where}: not TOML: lists within lists without end") from None
+        raise ConfigError(f"{where}: not TOML: lists are nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
         raise _slip(plain, where, str(error)) from None
 
@@ -87,13 +105,13 @@ def _slip(text: str, where: str, said: str) -> ConfigError:
     number = number or next(iter(curly), len(lines))
     line = lines[min(number, len(lines)) - 1]
     if line.lstrip().startswith("```"):
-        problem, hint = "a line of Markdown, not of TOML", "take out the lines that begin with ```"
+        problem, hint = "a line of Markdown, not of TOML", "remove the lines that start with ```"
     elif curly:
         problem, hint = f"{curly[number]} is not a quotation mark that TOML knows", 'write the straight one: "'
     elif _DECIMAL_COMMA.search(line):
         problem, hint = "a comma in a number", "write 1.5 with a point, and a thousand as 1000 or 1_000"
     elif _SPOKEN_BOOL.search(line):
-        hint = "yes is true and no is false, in lower case"
+        hint = "write true or false, in lower case"
     return ConfigError(
         f"{where}: line {number}: {problem}: {printable(line.strip()[:SHOWN_CHARS_MAX])}", hint=hint, line=number
     )

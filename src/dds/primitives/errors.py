@@ -4,8 +4,10 @@
     |- LocalError            our own side, or what the user gave us
     |  |- InputError         a bad argument, path or identifier (exit code 2)
     |  |  |- PrivateError     a private content without its key
+    |  |  |- InsufficientBalance the account has too little
     |  |  `- NoEntryError     a path that leads nowhere in a content
     |  |- LimitError         a named limit of ours was exceeded
+    |  |  `- LogFull         an append log must be truncated first
     |  |- StorageError       a disk said no
     |  |  |- DiskFullError   quota or device is full
     |  |  |- CorruptError    bytes at rest fail their checksum
@@ -26,6 +28,9 @@
        |- ContentRefused    a node's operator does not serve it
        |- LinkDown           this machine reaches too few hosts to blame any of them
        |- NotFoundError      nobody known has it
+       |- HeadConflict       another writer has changed a head
+       |- LogFenced          another writer has opened an append log
+       |- LogIncomplete      no holder gives one of a log's batches
        |- NotEnoughNodes     too few nodes for the geometry
        |- NotEnoughFragments fewer than k fragments could be had
        `- LedgerRefused      the ledger's rules refuse a transaction
@@ -61,10 +66,18 @@ class DDSError(Exception):
         self._hint = hint
         self.__notes__ = [] if hint is None else [f"hint: {hint}"]
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle the attributes and bypass `__init__`, whose parameters differ between subclasses."""
+        return _restored, (type(self), self.args), self.__dict__
+
     def to_dict(self) -> dict[str, object]:
         """A JSON-ready form: code, message, hint and the error's own fields (bytes as hex, what JSON lacks as text)."""
         own: dict[str, object] = {"code": self.code, "message": self.message, "hint": self.hint}
         return {**own, **{name: _json_ready(value) for name, value in self.fields.items()}, **own}
+
+
+def _restored(kind: type[DDSError], args: tuple[object, ...]) -> DDSError:
+    return kind.__new__(kind, *args)
 
 
 def _json_ready(value: object) -> object:
@@ -93,12 +106,20 @@ class NoEntryError(InputError):
     InputError, which it was to programs before it had a name."""
 
 
+class InsufficientBalance(InputError):
+    """Its code is that of an InputError too."""
+
+
 class PrivateError(InputError):
     code = "private"
 
 
 class LimitError(LocalError):
     code = "limit"
+
+
+class LogFull(LimitError):
+    code = "log-full"
 
 
 class StorageError(LocalError):
@@ -172,7 +193,7 @@ class LongBlockError(FormatError):
     code = "long-block"
 
     def __init__(self, cids: Collection[bytes]) -> None:
-        super().__init__(f"{len(cids)} blocks are longer than the links to them say", blocks=len(cids))
+        super().__init__(f"{len(cids)} blocks are larger than their links declare", blocks=len(cids))
         self.cids = frozenset(cids)
 
 
@@ -198,6 +219,18 @@ class ContentRefused(UnavailableError):
 
 class NotFoundError(UnavailableError):
     code = "not-found"
+
+
+class HeadConflict(UnavailableError):
+    code = "head-conflict"
+
+
+class LogFenced(UnavailableError):
+    code = "log-fenced"
+
+
+class LogIncomplete(UnavailableError):
+    code = "log-incomplete"
 
 
 class LinkDown(UnavailableError):

@@ -1,9 +1,8 @@
-"""CIDs as others make and write them: any version, codec, hash and multibase.
+"""Parses CIDs from other software: any version, codec, hash and multibase.
 
-Decides which of them name a block that DDS can keep (cid.py), which carry their block inside themselves, and what is to be said
-of the rest. A CIDv0 names the same block as the CIDv1 with codec dag-pb and is turned into that, wherever it is met, so that a
-block has one name here. Inside a DAG every valid CID is passed on, for one link that nobody here can follow must not make the
-others unreadable; what a person names must be readable.
+Classifies each as a block that DDS can store (cid.py), an inline block, or unsupported, with an explanation. A CIDv0 is always
+converted to the equivalent dag-pb CIDv1, so each block has one name. Inside a DAG every valid CID is accepted, so one
+unsupported link does not make the others unreadable; a CID that a user gives must be supported.
 
 Source: the multiformats specifications of CID, multihash and multibase, and the multicodec table for the names.
 """
@@ -20,7 +19,10 @@ from dds.primitives.varint import decode_varint, encode_varint
 
 CID_TEXT_CHARS_MAX: Final = 512  # of any base: 128 bytes inside a CID, as others allow, in hexadecimal digits
 LOOKS_HINT: Final = "a ContentID looks like bafy..., bafk... or Qm..."
-IPNS_HINT: Final = "what it points to may change: find out what that is now, as with 'ipfs name resolve', and give that"
+IPNS_HINT: Final = (
+    "an IPNS name can change its target: use its present ContentID, which 'dds stat' shows for a site of this network, "
+    "and 'ipfs name resolve' for other names"
+)
 
 _WORD: Final = re.compile(r"[0-9A-Za-z_-]+")
 _CID_V0: Final = b"\x12\x20"  # a bare multihash: sha2-256, 32 bytes
@@ -108,8 +110,8 @@ def why_unkept(raw: bytes) -> str:
     """Why DDS keeps no block of this name, in a few words."""
     parts = split_cid(raw)
     if parts.hash_code != HASH_SHA2_256:
-        return f"named by its {hash_name(parts.hash_code)} hash, and dds knows blocks by sha2-256 only"
-    return f"a {_CODECS.get(parts.codec, f'codec {parts.codec:#x}')} block, whose links dds does not know"
+        return f"hashed with {hash_name(parts.hash_code)}, but dds supports only sha2-256"
+    return f"a {_CODECS.get(parts.codec, f'codec {parts.codec:#x}')} block, whose links dds cannot parse"
 
 
 def cid_in_text(raw: bytes) -> str:
@@ -142,7 +144,7 @@ def why_unreadable(cid: CID) -> str | None:
         return f"a {codec_name(cid)} block, not a file or directory"
     if is_kept(cid) or inline_block(cid) is not None:
         return None
-    return f"named by its {hash_name(_parts(cid)[1])} hash, and dds knows blocks by sha2-256 only"
+    return f"hashed with {hash_name(_parts(cid)[1])}, but dds supports only sha2-256"
 
 
 def read_cid(text: str) -> CID:
@@ -164,8 +166,8 @@ def read_spelled_cid(text: str) -> tuple[CID, bytes]:
         raw = _decoded("z" + text, shown)
     elif len(text) == _CID_V0_CHARS and text[:2].lower() == "qm":
         raise InputError(
-            f"{shown!r} has lost the difference of capital and small letters, which a ContentID that begins with Qm needs",
-            hint="copy it again from where it stands in its own spelling",
+            f"{shown!r} has lost its capitalization, but a ContentID that begins with Qm is case-sensitive",
+            hint="copy it again from its original source",
         )
     elif _WORD.fullmatch(text) is None:
         raise InputError(f"not a ContentID: {shown!r}", hint=LOOKS_HINT)
@@ -178,15 +180,18 @@ def _decoded(text: str, shown: str) -> bytes:
     from libipld import decode_multibase
 
     if len(text) > CID_TEXT_CHARS_MAX:  # base58 takes time that grows with the square
-        raise InputError(f"not a ContentID: {shown!r}... has {len(text)} letters, and {CID_TEXT_CHARS_MAX} are the most")
+        raise InputError(f"not a ContentID: {shown!r}... has {len(text)} characters; the limit is {CID_TEXT_CHARS_MAX}")
     try:
         raw: bytes = decode_multibase(text)[1]
     except ValueError:
-        raise InputError(
-            f"not a ContentID: {shown!r} is cut off, or has a letter too many or wrong",
-            hint=LOOKS_HINT,
-        ) from None
+        raise _malformed(shown, "is truncated, or has an extra or wrong character") from None
     return raw
+
+
+def _malformed(shown: str, fault: str) -> InputError:
+    """A short word was never a ContentID, unless it begins like one."""
+    is_word = len(shown) < _CID_V0_CHARS // 2 and not shown.lower().startswith(("baf", "qm"))
+    return InputError(f"not a ContentID: {shown!r}" + ("" if is_word else f" {fault}"), hint=LOOKS_HINT)
 
 
 def _content(raw: bytes, shown: str) -> CID:
@@ -197,10 +202,7 @@ def _content(raw: bytes, shown: str) -> CID:
     try:
         cid = linked_cid(raw)
     except FormatError:
-        raise InputError(
-            f"not a ContentID: {shown!r} is cut off, or something else",
-            hint=LOOKS_HINT,
-        ) from None
+        raise _malformed(shown, "is truncated or malformed") from None
     if codec_of(cid) == _LIBP2P_KEY:
         raise InputError(f"{shown} is an IPNS name, not a ContentID", hint=IPNS_HINT)
     kept = kept_cid(raw)

@@ -1,4 +1,5 @@
 """SHA-256 of many rows of one length: side by side where the kernel was compiled (_lanes.c), else one by one, alike.
+A compiled kernel can also compute Reed-Solomon parity in the same pass (erasure/reed_solomon.py).
 
 A kernel is used only if it agrees with hashlib on this machine, so a compiler's mistake names no content wrongly.
 Source: docs/why/segments.md, "The code".
@@ -16,11 +17,15 @@ from dds.primitives.hashing import Buffer
 
 DIGEST_BYTES: Final = 32
 
+# (slots, multiplication tables, width, prefix) -> (parity fragments, `hash_rows` of the slots and the parity)
+Coder = Callable[[tuple[Buffer, ...], bytes, int, bytes], tuple[tuple[bytes, ...], bytes]]
+
 
 class Kernel(NamedTuple):
     name: str
     lanes: int  # rows that it hashes at once
     run: Callable[[tuple[Buffer, ...], int, bytes], bytes]
+    code: Coder | None = None
 
 
 def one_by_one(buffers: tuple[Buffer, ...], width: int, prefix: bytes) -> bytes:
@@ -35,7 +40,11 @@ def kernels() -> list[Kernel]:
         compiled = import_module("dds.primitives._lanes")
     except ImportError:
         return [plain]
-    found = [Kernel(name, lanes, partial(compiled.hash_rows, at)) for at, (name, lanes) in enumerate(compiled.kernels())]
+    can_code = hasattr(compiled, "has_coder") and compiled.has_coder()  # a checkout may have an earlier build
+    found = [
+        Kernel(name, lanes, partial(compiled.hash_rows, at), partial(compiled.code_rows, at) if can_code else None)
+        for at, (name, lanes) in enumerate(compiled.kernels())
+    ]
     return [*found, plain]
 
 

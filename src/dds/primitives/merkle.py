@@ -14,11 +14,12 @@ from dds.primitives.hashing import Buffer
 from dds.primitives.lanes import DIGEST_BYTES, hash_rows, split_digests
 
 _sha256 = hashlib.sha256
+LEAF_PREFIX = b"\x00"
 EMPTY_ROOT = _sha256(b"").digest()  # RFC 9162: the root of no leaves
 
 
 def leaf_hash(data: Buffer) -> bytes:
-    return _sha256(b"\x00" + data).digest()
+    return _sha256(LEAF_PREFIX + data).digest()
 
 
 def node_hash(left: bytes, right: bytes) -> bytes:
@@ -27,9 +28,13 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 def leaf_level(data: Buffer, leaf_bytes: int) -> bytes:
     """Hashes, end to end, of `data` cut into leaves of exactly `leaf_bytes`; the last is padded with zero bytes."""
+    return hash_rows((data, padded_rest(data, leaf_bytes)), leaf_bytes, LEAF_PREFIX)
+
+
+def padded_rest(data: Buffer, leaf_bytes: int) -> bytes:
+    """What lies behind the whole leaves, padded to a leaf; empty if nothing does."""
     rest = len(data) % leaf_bytes
-    last = bytes(data[-rest:]).ljust(leaf_bytes, b"\x00") if rest else b""
-    return hash_rows((data, last), leaf_bytes, b"\x00")
+    return bytes(data[-rest:]).ljust(leaf_bytes, b"\x00") if rest else b""
 
 
 def leaf_hashes(data: Buffer, leaf_bytes: int) -> list[bytes]:

@@ -16,6 +16,7 @@ TOKEN: Final = 10**12  # base units
 AMOUNT_MAX: Final = (1 << 63) - 1
 MILLION: Final = 10**6  # parts per million are how the ledger writes shares
 SYMBOL: Final = "ECHO"
+SHORT_DIGITS: Final = 4  # significant, in amounts that are only read
 
 _DECIMAL = re.compile(r"(?=\.?[0-9])(0|[1-9][0-9]{0,6})?(?:\.([0-9]{1,12}))?", re.ASCII)
 _GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:(?:,[0-9]{3})+|(?:_[0-9]{3})+)(?:\.[0-9]*)?", re.ASCII)
@@ -35,19 +36,33 @@ def share_ppm(amount: int, ppm: int) -> int:
 
 
 def format_tokens(amount: int) -> str:
-    """`1500000000000` -> `1.5 ECHO`: every digit that is not zero is shown, for money is never rounded for show."""
+    """`1500000000000` -> `1.5 ECHO`: exact, and in the form that `parse_tokens` reads."""
     sign, units = ("-", -amount) if amount < 0 else ("", amount)
     whole, part = divmod(units, TOKEN)
     fraction = f".{part:012d}".rstrip("0") if part else ""
     return f"{sign}{whole:,}{fraction} {SYMBOL}"
 
 
+def short_tokens(amount: int, *, up: bool = False) -> str:
+    """An amount for reading, not for typing back: `5_136_391` -> `5.136 microECHO`.
+
+    Keeps four significant digits and at least two decimals. Rounds toward zero, or away from it with `up`, for a limit.
+    """
+    size = abs(_rounded(amount, up=up))
+    prefix, scale = ("", 1) if not size or size >= TOKEN // 1000 else ("micro", MILLION) if size >= 1000 else ("pico", TOKEN)
+    return f"{'-' * (amount < 0)}{format_tokens(size * scale).removesuffix(SYMBOL)}{prefix}{SYMBOL}"
+
+
 def about_tokens(amount: int) -> str:
-    """An amount for comparing prices: four significant digits, and a sign that it is rounded."""
-    digits = len(str(abs(amount)))
-    step = 10 ** max(0, digits - 4)
-    near = (amount + step // 2) // step * step
-    return format_tokens(near) if near == amount else f"about {format_tokens(near)}"
+    """As `short_tokens`, rounded to the nearest, and with "about" where digits were dropped."""
+    low, high = _rounded(amount, up=False), _rounded(amount, up=True)
+    return "about " * (low != high) + short_tokens(amount, up=abs(high - amount) <= abs(amount - low))
+
+
+def _rounded(amount: int, *, up: bool) -> int:
+    step: int = min(10 ** max(0, len(str(abs(amount))) - SHORT_DIGITS), TOKEN // 100)
+    size = (abs(amount) + (step - 1) * up) // step * step
+    return -size if amount < 0 else size
 
 
 def parse_tokens(text: str) -> int:
@@ -61,7 +76,9 @@ def parse_tokens(text: str) -> int:
     found = _DECIMAL.fullmatch(plain)
     amount = int(found[1] or 0) * TOKEN + int((found[2] or "").ljust(12, "0")) if found else -1
     if not 0 <= amount <= AMOUNT_MAX:
-        raise InputError(f"not an amount of tokens: {text[:40]!r}", hint="write it like 12 or 0.25, with at most 12 decimals")
+        raise InputError(
+            f"not an amount of tokens: {text[:40]!r}", hint="write a number such as 12 or 0.25, with at most 12 decimals"
+        )
     return amount
 
 

@@ -1,9 +1,8 @@
-"""Text of users and strangers, made fit for a terminal.
+"""Escapes untrusted text for display in a terminal.
 
-Decides what is shown as it is and what is shown escaped: whatever a terminal obeys instead of showing it (control characters,
-ESC, C1), what makes text appear in another order or not at all (bidirectional controls, invisible ones), and what ends a line.
-Letters, signs and spaces of every script stay, and so do the joiners that some scripts and emoji are written with. Machines get
-JSON, which is exact.
+Escapes control characters (including ESC and C1), bidirectional controls, invisible characters and line breaks. Letters,
+symbols and spaces of every script are kept, as are the joiners that some scripts and emoji need. JSON output is exact and not
+escaped this way.
 
 Source: Unicode Standard Annex 44, "General_Category Values"; Annex 9 for the bidirectional controls.
 """
@@ -21,6 +20,16 @@ _BYTES: Final = range(0xDC80, 0xDD00)  # how Python holds bytes of a name that a
 def printable(text: str) -> str:
     """`text` on one line, without anything that could steer a terminal; bytes that are not UTF-8 show as `\\xff`."""
     return text if text.isprintable() else "".join(map(_shown, text))
+
+
+def valid_name(name: str) -> str:
+    """A file's name as text that can be stored: bytes that are not UTF-8 become `\\xff`, as `printable` shows them."""
+    return "".join(_shown(char) if unicodedata.category(char) == "Cs" else char for char in name)
+
+
+def counted(count: int, noun: str) -> str:
+    """`1 node`, `1,200 nodes`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def printable_lines(text: str) -> str:

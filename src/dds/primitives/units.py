@@ -1,4 +1,4 @@
-"""Units and the protocol-wide limits that more than one room needs. Every limit names its unit last."""
+"""Units, and the protocol limits that several packages share. Every limit's name ends with its unit."""
 
 from __future__ import annotations
 

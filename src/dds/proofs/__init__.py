@@ -1,1 +1,1 @@
-"""Challenges, answers and evidence: what anyone can verify (docs/spec/proofs.md)."""
+"""Publicly verifiable challenges, answers and evidence (docs/spec/proofs.md)."""

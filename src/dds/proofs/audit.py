@@ -113,11 +113,11 @@ def verify(raw: bytes, asked: Asked) -> Judged:
     except FormatError as error:
         return Judged(problem=error.message)
     if answer.node_id != asked.node_id:
-        return Judged(problem="the answer is another node's")
+        return Judged(problem="the answer is from another node")
     if answer.epoch != asked.epoch or answer.beacon != asked.beacon:
-        return Judged(problem=f"the answer is to epoch {answer.epoch}, not to {asked.epoch} with its beacon")
+        return Judged(problem=f"the answer is for epoch {answer.epoch}, not for epoch {asked.epoch} and its beacon")
     if [statement_digest(each) for each in message.statements] != answer.statements:
-        return Judged(problem="the statements are not those that were signed")
+        return Judged(problem="the statements differ from the signed ones")
     return _judge(message.statements, message.signed, asked)
 
 

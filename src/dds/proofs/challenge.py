@@ -1,4 +1,4 @@
-"""Which leaves an epoch asks of a node: a function of public inputs that nobody knows before the epoch's beacon does.
+"""Derives a node's audit challenge for an epoch from public inputs, unpredictably before the epoch's beacon.
 
 Decides the seed, the numbers drawn from it, and which fragment and leaf a number within an assignment stands for. Does not
 decide what the beacon is, nor what a node's inventory holds: the ledger does (ledger/facts.py puts them together).

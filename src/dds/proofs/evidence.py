@@ -1,8 +1,8 @@
-"""Does this evidence prove an offence? One pure, bounded function, the same for the ledger, witnesses and anybody else.
+"""Verifies evidence of an offence: one pure, bounded function for the ledger, witnesses and anyone else.
 
-Decides what counts as proof and what the offence is called. Does not decide what it costs, nor whether it was punished already
-(ledger/rules). No honest node can be convicted: every kind needs words under its own signature that its software never signs,
-whatever it was asked, however often it restarted, and whatever the ledger forgot since.
+Defines what counts as proof and names the offence; ledger/rules sets the penalty and prevents repeats. An honest node cannot be
+convicted: every kind of evidence needs signed statements that its software never signs, whatever it was asked, however often it
+restarted, and whatever the ledger has pruned since.
 
     invalid answer          a statement that the segment's root refutes. What was asked does not matter, so neither beacon nor
                             inventory of that epoch is needed; the segment must have been what it is since before that epoch

@@ -1,7 +1,8 @@
-"""Judging folds: the holders of a segment vouch for one another, for true folds are a Reed-Solomon codeword.
+"""Checks possession proofs (folds) against each other: the correct folds of a segment form a Reed-Solomon codeword.
 
-Decides which folds agree. A fold that does not is no verdict yet: the publisher may have encoded wrongly, and only the bytes
-tell (client/check/segment.py). Source: docs/spec/proofs.md, "Possession".
+A fold that disagrees is not yet a verdict: the publisher may have encoded the segment incorrectly, which only the data can show
+(client/check/segment.py).
+Source: docs/spec/proofs.md, "Possession".
 """
 
 from __future__ import annotations

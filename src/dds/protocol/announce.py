@@ -1,8 +1,8 @@
-"""What a node tells the DHT, and when it says it again.
+"""Schedules a node's DHT announcements and their repetition.
 
 Decides the order and times of announcements: what comes first, how often each is repeated (as often as the allowed rate
 permits, with jitter), the growing pauses after a failure, how long a record is good for, and how fast puts may follow each
-other. Keeps no queue (storage/announce_queue.py does, on disk) and signs or puts nothing (node/peers/announce.py).
+other. Keeps no queue (storage/node_state/announce_queue.py does, on disk) and signs or puts nothing (node/peers/announce.py).
 Source: docs/spec/discovery.md, "Announcing"; the numbers: docs/why/discovery.md.
 
 An announcement names what is to be said, not the record: addresses and times are filled in when it is said. The exception is

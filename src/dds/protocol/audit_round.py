@@ -1,4 +1,4 @@
-"""One epoch's audits as one witness sees them, sans I/O: who has proven what, whom to look at again, what to vote.
+"""One witness's view of an epoch's audits, without I/O: which nodes have passed, which to recheck, and how to vote.
 
 Decides when a node has passed (every leaf that it was asked for, proven by its own signed words, and its scan where one
 is due), which losses are voted for (what the node still lacks when the witness asks for it itself, once, late in the epoch),
@@ -265,9 +265,9 @@ class AuditRound:
     def _message(self, came: MessageCame) -> Iterator[Effect]:
         node = self._nodes.get(came.node_id)
         if node is None or self._closed:
-            yield Refuse(came.request, f"nothing is asked of this node in epoch {self.epoch}, or it is over")
+            yield Refuse(came.request, f"this node has no challenge in epoch {self.epoch}, or the epoch has ended")
         elif node.messages >= MESSAGES_PER_NODE_MAX:
-            yield Refuse(came.request, f"at most {MESSAGES_PER_NODE_MAX} messages of one node in an epoch")
+            yield Refuse(came.request, f"a node may send at most {MESSAGES_PER_NODE_MAX} messages per epoch")
         elif node.has_passed:
             yield Reply(
                 came.request, ScanReply(None) if came.scan_secret else AuditReply(node.known_count, node.known_count, 0)
@@ -300,7 +300,7 @@ class AuditRound:
         asked = node.asked
         for came in mine:
             if asked is None:
-                yield Refuse(came.request, "what is asked of this node cannot be found out now; try again")
+                yield Refuse(came.request, "cannot look up this node's challenge now; try again")
             else:
                 yield from self._judge(node, asked, came)
         if self._late:
@@ -326,7 +326,7 @@ class AuditRound:
         if not asked.scan or node.proven & bit:
             yield Reply(came.request, ScanReply(None))
         elif message.root != node.scan_root:
-            yield Refuse(came.request, f"this node has sent another root of its scan in epoch {self.epoch}")
+            yield Refuse(came.request, f"this node already sent a different scan root in epoch {self.epoch}")
         elif not message.openings:
             yield Reply(came.request, ScanReply(draw))
         elif is_opened(asked, message.root, draw, message.openings):
@@ -335,7 +335,7 @@ class AuditRound:
             yield Reply(came.request, ScanReply(None))
         else:
             node.wrong = True
-            yield Refuse(came.request, "these are not this node's sealed leaves under the root of its scan")
+            yield Refuse(came.request, "the sealed leaves do not match the root of this node's scan")
 
     def _answer(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
         judged = verify(came.raw, asked)

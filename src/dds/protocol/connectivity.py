@@ -34,7 +34,7 @@ class Connectivity:
             todo = "unless the others are down, check the firewall and add one of them to `bootstrap` in node.toml"
             found.append(Problem("few-peers", text, todo))
         if self.is_dht_isolated and self.answering:
-            text = f"it is alone in its DHT: no peer answers over UDP; {self.answering} answered over TCP when last asked"
+            text = f"it has no DHT peers: no peer answers over UDP, while {self.answering} answered over TCP at the last check"
             todo = "check this machine's connection; if that works, allow UDP from and to `dht_port` in the firewall and router"
             found.append(Problem("dht-isolated", text, todo))
         return found

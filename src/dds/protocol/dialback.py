@@ -1,9 +1,8 @@
-"""Rules of dialling back: whom a node does the favour, which addresses it tries, whom it asks itself.
+"""The dial-back rules: which callers are served, which addresses are tried, and which peers a node asks.
 
-A node that dials wherever a stranger says is a port scanner for hire. So: the addresses are those of the caller's own signed
-record, and of those only the ones on the very machine that its connection came from; at most DIALBACKS_AT_ONCE_MAX run at a
-time, and each caller and all together have a budget. What moves flows from the caller to us: asking costs the caller more than
-anybody else. Pure: time comes in as an argument.
+A node that dials any address on request could be abused as a port scanner. So it dials only addresses in the caller's own
+signed record, and only those on the machine that the connection came from. At most DIALBACKS_AT_ONCE_MAX run at once, within a
+budget per caller and in total. Test data flows from the caller, so a request costs the caller most. Pure: time is an argument.
 
 Source: docs/spec/wire.md, "Dial-back"; docs/why/identity.md.
 """
@@ -44,7 +43,7 @@ class DialbackGate:
             LimitError: too many at once, too many of this caller, or of all.
         """
         if self._now_running >= DIALBACKS_AT_ONCE_MAX:
-            raise LimitError("this node dials back for others already", hint="try again in some seconds")
+            raise LimitError("this node is busy with other dial-back tests", hint="try again in a few seconds")
         of_peer = _later(self._peer_free_s.get(peer, 0.0), now_s, PEER_EVERY_S, PEER_BURST)
         of_all = _later(self._total_free_s, now_s, TOTAL_EVERY_S, TOTAL_BURST)
         if of_peer is None or of_all is None:
@@ -75,9 +74,9 @@ def callers_record(raw: bytes, caller: NodeID, network: str, now_ms: int) -> Nod
     """
     record = open_record(raw, NODE, network)
     if record.node_id != caller:
-        raise InputError("the record is another node's", hint="send your own; only the caller is dialled back")
+        raise InputError("the record belongs to another node", hint="send your own; only the caller is dialled back")
     if not is_current(record, NODE, now_ms):
-        raise InputError(f"the record is out of date where the clock says {now_ms} ms", hint="is your clock right?")
+        raise InputError(f"the record is not valid at this node's time, {now_ms} ms", hint="check your clock")
     return record
 
 
@@ -126,4 +125,4 @@ def check_transfer(wanted: int, got: int) -> None:
         FormatError: the caller sent another number of bytes than it had agreed to.
     """
     if got != wanted:
-        raise FormatError(f"{wanted} bytes were agreed on, {got} came", expected=wanted, actual=got)
+        raise FormatError(f"expected {wanted} bytes, received {got}", expected=wanted, actual=got)

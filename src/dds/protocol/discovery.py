@@ -1,4 +1,4 @@
-"""Choosing discovery records out of what strangers put under a key, and remembering those that proved good.
+"""Selects discovery records from the untrusted values under a DHT key, and remembers the signers that proved reliable.
 
 Decides: which of many values are looked at, verified and used, and in which order. Does not fetch or store anything
 (client/find/locate.py), does not define records (wire/discovery.py). Source: docs/spec/discovery.md, "Choosing".

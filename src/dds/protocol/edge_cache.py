@@ -1,8 +1,8 @@
-"""What an edge keeps: W-TinyLFU over blocks of very different sizes, weighed by their bytes.
+"""An edge's cache policy: W-TinyLFU for blocks of very different sizes, weighted by bytes.
 
 Decides which blocks are kept and which go for them, and when an unread one is too old. Does not touch a block's bytes, a disk
-or a clock (storage/block_cache.py does): what happens comes in, what is to be kept and removed goes out, the same for the same
-seed.
+or a clock (storage/node_state/block_cache.py does): what happens comes in, what is to be kept and removed goes out, the same
+for the same seed.
 
     new blocks -> window (1 %, least recently used goes on) -> main: probation (20 %) <-> protected (80 %)
 

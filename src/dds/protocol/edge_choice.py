@@ -1,12 +1,13 @@
-"""Which edge a reader asks, and how long it waits for it: what a reader remembers of edges.
+"""Chooses the edge that a reader asks and how long to wait for it, from past results.
 
-Decides the order of the known edges for a content, how patient a read is before the ordinary path begins, and whom it leaves
-alone. An edge that mostly misses is waited for less and asked after others: it is still told what is wanted, for that is how it
-comes to have it. One that fails is left alone for a while, one that sent wrong bytes for good.
+Orders the known edges for an object and sets the delay before the ordinary read path starts. An edge that mostly misses is
+ranked lower and waited for less, but still gets requests, because they warm its cache. A failing edge is skipped for a while,
+and one that sent corrupt data permanently.
 
-Edges of the own region come first. Among several the content decides (highest random weight), so that all readers of a region
-ask the same one and what it fetched for one is there for the next. Source: docs/spec/reading.md, "Reading through an edge";
-Thaler, Ravishankar, "Using name-based mappings to increase hit rates" (ToN 6(1), 1998).
+Edges in the reader's region come first. Ties are broken per object (highest random weight), so all readers in a region ask the
+same edge and share its cache.
+Source: docs/spec/reading.md, "Reading through an edge"; Thaler, Ravishankar, "Using name-based mappings to increase hit rates"
+(ToN 6(1), 1998).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Which sealed segments an epoch's witnesses have folded, and whose share they doubt then. Pure.
+"""Selects the sealed segments for which an epoch's witnesses request possession proofs (folds), and the doubtful shares.
 
-Everything follows from the beacon and from the scans that are due, so witnesses ask about the same bytes and can agree; where
-no scan is due nothing is drawn. A doubt is no verdict. Source: docs/spec/proofs.md, "Folds for witnesses".
+Pure. Everything is derived from the beacon and the due scans, so all witnesses check the same bytes; without a due scan nothing
+is selected. A doubt is not a verdict.
+Source: docs/spec/proofs.md, "Folds for witnesses".
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Hooks: the few blocks of a segment that are announced, so that whoever puts similar content finds all of it.
+"""Deduplication fingerprints ("hooks"): the few announced blocks of a segment, by which similar puts find all of it.
 
 Decides which blocks are hooks and which blocks a put looks up. Does not ask or announce (client/find/hooks.py) and trusts
 nothing (client/write/dedup.py). Source: docs/spec/deduplication.md; Lillibridge et al., "Sparse Indexing", FAST 2009: blocks

@@ -1,8 +1,8 @@
-"""Whether a node may let go of a share that the ledger no longer assigns to it: a good share goes only when what replaces it
-has proven itself, or when its content has truly ended and its grace is over.
+"""The garbage-collection rule for a share that the ledger no longer assigns to a node: an intact share is deleted only after
+its replacement has been proven, or after its content has ended and the grace period is over.
 
-Decides from the ledger's entries alone what has become of a share, and from that and from how long it has been so whether it
-may go. Does not decide whose word counts as the ledger's (node/keep/share_fates.py), nor how long the trash keeps.
+Derives a share's state from ledger entries alone, and from that state and its age whether the share may be deleted.
+node/keep/share_fates.py decides whether to trust the ledger; the store sets the trash window.
 
     what the ledger says                                                        fate       may go
     it counts on the share here                                                 ASSIGNED   no
@@ -26,6 +26,7 @@ from dds.ledger import rent
 from dds.ledger.params import DEVNET_GRACE_MS, Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, Standing
 from dds.ledger.rules.standing import passes_in
+from dds.ledger.tiering import open_lease
 
 GRACE_MS: Final = Params().grace_ms
 TRIAL_GRACE_MS: Final = DEVNET_GRACE_MS
@@ -67,7 +68,7 @@ def fate_of(
     segment: Segment | None, root: bytes, place: int, number: int, epoch: int, params: Params, holders: Mapping[int, Holder]
 ) -> Fate:
     """Of the share (encoding's root, index) at node `number`. `holders`: by number, at least those of `asked_about`."""
-    if _is_assigned(segment, root, place, number):
+    if _is_assigned(segment, root, place, number) or _is_awaited_by_move(segment, root, number, epoch):
         return Fate.ASSIGNED
     is_same = segment is not None and segment.segment_root == root
     if segment is None or _has_ended(segment, epoch) or (is_same and not _is_needed(segment, place)):
@@ -92,6 +93,14 @@ def _is_assigned(segment: Segment | None, root: bytes, place: int, number: int) 
     if segment is None or segment.segment_root != root:
         return False
     return any(each.node == number for each in _successors(segment, root, place).values())
+
+
+def _is_awaited_by_move(segment: Segment | None, root: bytes, number: int, epoch: int) -> bool:
+    """Whether the share is of the encoding that an open lease is bringing here."""
+    lease = open_lease(segment, epoch)
+    if segment is None or segment.tiering is None or lease is None:
+        return False
+    return root == segment.tiering.other.segment_root and number in (*lease.chosen, *lease.spares)
 
 
 def _has_ended(segment: Segment, epoch: int) -> bool:

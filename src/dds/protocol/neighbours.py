@@ -1,8 +1,8 @@
-"""Who else holds the segments that a node holds, as the ledger last said: compact enough for millions of segments.
+"""The other holders of a node's segments, as last read from the ledger, stored compactly enough for millions of segments.
 
 A node learns once an epoch which nodes are gone, not which segments that harms. So it remembers the holders of each of its own
 segments by the ledger's node numbers: 35 bytes a segment and 4 for each holder, about 100 MB for a million segments of 16
-fragments. Rows are packed in buckets, which a node keeps on disk (storage/holder_files.py) and reads one at a time.
+fragments. Rows are packed in buckets, which a node keeps on disk (storage/node_state/holder_files.py) and reads one at a time.
 
 Decides nothing. Rows are replaced a range of segments at a time, in any order.
 """

@@ -1,8 +1,9 @@
-"""How long content goes on by itself: what the ledger will renew out of a contract's escrow and its endowment, told ahead.
+"""Forecasts how long the ledger will renew content automatically from a contract's escrow and endowment.
 
-An estimate, and to be told as one: at the price of today, for what the contract pays for now, if nobody pays in or takes out.
-It counts terms as the ledger buys them, whole ones, the soonest end first. What of a contract is not among the segments that
-are known counts as paid first, so that nothing is said to be kept that is not. Source: docs/spec/ledger.md, "Renewing".
+The result is an estimate and must be presented as one: it assumes today's price, the contract's current segments, and no
+deposits or withdrawals. It counts whole terms, earliest end first, as the ledger buys them. Segments of the contract that the
+caller does not know are assumed to be paid first, so the forecast errs on the short side.
+Source: docs/spec/ledger.md, "Renewing".
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Which storage class keeps so much content for so long, as surely as somebody wants it.
+"""Recommends a storage class for a given size, duration and durability target.
 
-Decides which classes are held against each other, which geometry of one's own is worth naming beside them, and which suffices
-at least cost; where none does, what would. Does not know prices: whoever asks tells what a geometry costs. How likely a loss
-is: durability.py.
+Compares the classes and a suitable custom geometry, and picks the cheapest that meets the target, or says what would. The
+caller supplies prices, and durability.py the loss probability.
 Source: docs/spec/repair.md, "Durability".
 """
 

@@ -1,4 +1,4 @@
-"""How often content is read, counted so that it fades: what a node counts, and what a publisher makes of many nodes' counts.
+"""Exponentially decaying read counts: a node's own counts, and a publisher's aggregate of many nodes' counts.
 
 A storing node counts thousandths of a read by segment, an edge bytes by content: it has no other measure of a whole.
 Decides the decay, what is forgotten when there is too much, and how the answers of holders and edges become one number.

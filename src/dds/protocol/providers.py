@@ -157,10 +157,12 @@ class Lookup:
 
     It asks the REPLICAS nearest nodes that answer, and twice as many while none of them names a provider: the nearest may have
     joined a moment ago. The nearest nodes that the reader knew itself are asked whatever the referrals say.
+    With `is_quick` the answer of the nearest node is enough.
     """
 
     def __init__(self, bucket: int, known: Iterable[NodeID]) -> None:
         self.asked: set[NodeID] = set()
+        self.is_quick = False
         self._end = int.from_bytes(_end_of(bucket), "big")
         self._candidates = nsmallest(ASKED_MAX, known, key=self._distance)
         self._own = self._candidates[:REPLICAS]
@@ -173,9 +175,9 @@ class Lookup:
 
     def _wanted(self) -> list[NodeID]:
         usable = [node for node in self._candidates if node not in self._passed_over]
-        width = REPLICAS if self._has_found else NEAREST_PER_REPLY_MAX
+        width = 1 if self.is_quick else REPLICAS if self._has_found else NEAREST_PER_REPLY_MAX
         nearest = usable[:width] if len(self.asked) < ASKED_MAX else []
-        return [node for node in dict.fromkeys(nearest + self._own) if node not in self.asked]
+        return [node for node in dict.fromkeys(nearest + ([] if self.is_quick else self._own)) if node not in self.asked]
 
     def next_requests(self) -> list[NodeID]:
         """The nodes to ask now."""
@@ -199,5 +201,6 @@ class Lookup:
 
     @property
     def is_over(self) -> bool:
-        """Slow nodes are waited for only while nothing has been found."""
-        return not self._wanted() and not (self._waiting - self._passed_over if self._has_found else self._waiting)
+        """Slow nodes are waited for only while nothing has been found, and never by a quick lookup."""
+        is_patient = not (self._has_found or self.is_quick)
+        return not self._wanted() and not (self._waiting if is_patient else self._waiting - self._passed_over)

@@ -1,14 +1,13 @@
-"""What a put will cost, before a byte of it is sent.
+"""Computes a put's quote before anything is uploaded.
 
-Decides which segments and fragments so many blocks become at most, and adds up what the ledger will charge for them. Nodes are
-reserved by the same figures: a segment larger than they say would be refused when it is complete. Compression and deduplication
-can only make it less, and what is not needed comes back. Source: docs/spec/ledger.md, "Contracts"; docs/spec/segments.md, "What
-a put takes at most".
+Derives an upper bound on the segments and fragments from the blocks, and sums the ledger's charges. Nodes are reserved with the
+same figures, so a larger segment would be refused. Compression and deduplication only lower the cost, and unused funds are
+returned.
+Source: docs/spec/ledger.md, "Contracts"; docs/spec/segments.md, "What a put takes at most".
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -16,7 +15,7 @@ from typing import Final
 from dds.erasure.geometry import Geometry, copies_excess_bytes, stripes_max
 from dds.ledger.params import Params
 from dds.ledger.rent import Quote, quote
-from dds.primitives.amounts import duration_text, parse_duration_ms, parse_epochs
+from dds.primitives.amounts import duration_text, minutes_warning, parse_duration_ms, parse_epochs
 from dds.primitives.errors import InputError
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.units import CHUNK_BYTES, KIB, SEGMENT_ENTRIES_MAX, SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
@@ -24,7 +23,6 @@ from dds.wire.ledger import EPOCH_MAX
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX
 from dds.wire.segment import INDEX_HEAD_BYTES, INDEX_ROW_BYTES, IndexEntry, StripeShape
 
-_LETTER_M: Final = re.compile(r"[0-9._]+ ?[mM]")
 TIB_MIBS: Final = 1 << 20
 MONTH_EPOCHS: Final = 720  # 30 days of hours: what prices are quoted for
 EXTRA_BLOCK_BYTES: Final = 32  # of one block that a segment may have besides the content's, with a row of its own
@@ -130,9 +128,9 @@ def parse_term(text: str, epoch_ms: int) -> int:
         InputError: not understood, longer than any ledger goes on, or so few minutes that months must be meant.
     """
     epochs = parse_epochs(text, epoch_ms)
-    if _LETTER_M.fullmatch(text.strip()) and parse_duration_ms(text) < epoch_ms:
+    if minutes_warning(text) and parse_duration_ms(text) < epoch_ms:
         hint = f"for months write {text.strip()[:-1].strip()}mo"
-        raise InputError(f"{text[:40]!r} are minutes, and the ledger's epoch has {duration_text(epoch_ms)}", hint=hint)
+        raise InputError(f"{text[:40]!r} means minutes, but one ledger epoch lasts {duration_text(epoch_ms)}", hint=hint)
     if epochs > EPOCH_MAX:
         raise InputError(f"a term of {epochs} epochs is too long")
     return epochs

@@ -1,4 +1,4 @@
-"""What a reader remembers of each node's speed and manners: whom to ask first, when to hedge, whom to leave alone for a while.
+"""A reader's ranking of nodes by speed and reliability: which to ask first, when to hedge, and which to avoid for a while.
 
 Hung nodes are worse than dead ones: the first request that outlives the hedge delay puts its node on a cool-down, so the next
 stripes are read around it from the start. Everything here is a hint for choosing; nothing is believed because of it.

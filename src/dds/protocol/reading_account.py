@@ -1,13 +1,14 @@
-"""A node's accounts of those who read from it: what is free, what is owed, when it stops serving.
+"""A node's reader accounts: free allowances, debts, and when it stops serving.
 
-Each reader has an allowance that fills with time (a token bucket of one day's bytes). What it reads beyond is owed, up to the
-debt limit; then it is refused until it pays or time passes: what accrues pays a debt before it is free again, so that no
-disagreement about a few bytes lasts. A promise (the best voucher of a payer, or of a grant) counts as payment as far as the
-ledger has shown money behind it, and only beyond what was paid on it before this account was opened.
+Each reader has an allowance that refills with time (a token bucket of one day's bytes). Reads beyond it become debt; at the
+debt limit the reader is refused until it pays or time passes. New allowance first pays off debt, so small disagreements do not
+last. A promise (the best voucher of a payer or grant) counts as payment up to its backing on the ledger, minus what was paid on
+it before this account was opened.
 
-So nobody ever has read more unpaid bytes here than the allowance of the time that passed, the debt limit, and the replies that
-were under way when it was reached. Pure: time comes in as milliseconds, money in base units; whoever reads is named by opaque
-bytes. Does not decide which voucher is genuine (node/reads/meter.py). Source: docs/spec/retrieval.md, "Paying for reads".
+So a reader's unpaid bytes never exceed the accrued allowance plus the debt limit plus the replies in flight when the limit was
+reached. Pure: time is in milliseconds, money in base units, and readers are opaque bytes. node/reads/meter.py verifies
+vouchers.
+Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
 from __future__ import annotations
@@ -115,13 +116,15 @@ class ReaderAccount:
         """
         known = self.promises.get(payer)
         if known is None and len(self.promises) >= PROMISES_PER_READER_MAX:
-            raise LimitError(f"a reader pays by at most {PROMISES_PER_READER_MAX} payers and grants here")
+            raise LimitError(f"a reader may use at most {PROMISES_PER_READER_MAX} payers and grants on this node")
         before = known or Promise(0, base, covered)
         prepaid_max = max(policy.debt_bytes_max, PREPAID_BYTES_MIN) * policy.price
         promised = sum(max(0, each.cumulative - each.base) for each in self.promises.values())
         new = promised - max(0, before.cumulative - before.base) + max(0, cumulative - before.base)
         if cumulative > before.cumulative and new * KIB > max(0, self.owed_parts) + prepaid_max:
-            raise InputError("the voucher promises more than is owed here", hint="ask for GET /v1/reading/terms")
+            raise InputError(
+                "the voucher promises more than is owed here", hint="query GET /v1/reading/terms for the amount owed"
+            )
         is_better = known is None or cumulative > known.cumulative
         self.promises[payer] = Promise(max(cumulative, before.cumulative), before.base, max(covered, before.base))
         self._count_credit()

@@ -1,10 +1,9 @@
-"""A reader's purse: what it promises a node for what it read there.
+"""A reader's side of a payment channel: the amount that it promises a node for its reads.
 
-Decides how much the next voucher says. It is cumulative and never less than the one before; it is never more than the node
-asks, than the bytes that were read and not promised for come to, nor than the money that is at hand; and nothing is promised
-to a node whose price is above the reader's limit. Does not decide when a voucher is sent,
-nor where the money is (client/pay/purse.py).
-Pure; money in base units. Source: docs/spec/retrieval.md, "Paying for reads".
+Vouchers are cumulative and never decrease. The amount never exceeds what the node asks, the cost of the unpaid bytes, or the
+available funds, and nothing is promised to a node whose price is above the reader's limit. client/pay/purse.py decides when to
+send a voucher and provides the funds. Pure; money is in base units.
+Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ def next_promise(tab: Tab, terms: ReadingTerms, *, price_max: int, at_hand: int,
     """
     if terms.price > price_max:
         raise PaymentRequired(
-            f"asks {terms.price:,} base units per KiB and this home pays at most {price_max:,}",
+            f"charges {terms.price:,} base units per KiB, but this home pays at most {price_max:,}",
             hint="raise reading_price_max in config.toml, or read elsewhere",
         )
     asked = max(0, min(terms.owed, AMOUNT_MAX) - by_others - tab.promised)

@@ -12,9 +12,8 @@ node (upload.py). Source: docs/spec/transfers.md.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
-from statistics import median
 from typing import Final
 
 from dds.primitives.ids import NodeID
@@ -149,7 +148,7 @@ class Scheduler:
         self.wants_probe = False
         if not self._active:
             return
-        usual_rate = median(self._recent_rates) if self._recent_rates else self.bytes_per_s / len(self._active)
+        usual_rate = _median(self._recent_rates) if self._recent_rates else self.bytes_per_s / len(self._active)
         warmed_up_s = self._busy_since_s + min(WARM_UP_ROUND_TRIPS * round_trip_s, WARM_UP_S_MAX)
         self._measure(now, usual_rate)
         self._allow_for_blackout(now, heard_s, round_trip_s)
@@ -222,3 +221,9 @@ class Scheduler:
     def _is_slow(self, request: Request) -> bool:
         is_behind = request.fair_bytes > max(SLOW_FACTOR * request.moved_bytes, COMPARED_BYTES_MIN)
         return is_behind and (request.is_lagging or self.bytes_per_s < BUSY_SHARE * request.best_bytes_per_s)
+
+
+def _median(values: Iterable[float]) -> float:
+    """Importing `statistics` would slow every command's start."""
+    ordered = sorted(values)
+    return (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) / 2

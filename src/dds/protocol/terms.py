@@ -1,7 +1,7 @@
-"""Until when content is paid for, and what it takes to make that later: arithmetic on what the ledger has of its segments.
+"""Term arithmetic on ledger entries: until when content is paid for, and what extending it requires.
 
-A content needs some stripes of some segments, and is paid for until the earliest end among them. Decides which sponsorship is
-made longer, which stripes must be joined first, and what that costs at most; whoever renews sends it (client/pay/renewal.py).
+An object needs certain stripes of certain segments, and is paid for until the earliest of their ends. Decides which
+sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/pay/renewal.py sends the transactions.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -26,7 +26,7 @@ from dds.primitives.money import MILLION, mul_div_ceil
 DAY_MS: Final = 86_400_000
 MONTH_MS: Final = 30 * DAY_MS  # what costs are told for
 PRICE_SLACK_PPM: Final = 50_000  # that the price may rise between the quote and the payment
-PUT_AGAIN: Final = "whoever has the files stores them anew: dds put"
+PUT_AGAIN: Final = "if you have the files, store them again: dds put"
 
 Needs = Mapping[SegmentID, int]  # of one content, by segment: bit s for stripe s
 
@@ -145,7 +145,7 @@ def plan_segment(books: Books, segment_id: SegmentID, wish: Wish) -> Step | None
     for entry in living:
         covered |= entry.stripes
     if segment is None or wish.stripes & (segment.released | ~covered):
-        raise TermOver("its term is over", hint=PUT_AGAIN)
+        raise TermOver("its term has ended", hint=PUT_AGAIN)
     own = [entry for entry in living if _pays(books, entry.contract)]
     whole = [entry for entry in own if not wish.stripes & ~entry.stripes]
     if whole:
@@ -167,7 +167,9 @@ def _joining(books: Books, segment_id: SegmentID, segment: Segment, own: Sequenc
     that one is made shorter for it where less is wished."""
     contract_id = own[0].contract if own else wish.contract
     if not _pays(books, contract_id):
-        raise UnavailableError("only others pay for part of it, and there is no contract to join them with", hint=PUT_AGAIN)
+        raise UnavailableError(
+            "part of it is paid for only by other publishers, and you have no contract to sponsor it with", hint=PUT_AGAIN
+        )
     begins = books.epoch + 2  # the next one, and an epoch may begin meanwhile
     usual, wanted = books.contracts[contract_id].term_epochs, max(1, wish.end_epoch - books.epoch)
     end = max(wish.end_epoch, begins + min(usual, wanted))
@@ -187,7 +189,7 @@ def _cost(books: Books, segment: Segment, entry: SponsorEntry, stripes: int, end
     limit = books.contracts[entry.contract].price_max
     if price > limit:
         raise UnavailableError(
-            f"the price is {price:,} per MiB-epoch, and its contract pays at most {limit:,}",
+            f"the price is {price:,} per MiB-epoch, but its contract pays at most {limit:,}",
             hint=f"dds contract set {books.contracts[entry.contract].class_name} --price-max {price * 2}",
         )
     price = min(limit, mul_div_ceil(price, MILLION + PRICE_SLACK_PPM, MILLION))

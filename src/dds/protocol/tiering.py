@@ -1,8 +1,8 @@
-"""Which class a content should be in now, and why.
+"""Recommends a storage class for stored content, with the reason, and decides a holder's vote on a move.
 
-Decides by age and demand alone. Does not move anything (client/move/tiering.py), nor ask anybody. Content goes to the archive
-only where its home, or the rule that gave it its class, says so, and back to what it was when it is read again.
-Source: docs/spec/tiering.md, "Recommendations".
+Uses only age and demand, and does no I/O; client/move/tiering.py moves the content. Content is archived only if its home or its
+policy rule says so, and returns to its previous class when it is read again.
+Source: docs/spec/tiering.md, "Recommendations" and "Automatic tiering".
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Patience:
 def patience(rule_days: int | None, home_days: int) -> Patience:
     """A rule of the class policy knows the content, so its word comes before the home's."""
     if rule_days is not None:
-        return Patience(rule_days, "the rule by which it was put")
+        return Patience(rule_days, "its policy rule")
     return Patience(home_days, "config.toml")
 
 
@@ -64,6 +64,13 @@ def idle_days(reads: int | None, since_ms: int, now_ms: int) -> int:
     return min(known_ms, known_ms if reads is None else idle_ms_min(reads)) // DAY_MS
 
 
+def wants_move(reads: int, held_ms: int, after_ms: int, *, is_archived: bool) -> bool:
+    """A holder's vote, from its own count: it knows nothing of the time before it got its share."""
+    if is_archived:
+        return reads >= BACK_READS
+    return held_ms >= after_ms and idle_ms_min(reads) >= min(after_ms, idle_ms_min(0))
+
+
 def recommend(
     class_name: str, size_bytes: int, reads: int | None, idle: int, wait: Patience, before: Tier | None = None
 ) -> Recommendation:
@@ -74,25 +81,25 @@ def recommend(
         before: what archived content was before; None: not known, or it was put there.
     """
     if reads is None:
-        return Recommendation(class_name, "no holder says how often it is read")
+        return Recommendation(class_name, "no holder reports its read count")
     if class_name == ARCHIVE_CLASS:
         return _archived(reads, before)
-    if not wait.days:
-        return Recommendation(class_name, "this home archives nothing by itself (archive_after_days in config.toml)")
     if size_bytes < ARCHIVED_BYTES_MIN:
-        return Recommendation(class_name, "too small: the archive would keep whole copies of it")
+        return Recommendation(class_name, "too small: the archive class would store full copies of it")
+    if not wait.days:
+        return Recommendation(class_name, "automatic archiving is off (archive_after_days in config.toml)")
     if idle >= wait.days:
-        return Recommendation(ARCHIVE_CLASS, f"not read for {idle} days; {wait.days} are enough, says {wait.by}")
-    return Recommendation(class_name, f"not read for {idle} days, of {wait.days} by {wait.by}: it may be read again")
+        return Recommendation(ARCHIVE_CLASS, f"not read for {idle} days; {wait.by} archives after {wait.days}")
+    return Recommendation(class_name, f"not read for {idle} days; {wait.by} waits {wait.days} before archiving")
 
 
 def _archived(reads: int, before: Tier | None) -> Recommendation:
     if reads < BACK_READS:
-        return Recommendation(ARCHIVE_CLASS, f"archived, and read {_times(reads)}: it comes back at {_times(BACK_READS)}")
+        return Recommendation(ARCHIVE_CLASS, f"archived, and read {_times(reads)}: it is restored at {_times(BACK_READS)}")
     if before is None or before.class_name == ARCHIVE_CLASS:
         return Recommendation(STANDARD.class_name, f"read again: {_times(reads)}")
     return Recommendation(before.class_name, f"read again: {_times(reads)}; it was {before} before", before.k, before.m)
 
 
 def _times(reads: int) -> str:
-    return f"{reads / READ:.1f} times in the last weeks"
+    return f"{reads / READ:.1f} times in recent weeks"

@@ -15,7 +15,7 @@ The machine does not know bytes, sockets or clocks: the host performs `Send`, `C
 calls `tick` with its clock about every 50 ms. After `Abandon` it reports nothing more of that lane's requests; after `Failed`
 it drops whatever is in flight. A request without progress must time out and be reported as a failure: that is what
 moves a lane whose node hangs while no spare is left. The machine decides nothing about receipts' validity: an invalid one is
-reported as a failure.
+reported as a failure. A batch of stripes (`stripes_per_batch`) is one stripe to the machine, numbered like its first.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ from statistics import median
 from typing import Final
 
 from dds.primitives.ids import NodeID
+from dds.primitives.units import MIB
+from dds.wire.api import FRAME_BODY_BYTES_MAX
 
 SENDS_PER_LANE_MAX: Final = 2
 PIPELINED_S_MAX: Final = 2.0  # where requests take longer, a second one in the same lane only makes both later
@@ -42,6 +44,8 @@ FAILURES_MAX: Final = 3  # requests of one node that fail before it is asked no 
 LAST_CHANCE_FAILURES: Final = 2  # who failed so often is asked once more, after LAST_CHANCE_PAUSE_S, when nobody else is left
 LAST_CHANCE_PAUSE_S: Final = 3.0
 RECENT_MAX: Final = 64
+BATCH_BYTES_MAX: Final = 64 * MIB  # of all lanes together; the host keeps two batches in memory
+BATCH_S_MAX: Final = 2.0  # that a batch takes on the link, and that it waits to be filled
 
 
 class Failure(Enum):
@@ -111,6 +115,16 @@ Effect = Send | Commit | Abandon | Settled | Enough | Finished | Failed
 def enough_receipts(width: int, m: int) -> int:
     """Receipts after which a segment of `width` = k + m lanes survives ceil(2m/3) losses: k + ceil(2m/3), 14 of 10+6."""
     return width - m // 3
+
+
+def stripes_per_batch(width: int, slot_bytes: int, link_bytes_per_s: float) -> int:
+    """How many stripes the host sends as one: each lane gets their fragments in a single request.
+
+    A request costs a node more than a fragment's bytes do. But an interruption loses what is in flight, so a slow link sends
+    stripes one by one.
+    """
+    room_bytes = min(BATCH_BYTES_MAX, int(link_bytes_per_s * BATCH_S_MAX))
+    return max(1, min(room_bytes // (width * slot_bytes), FRAME_BODY_BYTES_MAX // slot_bytes))
 
 
 @dataclass(slots=True)
@@ -185,6 +199,7 @@ class SegmentUpload:
         self._complete = False
         self._over = False
         self._recent: deque[float] = deque(maxlen=RECENT_MAX)
+        self._usual_s = 0.0  # their median
         self._ticked: float | None = None
         self.replaced: list[tuple[int, NodeID, Failure]] = []
 
@@ -279,7 +294,7 @@ class SegmentUpload:
         """How long a request may take before its node counts as a straggler, in seconds."""
         if not self._recent:
             return STRAGGLER_S_MAX / 2
-        usual = median(self._recent)
+        usual = self._usual_s
         return min(max(STRAGGLER_FACTOR * usual, STRAGGLER_S_MIN), max(STRAGGLER_FACTOR_MIN * usual, STRAGGLER_S_MAX))
 
     # -- decisions ------------------------------------------------------------------------------------------------------
@@ -302,7 +317,7 @@ class SegmentUpload:
         effects: list[Effect] = []
         if self._over or lane.given_up or now < lane.rests_until:
             return effects
-        depth = SENDS_PER_LANE_MAX if self._recent and median(self._recent) < PIPELINED_S_MAX else 1
+        depth = SENDS_PER_LANE_MAX if self._recent and self._usual_s < PIPELINED_S_MAX else 1
         while (lane.waiting or lane.missed) and len(lane.flying) < depth:
             stripe = (lane.waiting or lane.missed).popleft()
             lane.flying[stripe] = now
@@ -315,6 +330,7 @@ class SegmentUpload:
 
     def _answered(self, lane: _Lane, sent: float, now: float) -> None:
         self._recent.append(now - sent)
+        self._usual_s = median(self._recent)
         lane.answered(sent, now)
 
     def _settle(self, stripe: int) -> list[Effect]:
@@ -338,10 +354,11 @@ class SegmentUpload:
         Either one request is far overdue, or the node answers steadily but so slowly that most lanes have waited for it for
         as long as one overdue request may take.
         """
-        oldest, limit = lane.oldest(), self.straggler_s()
+        oldest = lane.oldest()
         if oldest is None:
             return False
-        slow = lane.answers > 0 and lane.answers_s / lane.answers > DRAG_FACTOR * median(self._recent)
+        limit = self.straggler_s()
+        slow = lane.answers > 0 and lane.answers_s / lane.answers > DRAG_FACTOR * self._usual_s
         if now - oldest <= limit and not (slow and lane.held_s > limit):
             return False
         return sum(each.vouches(oldest) for each in self._lanes if each is not lane) >= len(self._lanes) // 3

@@ -1,9 +1,8 @@
-"""How many bytes an edge may fetch for what its readers miss.
+"""Limits the bytes that an edge may fetch on cache misses.
 
-A small request can name blocks worth gigabytes, and asking is free. So what an edge fetches follows what it serves: a burst, a
-few bytes for each that it served, and a trickle with time. All readers together have such an account and each has one of its
-own, a quarter of it, so that no stranger uses up what the others need. Decides what may be fetched and who it is charged to;
-does not decide what is worth it (protocol/edge_cache.py), nor count it (node/edge/warming.py). Pure: time comes in as argument.
+A small, free request can name gigabytes of blocks. So the budget follows what the edge serves: a burst, a few bytes per byte
+served, and a slow refill. There is one total budget, and each reader has a quarter of it, so no reader can exhaust it.
+protocol/edge_cache.py decides what is worth caching, and node/edge/warming.py counts the bytes. Pure: time is an argument.
 
 Source: docs/spec/retrieval.md, "Warming".
 """

@@ -1,1 +1,1 @@
-"""What the hosts share: tasks, logs, signals, supervisors, metrics, processes, the ledger's client."""
+"""Code shared by the client and daemons: tasks, logs, signals, supervisors, metrics, processes and the ledger client."""

@@ -1,3 +1,3 @@
-"""The client, for programs that import it from here; it lives in dds.client.client."""
+"""A compatibility import path for dds.client.client."""
 
 from dds.client.client import *  # noqa: F403 - every name that programs may know

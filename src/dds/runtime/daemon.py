@@ -1,4 +1,4 @@
-"""`python -m dds.runtime.daemon`, for service files that say it so; it lives in dds.node.daemon."""
+"""`python -m dds.runtime.daemon`: a compatibility entry point for dds.node.daemon, used by existing service files."""
 
 import sys
 

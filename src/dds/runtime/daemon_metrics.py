@@ -1,4 +1,4 @@
-"""What every daemon of ours tells on its metrics page: its program, and what its server counts."""
+"""Metrics common to all daemons: process information and server counters."""
 
 from __future__ import annotations
 
@@ -26,18 +26,28 @@ def add_request_metrics(metrics: Registry, counters: ServerCounters) -> None:
         ("route", "status"),
         lambda: {(route, str(status)): count for (route, status), count in counters.requests.items()},
     )
-    bodies = "Bodies' bytes, without TLS and headers."
+    bodies = "Body bytes, excluding TLS and headers."
     metrics.total("dds_received_bytes_total", bodies, lambda: counters.received_bytes)
     metrics.total("dds_sent_bytes_total", bodies, lambda: counters.sent_bytes)
-    metrics.total("dds_connections_accepted_total", "Connections let in.", lambda: counters.connections_accepted)
-    metrics.total("dds_connections_refused_total", "Connections over a limit.", lambda: counters.connections_refused)
-    metrics.total("dds_connections_displaced_total", "Quiet ones that made room.", lambda: counters.connections_displaced)
-    metrics.total("dds_connections_timed_out_total", "Those without a request in time.", lambda: counters.connections_timed_out)
+    metrics.total("dds_connections_accepted_total", "Connections accepted.", lambda: counters.connections_accepted)
+    metrics.total(
+        "dds_connections_refused_total", "Connections refused because of a limit.", lambda: counters.connections_refused
+    )
+    metrics.total(
+        "dds_connections_displaced_total", "Idle connections closed to make room.", lambda: counters.connections_displaced
+    )
+    metrics.total(
+        "dds_connections_timed_out_total",
+        "Connections that timed out before a request.",
+        lambda: counters.connections_timed_out,
+    )
     metrics.total("dds_handshakes_failed_total", "TLS handshakes that failed.", lambda: counters.handshakes_failed)
-    metrics.total("dds_transfers_cut_total", "Bodies that came or went too slowly.", lambda: counters.transfers_cut)
+    metrics.total("dds_transfers_cut_total", "Transfers aborted for being too slow.", lambda: counters.transfers_cut)
     metrics.gauge("dds_connections", "Open connections.", lambda: counters.connections_now)
     metrics.gauge("dds_requests_in_flight", "Requests being answered.", lambda: counters.requests_now)
-    metrics.gauge("dds_bodies_bytes", "Memory taken by bodies in flight.", lambda: counters.bodies_bytes_now)
+    metrics.gauge(
+        "dds_bodies_bytes", "Memory used by request and response bodies in flight.", lambda: counters.bodies_bytes_now
+    )
 
 
 def _resident_bytes() -> float | None:

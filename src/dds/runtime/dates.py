@@ -1,4 +1,4 @@
-"""Points in time as they are told: to people in the time of this machine, with its zone; to machines in ISO 8601, UTC."""
+"""Formats times: local time with its zone for people, ISO 8601 in UTC for programs."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ def date_text(time_ms: int, zone: tzinfo | None = None) -> str:
 
 
 def about_date(time_ms: int, now_ms: int, zone: tzinfo | None = None) -> str:
-    """An estimate, no more exact than it is: `about 2031-05`; the day where it is near; `beyond 2200`, where a year would say
-    more than anybody can know."""
+    """An estimate, no more exact than it is: `about 2031-05`; the day where it is near; `after the year 2200`, where a
+    year would say more than anybody can know."""
     ahead_ms, moment = time_ms - now_ms, _moment(time_ms).astimezone(zone)
     if moment.year > LAST_YEAR_TOLD:
-        return f"beyond {LAST_YEAR_TOLD}"
+        return f"after the year {LAST_YEAR_TOLD}"
     if ahead_ms < HOURS_TOLD_MS:
         return f"about {date_text(time_ms, zone)}"
     return moment.strftime("about %Y-%m-%d" if ahead_ms < DAYS_TOLD_MS else "about %Y-%m")

@@ -1,7 +1,7 @@
-"""Fetching a checkpoint from a ledger's host: part by part, each checked before the next, gone on with after a break.
+"""Resumable download of a checkpoint from a ledger host, verifying each part before the next.
 
-Decides what a fetch that broke off leaves behind (FILE.part, for the same call to go on with), and that one which met a part
-that does not hold leaves nothing. At most one part is in memory.
+An interrupted download leaves FILE.part, from which the same call resumes; an invalid part discards it. At most one part is in
+memory.
 Source: docs/spec/ledger.md, "Checkpoints".
 """
 
@@ -17,7 +17,7 @@ from dds.ledger.genesis import genesis_bytes
 from dds.primitives.errors import FormatError, NotFoundError, PeerProtocolError
 from dds.primitives.ids import id_text
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.checkpoint_file import CheckpointWriter
+from dds.storage.ledger_state.checkpoint_file import CheckpointWriter
 from dds.wire.ledger_api import Head
 from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART
 
@@ -82,8 +82,8 @@ async def _chosen(client: LedgerClient, height: int | None) -> Offered:
         return await offered(client, height)
     if not offers:
         raise NotFoundError(
-            "the ledger's host has no checkpoint",
-            hint="it takes the first with the ledger's first block; an older release takes none",
+            "the ledger host has no checkpoint",
+            hint="a host takes its first checkpoint at the ledger's first block; older releases take none",
         )
     return await offered(client, offers[-1].height)
 
@@ -153,4 +153,4 @@ def _holding(found: Offered, writer: CheckpointWriter, begun: int) -> int:
 
 
 def _broken(client: LedgerClient, error: FormatError) -> PeerProtocolError:
-    return PeerProtocolError(f"the ledger's host sent what does not hold: {error.message}", peer=id_text(client.host))
+    return PeerProtocolError(f"the ledger host sent invalid data: {error.message}", peer=id_text(client.host))

@@ -1,4 +1,4 @@
-"""`python -m dds.runtime.ledger_daemon`, for service files that say it so; it lives in dds.ledger_host.daemon."""
+"""`python -m dds.runtime.ledger_daemon`: a compatibility entry point for dds.ledger_host.daemon."""
 
 import sys
 

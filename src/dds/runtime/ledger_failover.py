@@ -28,7 +28,7 @@ SEND_ATTEMPTS_MAX: Final = 4  # rounds over all hosts
 SEND_PAUSE_S: Final = 0.25  # before the second round; doubled each time
 HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link every host is slow
 RECENT_REQUESTS: Final = 3
-AWAY_HINT: Final = "does its host run? 'dds service start' on that machine starts it. Reading content needs no ledger"
+AWAY_HINT: Final = "check that the ledger host is running ('dds service start' on its machine). Reading content needs no ledger"
 NOT_FOUND: Final = 404
 BUSY_STATUSES: Final = (429, 503, 504)
 

@@ -45,7 +45,7 @@ class Dispute:
 
 
 def broken(host: NodeID, problem: str) -> PeerProtocolError:
-    return PeerProtocolError(f"the ledger's host sent {problem}", peer=id_text(host))
+    return PeerProtocolError(f"the ledger host sent {problem}", peer=id_text(host))
 
 
 class TrustedHeads:
@@ -94,12 +94,12 @@ class TrustedHeads:
             try:
                 self._verified = raw, *open_head(raw, self._network)
             except FormatError as error:
-                raise broken(host, f"a head that does not hold: {error.message}") from None
+                raise broken(host, f"an invalid head: {error.message}") from None
         _, head, signer = self._verified
         if signer not in (self.trusted if any_signer else (host,)):
-            raise broken(host, "a head that another key signed")
+            raise broken(host, "a head signed by a different key")
         if self.genesis not in (None, head.genesis_hash):
-            message = "the ledger's host sent another ledger's head: its genesis differs"
+            message = "the ledger host sent another ledger's head: its genesis differs"
             raise OtherLedger(message, peer=id_text(host), hint=OTHER_HINT)
         return head
 
@@ -118,10 +118,10 @@ class TrustedHeads:
         is_other = own is not None and own.height == head.height and own.root != head.root
         self.went_back |= head.height < floor or is_other
         if head.height < floor and len(self.hosts) > 1:
-            message = f"the ledger's host lags: it is at block {head.height:,}, and block {floor:,} was seen"
+            message = f"the ledger host lags: it is at block {head.height:,}, but block {floor:,} was seen earlier"
             raise PeerRefused(message, peer=id_text(host), status=503, remote_code=StaleHost.code)
         if head.height < floor or is_other:
-            raise broken(host, f"a ledger that went back: height {head.height} after {floor}")
+            raise broken(host, f"a head that went backwards: height {head.height} after {floor}")
         for other, theirs in self.latest.items():
             if theirs.height == head.height and theirs.root != head.root:
                 self.dispute = Dispute(head.height, {other: theirs.root, host: head.root})

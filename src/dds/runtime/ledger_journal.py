@@ -1,10 +1,10 @@
-"""What a program sent to the ledger and has not seen the end of, on the disk: for who starts it again after it was cut off.
+"""An on-disk journal of transactions with unknown outcomes, so that an interrupted program can resume safely.
 
     DIR/<account>-<random>.txs     [sent ms, transactions as signed]; held by flock(2) while its program lives
 
 Decides what is remembered, and for how long the same request is taken for that one, repeated. Does not decide what became of a
 transaction (ledger_sender.py). A file that is no record was not finished, so what it would name was never sent.
-Source: docs/manual/money.md, "A command that was cut off".
+Source: docs/manual/money.md, "Interrupted payments".
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from typing import Final
 
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import id_text
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fileops import FileOps
-from dds.storage.home import private_directory
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.disk.fileops import FileOps, close_locked, sync_file
+from dds.storage.homes.home import private_directory
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger_api import SUBMIT_BYTES_MAX
 
@@ -52,7 +52,7 @@ class Journal:
                 self._create()
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, encode(Record(wall_clock_ms(), list(txs))), 0)
-            os.fsync(self._descriptor)
+            sync_file(self._descriptor)
 
     def settle(self) -> None:
         """What became of them is known. The file stays until `close`: whoever asked has not been told yet."""
@@ -63,7 +63,7 @@ class Journal:
         if self._path is not None:
             if not self.is_open:
                 self._path.unlink(missing_ok=True)
-            os.close(self._descriptor)
+            close_locked(self._descriptor)
             self._path = None
 
     def has_left(self) -> bool:

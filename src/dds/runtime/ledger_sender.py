@@ -1,21 +1,21 @@
-"""One account's transactions on their way to the ledger: the one place of a program where its nonces are handed out.
+"""Sends one account's transactions to the ledger. This is the only place in a program that assigns nonces.
 
-Decides which nonce a transaction gets, what goes together in one request and what is signed anew. What is submitted while a
-request is under way waits, and goes in the next one with everything else that waits: several callers share a block.
+Decides each transaction's nonce, how transactions are batched, and when one is signed again. Transactions submitted during a
+request wait and go together in the next one, so several callers share a block.
 
-Another program may use the same account. Its transaction then takes a nonce that was meant for one of ours, which is refused
-as `bad-nonce` and used nothing up. That refusal alone is not final: the transaction may wait for a block somewhere, forgotten
-by the host that was asked. It is lost for good when the account's proven nonce has passed its own *and* the host, asked after
-that for these very bytes, knows no block with them. Only then is its body signed anew, with the ledger's next nonce, after a
-moment that differs from program to program. Until then the same bytes are sent again (`_final`). Each time a transaction is
-signed it has bytes of its own (a random salt), so nothing else is ever taken for it.
+Another program may use the same account and take a nonce meant for one of our transactions, which is then refused as
+`bad-nonce` at no cost. That refusal alone is not final: the transaction may still be queued somewhere, unknown to the host that
+was asked. It is definitely lost when the account's proven nonce has passed its nonce *and* the host, asked afterwards for these
+exact bytes, knows no block that contains them. Only then is its body signed again with the next nonce, after a delay that
+differs between programs. Until then the same bytes are resent (`_final`). Each signing uses a random salt, so two transactions
+are never confused.
 
-Where the ledger cannot be had any more, the caller is told that nobody knows. Before anything else is signed, that is found out
-(`_clear_up`). A caller who submits the same body again gets the first one's outcome, unless he has looked at the ledger since
-that was in a block: then he wants it done anew.
+If the ledger becomes unreachable, the caller is told that the outcome is unknown. The outcome is determined before anything
+else is signed (`_clear_up`). Submitting the same body again returns the first outcome, unless the caller has read the ledger
+since that transaction was included; it then counts as a new transaction.
 
-Order: those of one call are done in their order. Where one of them came too late, and one behind it was refused, both go again,
-for the second may have needed the first.
+The transactions of one call are applied in order. If one arrived too late and a later one was refused, both are sent again,
+because the later one may depend on the first.
 
 Source: docs/spec/ledger.md, "Transactions".
 """
@@ -286,8 +286,8 @@ class AccountSender:
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, SAME_PAUSE_S_MAX)
         raise UnavailableError(
-            f"{len(left)} transactions are in no block yet, and may still come into one",
-            hint="look at the account before you send them again",
+            f"{len(left)} transactions are not in a block yet but may still be included",
+            hint="check the account before you send them again",
         )
 
     def _blank(self, nonce: int) -> bytes:

@@ -1,7 +1,7 @@
-"""How auditors and witnesses look at the ledger: entries as they are needed, and when the next epoch has begun.
+"""The ledger as auditors and witnesses read it: entries on demand, and notice of each new epoch.
 
 Decides how often the ledger is asked: once when an epoch should have begun, a few times more where it is late, and otherwise
-only for the entries of a challenge. Does not decide how entries are proven (ledger_client.py).
+only for the entries of a challenge. Does not decide how entries are proven (ledger_reader.py).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dds.ledger.records import CHAIN, PARAMS, Chain
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.runtime.logs import event
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import AnyBody
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ async def look_up(port: LedgerPort, look: Callable[[Reader], T], known: Entries 
             return look(entries)
         except NotLoaded as lack:
             await _fetch(port, entries, [key for key in dict.fromkeys(lack.keys) if key != CHAIN_KEY])
-    raise UnavailableError("the ledger's answers lead nowhere")
+    raise UnavailableError("the ledger's responses did not resolve the query")
 
 
 async def _fetch(port: LedgerPort, entries: Entries, keys: list[Key]) -> None:
@@ -107,7 +107,7 @@ class EpochClock:
         """
         chain, params = await self._port.find_many([CHAIN_KEY, (PARAMS, b"")])
         if chain is None or params is None:
-            raise UnavailableError("the ledger has no genesis")
+            raise UnavailableError("the ledger has no genesis state")
         self._params = params
         return self._compared(int(chain.epoch), 1)
 

@@ -1,7 +1,7 @@
-"""The daemon's log: one JSON object a line, in a file that never grows past its bound.
+"""The daemon's log: one JSON object per line, in a rotated file of bounded size.
 
-Decides the fields (time, level, logger, event, then the event's own), the rotation, and what an error looks like. Nothing here
-knows a secret; callers name identifiers, sizes and codes, never bodies or keys, and bytes are shown as hexadecimal.
+Defines the fields (time, level, logger, event, then the event's own), the rotation and the format of errors. Callers log
+identifiers, sizes and codes, never bodies or keys. Bytes are shown in hexadecimal.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import logging
 import os
 from datetime import UTC, datetime
 from io import TextIOWrapper
-from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Any, Final
 
@@ -55,13 +54,17 @@ class PlainLines(logging.Formatter):
         return printable_lines(super().formatException(info))
 
 
-class _PrivateFile(RotatingFileHandler):
+def _private_file(path: Path) -> logging.Handler:
     """Rotated as usual; only its owner can read it, like all else in a node's directory."""
+    from logging.handlers import RotatingFileHandler  # commands log to no file, and start faster without it
 
-    def _open(self) -> TextIOWrapper:
-        stream = open(self.baseFilename, self.mode, encoding=self.encoding, opener=_open_private)  # noqa: SIM115 - the handler closes it
-        assert isinstance(stream, TextIOWrapper)
-        return stream
+    class PrivateFile(RotatingFileHandler):
+        def _open(self) -> TextIOWrapper:
+            stream = open(self.baseFilename, self.mode, encoding=self.encoding, opener=_open_private)  # noqa: SIM115 - the handler closes it
+            assert isinstance(stream, TextIOWrapper)
+            return stream
+
+    return PrivateFile(path, maxBytes=LOG_BYTES_MAX, backupCount=LOG_FILES_KEPT, encoding="utf-8")
 
 
 def _open_private(path: str, flags: int) -> int:
@@ -77,7 +80,7 @@ def log_to_file(path: Path, level: str) -> logging.Handler:
     if level not in LEVELS:
         raise ConfigError(f"unknown log level {level[:32]!r}", hint="one of " + ", ".join(LEVELS))
     try:
-        handler = _PrivateFile(path, maxBytes=LOG_BYTES_MAX, backupCount=LOG_FILES_KEPT, encoding="utf-8")
+        handler = _private_file(path)
     except OSError as error:
         raise ConfigError(f"cannot write the log {path}: {error.strerror}") from None
     handler.setFormatter(JsonLines())

@@ -1,8 +1,7 @@
-"""What a node counts, and the text that Prometheus scrapes.
+"""Metrics and their Prometheus text format.
 
-Decides the metrics' names, labels and buckets. Does not decide when they are read: gauges are callables that run at the scrape,
-so an idle node does nothing for them. Labels come from small fixed sets only (route templates, status codes), never from what a
-peer sent, so the page stays small whatever strangers do.
+Defines names, labels and buckets. Gauges are callables evaluated at scrape time, so an idle node does no work for them. Labels
+come only from small fixed sets (route templates, status codes), never from peer input, so the page stays small.
 
 Source: Prometheus text exposition format, version 0.0.4.
 """

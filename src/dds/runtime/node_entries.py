@@ -1,4 +1,4 @@
-"""Reading what the ledger has of some nodes, in one request."""
+"""Reads the ledger entries of several nodes in one request."""
 
 from __future__ import annotations
 

@@ -39,11 +39,25 @@ def find(roots: Iterable[Path]) -> dict[Path, psutil.Process]:
     """The live processes whose homes are `roots` (absolute paths)."""
     wanted = {str(root): root for root in roots}
     found: dict[Path, psutil.Process] = {}
-    for process in psutil.process_iter(["cmdline", "uids"]):
-        root = _home_argument(process.info["cmdline"] or [])
-        if root in wanted and process.info["uids"].real == os.getuid():
-            found[wanted[root]] = process
+    spelled = [os.fsencode(root) for root in wanted]
+    for pid in psutil.pids():
+        with suppress(psutil.Error):
+            if _may_name(pid, spelled):
+                process = psutil.Process(pid)
+                root = _home_argument(process.cmdline())
+                if root in wanted and process.uids().real == os.getuid():
+                    found[wanted[root]] = process
     return found
+
+
+def _may_name(pid: int, roots: Iterable[bytes]) -> bool:
+    """A first look at a command line, at a tenth of psutil's cost. True if only psutil can tell."""
+    try:
+        with open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
+            line = file.read()
+    except OSError:
+        return True
+    return any(root in line for root in roots)
 
 
 def _home_argument(argv: list[str]) -> str | None:
@@ -144,6 +158,11 @@ def launch(argv: list[str], *, console: Path, environment: Mapping[str, str] | N
     return os.posix_spawn(argv[0], argv, {**os.environ, **(environment or {})}, file_actions=actions, setsid=True)
 
 
+def python_command(module: str, *arguments: str) -> list[str]:
+    """The one way in which DDS starts Python. Without -P, a `random.py` in the working directory would be run."""
+    return [sys.executable, "-P", "-m", module, *arguments]
+
+
 def spawn(
     module: str, root: Path, *options: str, console: Path, environment: Mapping[str, str] | None = None
 ) -> tuple[int, int]:
@@ -152,7 +171,7 @@ def spawn(
     Returns:
         the pid, and the read end of its readiness pipe, which the caller closes.
     """
-    argv = [sys.executable, "-m", module, "--home", str(root), "--ready-fd", str(READY_FD), *options]
+    argv = python_command(module, "--home", str(root), "--ready-fd", str(READY_FD), *options)
     return launch_telling(argv, console=console, environment=environment)
 
 
@@ -186,7 +205,7 @@ def await_ready(pipes: Mapping[str, int], *, timeout_s: float, on_ready: Callabl
                 for key, _ in events:
                     selector.unregister(key.fileobj)
                     if os.read(key.fd, 1) != READY_BYTE:
-                        return {key.data: "ended before it was ready"}
+                        return {key.data: "exited before it was ready"}
                     on_ready(key.data)
         finally:
             for pipe in pipes.values():

@@ -1,4 +1,4 @@
-"""How a process tells the one that started it that it serves: one byte on a descriptor that it inherited."""
+"""The readiness signal: a process writes one byte to a descriptor inherited from its parent."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Which nodes the ledger lists: the active ones, as a yardstick for how much of its network a node or client knows, and the
-holders of a segment."""
+"""Reads node lists from the ledger: a segment's holders, and the active nodes, against which peer discovery is measured."""
 
 from __future__ import annotations
 

@@ -5,7 +5,6 @@ Source: docs/manual/network.md, "Services".
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,7 +15,7 @@ import psutil
 
 from dds.primitives.errors import InputError, UnavailableError
 from dds.runtime import processes
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 
 READY_TIMEOUT_S: Final = 120.0
 STOP_GRACE_S: Final = 30  # requests under way get 8 s
@@ -86,7 +85,7 @@ def services_of(home: Home) -> list[Service]:
 
 
 def exec_start(service: Service) -> str:
-    command = sys.executable, "-P", "-m", "dds.apps.cli.main"
+    command = processes.python_command("dds.apps.cli.main")
     arguments = "--home", str(service.home.root).replace("$", "$$"), service.name, "run"
     return "ExecStart=" + " ".join(map(_quoted, (*command, *arguments)))
 
@@ -124,6 +123,6 @@ def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[
 def _quoted(word: str) -> str:
     """One word by the rules of systemd.syntax(7), with specifiers escaped."""
     if not word.isprintable():
-        raise InputError(f"a unit file cannot name the path {word!r}", hint="use a path without control characters")
+        raise InputError(f"a unit file cannot contain the path {word!r}", hint="use a path without control characters")
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'"{escaped}"' if set(word) & set(" \\\"'") else escaped

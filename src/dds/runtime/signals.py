@@ -1,4 +1,4 @@
-"""Being asked to stop: the first SIGTERM or SIGINT asks, the second insists.
+"""Shutdown signals: the first SIGTERM or SIGINT stops gracefully, and the second forces the stop.
 
 Source: signal(7); a daemon that ignores a second request is one that people learn to kill -9.
 """

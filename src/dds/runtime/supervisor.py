@@ -1,7 +1,6 @@
-"""Keeping background work alive: what fails is logged and started again, later each time.
+"""Supervises background tasks: a failed task is logged and restarted with increasing delay.
 
-Decides when a failed task runs again. Does not decide what the tasks do. A task that fails never takes the daemon or another
-task with it, and never fails in silence: each failure is a log line and a count.
+A failure never stops the daemon or another task, and is always logged and counted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Structured concurrency in one line: run coroutines side by side, and on the first failure end the others."""
+"""Structured concurrency: runs coroutines concurrently and cancels the rest on the first failure."""
 
 from __future__ import annotations
 
@@ -35,6 +35,8 @@ async def finished(work: Coroutine[Any, Any, T]) -> T:
 
 async def gather_all(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     """Results in order; the first error cancels the rest, waits for them and is raised as it is (not as a group)."""
+    if len(work) == 1:  # as in most small reads, where the task would cost more than the work
+        return [await work[0]]
     tasks = [asyncio.ensure_future(each) for each in work]
     try:
         return await asyncio.gather(*tasks)

@@ -1,1 +1,1 @@
-"""Bytes and wire messages between machines: TLS identity, HTTP client and server, DHT."""
+"""Networking: TLS identity, the HTTP client and server, and the DHT."""

@@ -1,22 +1,23 @@
-"""One HTTP answer as its bytes come, within bounds. The parser is llhttp, by httptools; nothing here does I/O.
+"""Parses one HTTP response incrementally, within limits, using llhttp through httptools. No I/O.
 
-Decides where an answer ends and whether another may follow it. Does not decide what a status or a header means (client.py).
+Decides where a response ends and whether the connection can be reused. client.py interprets statuses and headers.
 Source: RFC 9112, section 6.3.
 """
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from dds.primitives.units import KIB
-from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEADER_LINE_BYTES_MAX, HEADERS_MAX
+from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEAD_END, HEADER_LINE_BYTES_MAX, HEADERS_MAX
 
 HEAD_BYTES_MAX: Final = 16 * KIB  # with the interim answers before it
 CHUNKED_FACTOR_MAX: Final = 6  # bytes that come for each of a body, where every one is a chunk
-HEAD_END: Final = b"\r\n\r\n"
-NOT_HTTP: Final = "the answer is not HTTP as it should be"
+IN_PLACE_BYTES_MIN: Final = 128 * KIB  # of a declared body
+NOT_HTTP: Final = "malformed HTTP response"
 
 
 class Answer:
@@ -34,6 +35,7 @@ class Answer:
         self._head = b""
         self._declared: int | None = None
         self._pieces: list[bytes] = []
+        self._large: BytesIO | None = None  # instead of the pieces; its value is taken without a copy
 
     @property
     def is_over(self) -> bool:
@@ -44,7 +46,24 @@ class Answer:
         return 200 <= self.status < 300
 
     def body(self) -> bytes:
-        return b"".join(self._pieces)
+        if self._large is None:
+            return b"".join(self._pieces)
+        return self._large.getvalue()[: self.size]
+
+    def room(self) -> memoryview | None:
+        """Where the rest of a large body belongs. Write into it and call `filled`, instead of `feed`; then drop the view."""
+        if self.is_over or self._declared is None or self._declared < IN_PLACE_BYTES_MIN:
+            return None
+        if self._large is None:
+            self._large = BytesIO(bytes(self._declared))
+            self._large.writelines(self._pieces)
+            self._pieces = []
+        return self._large.getbuffer()[self.size :]
+
+    def filled(self, count: int) -> None:
+        self.size += count
+        if self.size == self._declared:
+            self.on_message_complete()
 
     def feed(self, data: bytes) -> None:
         self.has_begun = True
@@ -67,7 +86,7 @@ class Answer:
         """No more comes."""
         if self.status and self._declared is None and not self.is_over:
             if b"transfer-encoding" in self.headers:
-                self._fail(f"{NOT_HTTP}: its chunks do not end")
+                self._fail(f"{NOT_HTTP}: its chunked body is incomplete")
             self.on_message_complete()
         self._parser, self.may_go_on = None, False
 
@@ -88,7 +107,7 @@ class Answer:
         except (HttpParserError, HttpParserUpgrade) as error:
             self._fail(f"{NOT_HTTP}: {error}")
         if excess:
-            self._fail(f"{NOT_HTTP}: its head or its framing is too long")
+            self._fail(f"{NOT_HTTP}: its header or framing is too long")
 
     def _fail(self, fault: str) -> None:
         if not self.is_over:
@@ -97,7 +116,7 @@ class Answer:
 
     def _check_size(self, size: int) -> None:
         if size > self._max_bytes:
-            self._fail(f"the answer is larger than {self._max_bytes} bytes")
+            self._fail(f"the response is larger than {self._max_bytes} bytes")
 
     # -- called by the parser, also for what follows an answer that is over ---------------------------------------------------
 
@@ -106,7 +125,7 @@ class Answer:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if len(self.headers) >= HEADERS_MAX or len(name) + len(value) > HEADER_LINE_BYTES_MAX:
-            self._fail(f"{NOT_HTTP}: too many headers, or too long")
+            self._fail(f"{NOT_HTTP}: too many or oversized headers")
         elif not self.status:
             self.headers.setdefault(name.lower(), value.strip())
 
@@ -120,7 +139,7 @@ class Answer:
             self._max_bytes = ERROR_BODY_BYTES_MAX
         self._room += CHUNKED_FACTOR_MAX * self._max_bytes
         if self.headers.get(b"content-encoding", b"identity") != b"identity":
-            self._fail("the answer has a content encoding")
+            self._fail("the response has an unexpected content encoding")
         if b"content-length" in self.headers:
             self._declared = int(self.headers[b"content-length"])
             self._check_size(self._declared)

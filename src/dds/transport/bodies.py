@@ -1,15 +1,13 @@
-"""Bodies in memory: room for them, counted in bytes, first come, first served; and reading one whose size is known.
+"""A first-come, first-served memory budget for HTTP bodies.
 
-Decides: whether a request may have its body read and answered now, a little later, or not at all. Does not know what is in the
-bodies, nor cut slow ones (connections.py does, when `is_pressed` says that others wait).
+Decides whether a request proceeds now, waits or is refused. connections.py aborts slow transfers when `is_pressed` shows that
+others are waiting.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-
-from aiohttp import StreamReader
 
 from dds.primitives.errors import LimitError
 
@@ -80,16 +78,3 @@ class BodyRoom:
             if not future.done():
                 self.used += size
                 future.set_result(None)
-
-
-async def read_sized(content: StreamReader, size: int) -> bytes:
-    """A body whose size is declared, allowed and paid for: let all of it arrive and wake up once or twice, not once a piece."""
-    content.set_read_chunk_size(size)  # no more flow control; the first read also ends a pause
-    first = await content.readany()
-    if len(first) == size:
-        return first
-    error = content.exception()  # `wait_eof` would wait for ever after a connection that broke since
-    if error is not None:
-        raise error
-    await content.wait_eof()
-    return first + await content.readany()

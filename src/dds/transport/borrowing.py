@@ -32,6 +32,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
 from dds.transport.client import PeerClient, _Peer
 from dds.transport.flow import Flow
+from dds.transport.payload import Parts, Payload
 from dds.wire.borrowing import BorrowedReply, BorrowedRequest, Greeting, PeerFailure
 from dds.wire.codec import Message, decode, encode
 
@@ -79,14 +80,14 @@ class BorrowingClient(PeerClient):
         method: str,
         path: str,
         headers: Mapping[str, str] | None,
-        body: bytes | memoryview | None,
+        body: Payload | None,
         max_bytes: int,
         timeout_s: float,
         flow: Flow | None,
     ) -> tuple[int, bytes]:
         node = peer.node_id
         is_small = path.startswith(BORROWED_PATHS) and len(body or b"") <= BODY_BYTES_MAX
-        if self._socket_name and is_small and node not in self._direct:
+        if self._socket_name and is_small and node not in self._direct and not isinstance(body, Parts):
             request = BorrowedRequest(
                 node, list(self.known(node)), path, None if body is None else bytes(body), max_bytes, timeout_s
             )
@@ -202,5 +203,5 @@ async def _receive(reader: asyncio.StreamReader, kind: type[M], timeout_s: float
     async with asyncio.timeout(timeout_s):
         (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
         if length > MESSAGE_BYTES_MAX:
-            raise FormatError(f"a message of {length} bytes")
+            raise FormatError(f"a message of {length} bytes is too large")
         return decode(await reader.readexactly(length), kind, max_bytes=MESSAGE_BYTES_MAX)

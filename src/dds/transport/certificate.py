@@ -109,7 +109,7 @@ def parse_host_name(host: str) -> NodeID:
         InputError: not `<52 characters>.dds.invalid` in the one canonical spelling.
     """
     if len(host) != ID_TEXT_CHARS + len(HOST_SUFFIX) or not host.endswith(HOST_SUFFIX):
-        raise InputError(f"not the host name of a node: {host[:80]!r}")
+        raise InputError(f"invalid node host name: {host[:80]!r}")
     return NodeID(parse_id(host[:ID_TEXT_CHARS], "node identifier"))
 
 

@@ -37,6 +37,7 @@ from dds.transport.lines import Lines
 from dds.transport.link import Link, Operation, Transfer
 from dds.transport.loop_faults import ignore_closed_connections
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
+from dds.transport.payload import Payload
 from dds.transport.presence import Presence
 from dds.transport.routes import NETWORK_HEADER, OCTETS
 from dds.transport.tls import client_context
@@ -146,6 +147,10 @@ class PeerClient:
             total.add(traffic)
         return total
 
+    def received_bytes(self) -> int:
+        """That of `total`, cheaply."""
+        return self._forgotten.received_bytes + sum([peer.traffic.received_bytes for peer in self._peers.values()])
+
     def download(self, node_id: NodeID, size_bytes: int, operation: Operation | None = None) -> Transfer:
         """A download for `link.run`."""
         transfer, is_early = (
@@ -182,14 +187,14 @@ class PeerClient:
         headers = {"Range": f"bytes={start}-{stop - 1}"}
         status, body = await self._exchange(peer, "GET", path, headers, None, min(max_bytes, stop - start), timeout_s, flow)
         if status != 206 or len(body) != stop - start:
-            raise PeerProtocolError("the answer is not the range that was asked for", peer=peer.text)
+            raise PeerProtocolError("the response does not match the requested range", peer=peer.text)
         return body
 
     async def put(
         self,
         node_id: NodeID,
         path: str,
-        body: bytes | memoryview,
+        body: Payload,
         *,
         headers: Mapping[str, str] | None = None,
         max_bytes: int = 64 * KIB,
@@ -203,7 +208,7 @@ class PeerClient:
         self,
         node_id: NodeID,
         path: str,
-        body: bytes | memoryview,
+        body: Payload,
         *,
         max_bytes: int,
         timeout_s: float,
@@ -242,7 +247,7 @@ class PeerClient:
         method: str,
         path: str,
         headers: Mapping[str, str] | None,
-        body: bytes | memoryview | None,
+        body: Payload | None,
         max_bytes: int,
         timeout_s: float,
         flow: Flow | None,
@@ -275,7 +280,7 @@ class PeerClient:
         method: str,
         path: str,
         headers: Mapping[str, str] | None,
-        body: bytes | memoryview | None,
+        body: Payload | None,
         max_bytes: int,
         timeout_s: float,
         flow: Flow | None,
@@ -308,9 +313,7 @@ class PeerClient:
         finally:
             peer.traffic.failures += not done
 
-    async def _ask(
-        self, peer: _Peer, head: bytes, body: bytes | memoryview | None, max_bytes: int, flow: Flow, *, fresh: bool
-    ) -> Answer:
+    async def _ask(self, peer: _Peer, head: bytes, body: Payload | None, max_bytes: int, flow: Flow, *, fresh: bool) -> Answer:
         try:
             line = await self._lines.take(peer.node_id, fresh=fresh)
         except (OSError, UnicodeError) as error:  # the latter: a host name that DNS cannot spell
@@ -344,7 +347,11 @@ class PeerClient:
 
     def _check(self, peer: _Peer, answer: Answer) -> None:
         if not (answer.is_whole or answer.fault):
-            why = "went away in the middle of an answer" if answer.has_begun else "cannot be reached: it hung up"
+            why = (
+                "disconnected in the middle of a response"
+                if answer.has_begun
+                else "cannot be reached: it closed the connection"
+            )
             raise PeerUnreachable(why, peer=peer.text, reset=True)
         if answer.status and not answer.is_success:
             raise _refusal(peer, answer)
@@ -380,9 +387,9 @@ class _Peer:
         return self.ended_bytes + sum(flow.update() for flow in self.flows)
 
 
-def _head(peer: _Peer, method: str, path: str, headers: Mapping[str, str] | None, body: bytes | memoryview | None) -> bytes:
+def _head(peer: _Peer, method: str, path: str, headers: Mapping[str, str] | None, body: Payload | None) -> bytes:
     if _PATH.fullmatch(path) is None:
-        raise InputError(f"not a path: {path[:80]!r}")
+        raise InputError(f"invalid path: {path[:80]!r}")
     sized = "" if body is None else f"Content-Type: {OCTETS}\r\nContent-Length: {len(body)}\r\n"
     return f"{method} {path} HTTP/1.1\r\n{peer.headers}{_header_lines(headers) if headers else ''}{sized}\r\n".encode()
 
@@ -391,7 +398,7 @@ def _header_lines(headers: Mapping[str, str]) -> str:
     lines = [f"{name}: {value}" for name, value in headers.items()]
     for line in lines:
         if _HEADER.fullmatch(line) is None:
-            raise InputError(f"not a header: {line[:80]!r}")
+            raise InputError(f"invalid header: {line[:80]!r}")
     return "\r\n".join(lines) + "\r\n"
 
 
@@ -408,11 +415,13 @@ def _unreachable(peer: _Peer, error: Exception) -> PeerUnreachable:
     if isinstance(error, TimeoutError) and error.errno is None:
         return PeerUnreachable("no connection in time", peer=peer.text, silent=True)
     if isinstance(error, ssl.SSLError):
-        return PeerUnreachable("what answers there has not this node's key", peer=peer.text, detail=str(error)[:200])
+        return PeerUnreachable(
+            "the server at this address does not have this node's key", peer=peer.text, detail=str(error)[:200]
+        )
     if isinstance(error, OSError) and error.errno in _NO_ROUTE:  # may be our own link
         return PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, silent=True)
     if isinstance(error, ConnectionResetError | BrokenPipeError):
-        return PeerUnreachable("cannot be reached: it hung up", peer=peer.text, reset=True)
+        return PeerUnreachable("cannot be reached: it closed the connection", peer=peer.text, reset=True)
     if is_out_of_files(error):  # ours, whoever was asked
         found = PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, hint=OPEN_FILES_HINT)
         found.fields[OUT_OF_FILES] = True

@@ -26,6 +26,7 @@ import asyncio
 import atexit
 import ctypes
 import ipaddress
+import os
 import socket
 import sys
 import threading
@@ -382,7 +383,9 @@ def _try_bind(host: str, port: int) -> bool:
         with socket.socket(socket.AF_INET6 if is_v6 else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.bind((host, port))
     except (OSError, OverflowError, ValueError) as error:
-        raise ConfigError(f"the DHT cannot bind UDP {host} port {port}: {error}", hint="name a free port, or 0") from None
+        raise ConfigError(
+            f"the DHT cannot bind UDP {host} port {port}: {error}", hint="choose a free port, or 0 for any"
+        ) from None
     return is_v6
 
 
@@ -441,3 +444,13 @@ def _stop_all() -> None:
         ended = threading.Event()
         node._close(ended.set)
         ended.wait(EXIT_TIMEOUT_S)
+
+
+def _leave_to_parent() -> None:
+    """A forked child has none of OpenDHT's threads, and would wait for them in `join` or in a runner's destructor."""
+    for node in _live:
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(node._runner))
+    _live.clear()
+
+
+os.register_at_fork(after_in_child=_leave_to_parent)

@@ -46,7 +46,7 @@ class AddressBook:
         """Replace what is known of a node. Addresses are tried in order."""
         for host, port in addresses:
             if not 0 < port < 0x10000 or not 0 < len(host) <= _HOST_CHARS_MAX:
-                raise InputError(f"not an address: {host[:64]!r} port {port}")
+                raise InputError(f"invalid address: {host[:64]!r} port {port}")
         self._addresses.pop(node_id, None)
         self._addresses[node_id] = tuple(addresses[: self._limits.addresses_per_peer_max])
         if len(self._addresses) > self._limits.peers_max:

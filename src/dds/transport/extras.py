@@ -1,7 +1,7 @@
-"""What to install for a part of DDS that does not come with it.
+"""Installation hints for optional features.
 
-Names the packages of others that are missing, with the versions that this installation's own metadata asks for. It does not
-name DDS: which name leads to this program depends on where it was installed from, and a registry may know another's under it.
+Names the missing third-party packages with the versions from this installation's metadata. It never names DDS itself, because
+that name depends on the installation source and may belong to another project on a registry.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ from typing import Final
 
 from dds.primitives.units import KIB
 from dds.transport.answer import Answer
+from dds.transport.limits import TLS_RECORD_BYTES
 from dds.transport.lines import Line
 
-TLS_RECORD_BYTES: Final = 17 * KIB  # reaches the parser only when it is complete
 LINK_BYTES_PER_S_MIN: Final = 4 * KIB  # of all concurrent requests together; a peer that trickles less makes no progress
 PROGRESS_BYTES_MIN: Final = 2 * KIB  # within one timeout
 CHECKS_PER_TIMEOUT: Final = 4

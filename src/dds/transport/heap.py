@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import ctypes
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from dds.primitives.units import MIB
@@ -20,10 +22,12 @@ _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 KEPT_BYTES: Final = 16 * MIB  # free memory that a process keeps at the top of its heap
-MAPPED_BYTES_MIN: Final = 4 * MIB  # larger allocations come from the kernel and go back to it
+MAPPED_BYTES_MIN: Final = 5 * MIB  # larger allocations come from the kernel and go back to it; a batch of fragments is smaller
 ARENAS: Final = 2  # heaps; each keeps its own freed memory, and by default every thread that allocates may get one
 CLIENT_KEPT_BYTES: Final = 48 * MIB  # a client holds whole stripes: the same, at their size
 CLIENT_MAPPED_BYTES_MIN: Final = 32 * MIB
+
+_wanted_bytes: list[int] = []  # to be kept: the setting of the process, then what blocks that run now have asked for
 
 
 def keep_freed_memory(kept_bytes: int = KEPT_BYTES, mapped_bytes_min: int = MAPPED_BYTES_MIN) -> bool:
@@ -31,11 +35,31 @@ def keep_freed_memory(kept_bytes: int = KEPT_BYTES, mapped_bytes_min: int = MAPP
 
     False where the C library is not glibc; nothing is changed then.
     """
-    if not sys.platform.startswith("linux"):
+    settings = ((_M_MMAP_THRESHOLD, mapped_bytes_min), (_M_ARENA_MAX, ARENAS))
+    if not all(_set(name, value) for name, value in settings):
         return False
+    _wanted_bytes[:1] = [kept_bytes]
+    return _set(_M_TRIM_THRESHOLD, max(_wanted_bytes))
+
+
+@contextmanager
+def keeping_freed(kept_bytes: int) -> Iterator[None]:
+    """Keep at least so much within the block, which allocates and frees that much again and again. The peak stays the same.
+    Does nothing unless `keep_freed_memory` was called."""
+    if not _wanted_bytes:
+        yield
+        return
+    _wanted_bytes.append(kept_bytes)
+    _set(_M_TRIM_THRESHOLD, max(_wanted_bytes))
     try:
-        mallopt = ctypes.CDLL(None).mallopt
+        yield
+    finally:
+        del _wanted_bytes[_wanted_bytes.index(kept_bytes, 1)]
+        _set(_M_TRIM_THRESHOLD, max(_wanted_bytes))
+
+
+def _set(name: int, value: int) -> bool:
+    try:
+        return sys.platform.startswith("linux") and bool(ctypes.CDLL(None).mallopt(name, value))
     except (AttributeError, OSError):
         return False
-    settings = ((_M_TRIM_THRESHOLD, kept_bytes), (_M_MMAP_THRESHOLD, mapped_bytes_min), (_M_ARENA_MAX, ARENAS))
-    return all(bool(mallopt(name, value)) for name, value in settings)

@@ -286,7 +286,7 @@ class IrohLink:
         nothing about the connections that it had."""
         if not await self._falls_silent(node, connection):
             return
-        log.info("%s is silent over iroh: connecting anew", id_text(node))
+        log.info("%s stopped responding over iroh; reconnecting", id_text(node))
         heard = connection.stats().udp_rx_datagrams
         renewed = self._connections[node] = asyncio.create_task(self._connect(node))
         await asyncio.wait((renewed,))

@@ -114,13 +114,13 @@ class Lan:
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf
 
         if ":" in self._interface:
-            raise ConfigError(f"LAN discovery speaks IPv4 only, not on {self._interface}", hint="set lan = false")
+            raise ConfigError(f"LAN discovery supports only IPv4 and cannot use {self._interface}", hint="set lan = false")
         interfaces = [self._interface] if self._interface else InterfaceChoice.All
         where = self._interface or "any interface"
         try:
             speaker = AsyncZeroconf(interfaces=interfaces, ip_version=IPVersion.V4Only)
         except (OSError, RuntimeError) as error:
-            raise ConfigError(f"the LAN cannot be spoken to on {where}: {error}", hint="set lan = false") from None
+            raise ConfigError(f"cannot start LAN discovery on {where}: {error}", hint="set lan = false") from None
         browser = AsyncServiceBrowser(speaker.zeroconf, [SERVICE], handlers=[self._on_change])
         self._parts = speaker, browser
         if self._service is None:
@@ -149,7 +149,9 @@ class Lan:
         while True:
             await asyncio.sleep(WATCH_S)
             if self._parts is not None and len(self._parts[0].zeroconf.cache.cache) > CACHED_NAMES_MAX:
-                log.warning("more than %d names are said on the LAN: not listening for %d s", CACHED_NAMES_MAX, DEAF_S)
+                log.warning(
+                    "more than %d names are advertised on the LAN; pausing discovery for %d s", CACHED_NAMES_MAX, DEAF_S
+                )
                 await self._close()
                 await asyncio.sleep(DEAF_S)
             elif self._hosts == self._own_hosts() and self._parts is not None:
@@ -159,11 +161,11 @@ class Lan:
                 self._found.clear()  # on another network everybody is new
             try:
                 await self._open()
-                log.info("on the LAN with %s", ", ".join(self._hosts) or "no address that others could dial")
+                log.info("LAN discovery is using %s", ", ".join(self._hosts) or "no reachable address")
                 said = ""
             except ConfigError as error:
                 if error.message != said:
-                    log.warning("still not on the LAN: %s", error)
+                    log.warning("LAN discovery is still unavailable: %s", error)
                 said = error.message
 
     def _own_hosts(self) -> list[str]:

@@ -17,6 +17,8 @@ from dds.primitives.units import KIB, MIB
 ERROR_BODY_BYTES_MAX: Final = 4 * KIB  # of a peer's error that a client looks at
 HEADER_LINE_BYTES_MAX: Final = 4 * KIB
 HEADERS_MAX: Final = 64
+HEAD_END: Final = b"\r\n\r\n"
+TLS_RECORD_BYTES: Final = 17 * KIB  # reaches the application only when it is complete
 TLS_CLOSE_TIMEOUT_S: Final = 1.0
 JOIN_BYTES_MAX: Final = 128 * KIB  # up to here, copying a body behind its head is cheaper than a second write through TLS
 

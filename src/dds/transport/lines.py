@@ -1,22 +1,35 @@
-"""A client's connections: one request at a time on each, kept a while for the next one.
+"""A client's connection pool: one request at a time per connection, and idle connections are kept for reuse.
 
-Decides how many there are and which is used. Does not decide how one is made (dialling.py) nor what is asked (client.py).
+Decides the pool size and which connection to use. dialling.py connects, and client.py sends the requests.
 """
 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
-from typing import cast
+from typing import Final, cast
 
 from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
+from dds.transport.payload import Parts, Payload, pieces
 from dds.transport.tcp_info import TcpInfo, discard_unsent, tcp_info
 
+SCRATCH_BYTES: Final = 320 * KIB  # more than one read from the socket: TLS drops what is left over when the peer closes
 
-class Line(asyncio.Protocol):
+_threads = threading.local()  # an event loop fills a scratch buffer and hands it over in one step
+
+
+def _scratch() -> memoryview:
+    if not hasattr(_threads, "scratch"):
+        _threads.scratch = memoryview(bytearray(SCRATCH_BYTES))
+    return cast("memoryview", _threads.scratch)
+
+
+class Line(asyncio.BufferedProtocol):
     """One connection. It is closed unless an exchange ends so that another can follow."""
 
     def __init__(self) -> None:
@@ -25,9 +38,9 @@ class Line(asyncio.Protocol):
         self.paced_bytes: int | None = None  # of the reply, that have passed our own rate limit; None without a limit
         self._answer: Answer | None = None
         self._news = asyncio.Event()
-        self._is_full = self._is_paced = False
+        self._is_full = self._is_paced = self._is_in_place = False
 
-    async def exchange(self, head: bytes, body: bytes | memoryview, answer: Answer, caps: Bandwidth, traffic: Traffic) -> None:
+    async def exchange(self, head: bytes, body: Payload, answer: Answer, caps: Bandwidth, traffic: Traffic) -> None:
         """Send a request, and fill `answer` until it is over."""
         self._answer, self._is_paced, is_clean = answer, not caps.down.is_open, False
         self._traffic, self.paced_bytes = traffic, 0 if self._is_paced else None
@@ -48,15 +61,14 @@ class Line(asyncio.Protocol):
     def tcp_info(self) -> TcpInfo:
         return tcp_info(self._socket if self.is_open else None)
 
-    async def _send(self, head: bytes, body: bytes | memoryview, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
+    async def _send(self, head: bytes, body: Payload, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
         """Whether all of it went out before the answer came."""
-        if gate.is_open:
+        if gate.is_open and not isinstance(body, Parts):
             traffic.sent_bytes += len(body)
             self._transport.writelines((head + body,) if len(body) <= JOIN_BYTES_MAX else (head, body))
             return True
         self._transport.write(head)
-        for start in range(0, len(body), gate.piece_bytes):
-            piece = memoryview(body)[start : start + gate.piece_bytes]
+        for piece in pieces(body, gate):
             await gate.take(len(piece))
             while self._is_full and not answer.is_over:
                 await self._wait()
@@ -99,13 +111,21 @@ class Line(asyncio.Protocol):
         self._transport, self.is_open = cast("asyncio.Transport", transport), True
         self._socket = transport.get_extra_info("socket")
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        room = None if self._answer is None else self._answer.room()
+        self._is_in_place = room is not None
+        return _scratch() if room is None else room
+
+    def buffer_updated(self, nbytes: int) -> None:
         answer = self._answer
         if answer is None:  # nobody asked
             self.close()
             return
         before = answer.size
-        answer.feed(data)
+        if self._is_in_place:
+            answer.filled(nbytes)
+        else:
+            answer.feed(bytes(_scratch()[:nbytes]))
         self._traffic.received_bytes += answer.size - before
         if answer.is_over:
             self._news.set()
@@ -119,6 +139,7 @@ class Line(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_open = False
         self.close()
+        self._transport = asyncio.Transport()  # TLS keeps this object's methods: a reference cycle would hold its buffers
 
     def pause_writing(self) -> None:
         self._is_full = True

@@ -153,7 +153,7 @@ class Link:
                     raise
                 if retries > RETRIES_MAX or outages > OUTAGES_MAX:
                     raise
-                log.info("repeating a request to %s: %s", error.peer, error.message)
+                log.info("retrying a request to %s: %s", error.peer, error.message)
 
     def _scheduler(self, transfer: Transfer) -> Scheduler:
         return self.up if transfer.is_upload else self.down

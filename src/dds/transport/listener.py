@@ -1,6 +1,6 @@
 """Accepts connections, finishes their TLS handshakes within limits and sweeps out those that last too long.
 
-Decides: nothing by itself; it applies connections.py to real sockets. HTTP is aiohttp's, behind `protocol_factory`. Connections
+Decides: nothing by itself; it applies connections.py to real sockets. HTTP is behind `protocol_factory`. Connections
 are counted from accept() on, so half-open ones and those that never finish a handshake are limited too.
 """
 
@@ -34,7 +34,7 @@ class Listener:
         context: ssl.SSLContext,
         limits: ServerLimits,
         counters: ServerCounters,
-        protocol_factory: Callable[[Connection], asyncio.Protocol],
+        protocol_factory: Callable[[Connection], asyncio.BaseProtocol],
         is_pressed: Callable[[], bool],
     ) -> None:
         self.table = ConnectionTable(limits, counters)

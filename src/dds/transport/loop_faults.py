@@ -1,4 +1,4 @@
-"""What the event loop reports of connections that are gone already, kept out of people's sight.
+"""Suppresses harmless event-loop reports about connections that are already closed.
 
 uvloop's TLS layer reports "Fatal error on SSL protocol" with a RuntimeError "the handler is closed" when bytes that arrive
 after a request was cancelled find their connection closed. Nothing is lost: whoever waited was told, and the connection is

@@ -28,11 +28,11 @@ _ADDRESS_REPLY: Final = struct.Struct(">BBHI4s")
 _MAP_REQUEST: Final = struct.Struct(">BBHHHI")
 _MAP_REPLY: Final = struct.Struct(">BBHIHHI")
 _REFUSALS: Final = {
-    1: "it does not know this version",
-    2: "it is told to map no ports",
-    3: "it has no address of its own",
-    4: "it has no room left",
-    5: "it does not know this request",
+    1: "unsupported version",
+    2: "port mapping is disabled",
+    3: "it has no external address",
+    4: "it is out of resources",
+    5: "unsupported request",
 }
 
 
@@ -70,18 +70,18 @@ def parse_map_reply(raw: bytes, opcode: int, internal_port: int) -> Granted:
     _check_head(raw, 128 + opcode, _MAP_REPLY.size)
     _, _, _, _, internal, external, lifetime_s = _MAP_REPLY.unpack(raw)
     if internal != internal_port or not external:
-        raise FormatError("a NAT-PMP reply about another port")
+        raise FormatError("the NAT-PMP reply is for a different port")
     return Granted(external, lifetime_s)
 
 
 def _check_head(raw: bytes, opcode: int, size: int) -> None:
     if len(raw) < 4 or raw[0] != 0 or raw[1] != opcode:
-        raise FormatError("not the NAT-PMP reply that was waited for")
+        raise FormatError("unexpected NAT-PMP reply")
     result = int.from_bytes(raw[2:4], "big")
     if result:
         raise UnavailableError(f"the gateway refuses to map a port: {_REFUSALS.get(result, f'result {result}')}")
     if len(raw) != size:
-        raise FormatError(f"a NAT-PMP reply of {len(raw)} bytes")
+        raise FormatError(f"the NAT-PMP reply has an invalid length of {len(raw)} bytes")
 
 
 def default_gateway(routes: Path = Path("/proc/net/route")) -> str | None:
@@ -171,7 +171,7 @@ class NatPmp:
                 except TimeoutError:
                     wait_s *= 2
         except OSError as error:
-            raise UnavailableError(f"the gateway {self.gateway} takes no NAT-PMP: {error.strerror}") from None
+            raise UnavailableError(f"the gateway {self.gateway} does not accept NAT-PMP: {error.strerror}") from None
         finally:
             transport.close()
         raise UnavailableError(f"the gateway {self.gateway} does not answer NAT-PMP")

@@ -1,4 +1,4 @@
-"""How many files and sockets this process may have open, made sure of before a session begins.
+"""Ensures a sufficient open-file limit before a session starts.
 
 Without enough of them a session would end in the midst of its work, as if nodes did not answer; the DHT's library even ends the
 process. Decides what a client's session needs at least, and how far a limit that is lower by default is raised.
@@ -18,7 +18,7 @@ from dds.primitives.errors import LimitError
 
 CLIENT_OPEN_FILES_MIN: Final = 18  # what a small get takes; with many nodes at once it is about one more for each
 CLIENT_OPEN_FILES_WANTED: Final = 1024
-OPEN_FILES_HINT: Final = f"allow this process more files and connections, for example: ulimit -n {CLIENT_OPEN_FILES_WANTED}"
+OPEN_FILES_HINT: Final = f"raise this process's open-file limit, for example: ulimit -n {CLIENT_OPEN_FILES_WANTED}"
 OUT_OF_FILES: Final = "out_of_files"  # field of an error that would be another with a higher limit
 
 
@@ -42,7 +42,7 @@ def need_open_files(at_least: int, wanted: int) -> None:
         soft = raised
     if soft < used + at_least:
         raise LimitError(
-            f"this process may have {soft} files and connections open, has {used}, and needs {at_least} more",
+            f"this process is limited to {soft} open files, uses {used}, and needs {at_least} more",
             hint=OPEN_FILES_HINT,
         )
 

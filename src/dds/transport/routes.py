@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 from urllib.parse import parse_qsl, unquote
 
 from dds.primitives.errors import (
@@ -33,6 +33,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
+from dds.transport.payload import Payload
 from dds.wire.api import ErrorReply
 from dds.wire.codec import Message, decode, encode
 
@@ -41,8 +42,22 @@ OCTETS: Final = "application/octet-stream"
 NETWORK_HEADER: Final = "DDS-Network"  # a request for another network is refused, an answer from another is no answer
 QUERY_FIELDS_MAX: Final = 16
 
-Body = bytes | bytearray | memoryview
+Body = Payload
 Asked = TypeVar("Asked", bound=Message)
+
+
+class BodyStream(Protocol):
+    """A body that the handler reads itself. What it leaves unread is dropped."""
+
+    left_bytes: int
+
+    async def read_into(self, *views: memoryview) -> None:
+        """Fill all of them; together they have at most `left_bytes`.
+
+        Raises:
+            ConnectionError: the client has left. The server expects it from the handler.
+        """
+        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +70,7 @@ class Request:
     peer: NodeID | None  # the client's proven identity; None for an anonymous reader
     address: str  # of the connection, for logs and limits; proves nothing
     body: bytes
+    stream: BodyStream | None = None  # instead of `body`, if the route `streams` and the length is declared
 
     def query(self) -> dict[str, str]:
         """The query's fields; of a repeated field the last counts.
@@ -65,7 +81,7 @@ class Request:
         try:
             return dict(parse_qsl(self.query_string, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX))
         except ValueError:
-            raise InputError(f"a query has at most {QUERY_FIELDS_MAX} fields") from None
+            raise InputError(f"a query may have at most {QUERY_FIELDS_MAX} fields") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +104,7 @@ class Route:
 
     `max_body_bytes` bounds the request's body. `max_reply_bytes` is room set aside for the answer's body while the request is
     served; a larger answer is sent all the same, but counts too late to hold anybody back. `peer_required` refuses anonymous
-    clients with 401 before their body is read.
+    clients with 401 before their body is read. A handler that `streams` finds the body in `Request.stream`.
     """
 
     method: str
@@ -97,6 +113,7 @@ class Route:
     max_body_bytes: int = 0
     max_reply_bytes: int = 64 * KIB
     peer_required: bool = False
+    streams: bool = False
 
 
 def rpc_route(
@@ -143,7 +160,7 @@ def error_response(error: DDSError) -> Response:
     """The answer for an error that a handler raised."""
     status = next((status for kind, status in _STATUS if isinstance(error, kind)), 500)
     if isinstance(error, _PRIVATE):
-        return refusal(status, error.code, "this node has trouble with its own storage or configuration")
+        return refusal(status, error.code, "this node has a storage or configuration error")
     return message_response(ErrorReply(error.code, error.message, error.hint), status)
 
 

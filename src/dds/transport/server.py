@@ -4,8 +4,8 @@ Decides: when a request's body is read, how much memory it may take, what become
 decide what is served (routes.py holds the vocabulary; the runtime brings handlers), who is let in (connections.py) nor who the
 peer is (tls.py).
 
-Life of a request: headers are parsed by aiohttp within its limits; the route is found; room for the bodies is taken, or the
-client is told 503; the body is read whole; the handler runs; head and body go out in one go.
+Life of a request: the head is parsed within limits; the route is found; room for the bodies is taken, or the
+client is told 503; the body is read whole, unless the route streams; the handler runs; head and body go out in one go.
 
 Source: docs/spec/identity.md; RFC 9110, RFC 9112; benchmarks/transport.py for the choices that look odd.
 """
@@ -14,56 +14,33 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from email.utils import formatdate
-from functools import partial
 from http import HTTPStatus
-from typing import Final, cast
+from typing import Final
 
-from aiohttp import web
-
-from dds.primitives.errors import DDSError, LimitError
+from dds.primitives.errors import DDSError, FormatError, LimitError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
-from dds.primitives.units import KIB
 from dds.transport.bandwidth import Bandwidth
-from dds.transport.bodies import BodyRoom, read_sized
+from dds.transport.bodies import BodyRoom
 from dds.transport.connections import Connection, Phase
-from dds.transport.limits import HEADER_LINE_BYTES_MAX, HEADERS_MAX, JOIN_BYTES_MAX, ServerCounters, ServerLimits
+from dds.transport.incoming import READ_AHEAD_BYTES, Incoming
+from dds.transport.limits import JOIN_BYTES_MAX, ServerCounters, ServerLimits
 from dds.transport.listener import Listener
+from dds.transport.payload import pieces
+from dds.transport.request_body import BodyTooLarge, RequestBody
+from dds.transport.request_head import Headers, RequestHead
 from dds.transport.routes import NETWORK_HEADER, Body, Request, Response, Route, RouteTable, error_response, refusal
-from dds.transport.tcp_info import tcp_info
-from dds.transport.tls import peer_of, server_context
+from dds.transport.tls import server_context
 
-READ_AHEAD_BYTES: Final = 64 * KIB  # of a body that has no room yet
-LINGER_S: Final = 1.0  # how long the rest of a refused body is read and dropped, so that the refusal arrives
 RETRY_AFTER_S: Final = 1
-SHUTDOWN_TIMEOUT_S: Final = 0.1  # for connections whose requests are over already; aiohttp takes zero for ever
+CLOSE_TIMEOUT_S: Final = 0.1  # at a stop, for connections whose requests are over already
+_NETWORK_FIELD: Final = NETWORK_HEADER.lower()
 _NO_ROUTE: Final = "(none)"
 
 _log = logging.getLogger(__name__)
-
-
-class _Answered(web.StreamResponse):
-    """What aiohttp is told when the answer has been written already."""
-
-    def __init__(self, keep: bool) -> None:
-        super().__init__()
-        self._keep = keep
-
-    @property
-    def keep_alive(self) -> bool:
-        return self._keep
-
-    async def prepare(self, request: web.BaseRequest) -> None:
-        return None
-
-    async def write_eof(self, data: bytes = b"") -> None:
-        return None
-
-
-_KEEP: Final = _Answered(True)
-_CLOSE: Final = _Answered(False)
 
 
 class _Refusal(Exception):
@@ -71,59 +48,6 @@ class _Refusal(Exception):
 
     def __init__(self, response: Response) -> None:
         self.response = response
-
-
-class _Handshake(asyncio.Protocol):
-    """Stands in until TLS is established. No protocol is told of a failed handshake, so nothing may be registered before."""
-
-    def __init__(self, established: Callable[[asyncio.Transport], None]) -> None:
-        self._established = established
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._established(cast("asyncio.Transport", transport))
-
-
-class _HttpServer(web.Server):
-    """aiohttp's protocol factory, which also knows the `Connection` behind each of its protocols."""
-
-    def __init__(self, owner: PeerServer) -> None:
-        super().__init__(
-            owner._serve,
-            access_log=None,
-            auto_decompress=False,
-            keepalive_timeout=owner._limits.idle_timeout_s,
-            lingering_time=LINGER_S,
-            max_line_size=HEADER_LINE_BYTES_MAX,
-            max_field_size=HEADER_LINE_BYTES_MAX,
-            max_headers=HEADERS_MAX,
-            read_bufsize=READ_AHEAD_BYTES,
-            logger=_QUIET_LOG,
-        )
-        self._owner = owner
-        self.of: dict[web.RequestHandler, Connection] = {}
-
-    def protocol_for(self, connection: Connection) -> asyncio.Protocol:
-        return _Handshake(partial(self._take_over, connection))
-
-    def _take_over(self, connection: Connection, transport: asyncio.Transport) -> None:
-        handler = self()
-        self.of[handler] = connection
-        transport.set_protocol(handler)
-        handler.connection_made(transport)
-        socket = transport.get_extra_info("socket")
-        connection.wire_bytes = lambda: tcp_info(socket).moved_bytes
-        connection.abort = transport.abort
-        connection.peer = peer_of(transport.get_extra_info("ssl_object"))
-        connection.enter(Phase.FRESH, self._owner._now())
-
-    def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:
-        super().connection_lost(handler, exc)
-        self._owner._listener.table.remove(self.of.pop(handler))
-
-
-# aiohttp reports every malformed request of every stranger as an error, with a traceback.
-_QUIET_LOG: Final = logging.getLogger(__name__ + ".http")
-_QUIET_LOG.setLevel(logging.CRITICAL)
 
 
 class PeerServer:
@@ -148,6 +72,9 @@ class PeerServer:
         self._bandwidth = bandwidth or Bandwidth()
         self._room = BodyRoom(self._limits.bodies_bytes_max, self._limits.waiting_max, self._limits.waiting_timeout_s)
         self._requests: set[asyncio.Task[object]] = set()
+        self._open: set[Incoming] = set()
+        self._all_closed = asyncio.Event()
+        self._scratch = memoryview(bytearray(READ_AHEAD_BYTES))
         self._stopping = False
         self._date = (0, "")
 
@@ -159,9 +86,8 @@ class PeerServer:
         """
         self._loop = asyncio.get_running_loop()
         self._now = self._loop.time
-        self._http = _HttpServer(self)
         self._listener = Listener(
-            server_context(self._key), self._limits, self.counters, self._http.protocol_for, lambda: self._room.is_pressed
+            server_context(self._key), self._limits, self.counters, self._protocol_for, lambda: self._room.is_pressed
         )
         return await self._listener.start(host, port)
 
@@ -175,45 +101,85 @@ class PeerServer:
         if self._requests:
             _, unfinished = await asyncio.wait(self._requests, timeout=grace_s)
             if unfinished:
-                _log.warning("%d requests cut off by the stop", len(unfinished))
+                _log.warning("%d requests were aborted by the shutdown", len(unfinished))
                 for task in unfinished:
                     task.cancel()
                 await asyncio.wait(unfinished)
-        await self._http.shutdown(SHUTDOWN_TIMEOUT_S)
+        for incoming in list(self._open):
+            incoming.close()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                while self._open:
+                    await self._all_closed.wait()
+        for incoming in list(self._open):
+            incoming.connection.abort()
+
+    # ---- one connection
+
+    def _protocol_for(self, connection: Connection) -> Incoming:
+        return Incoming(connection, self._scratch, self._limits.idle_timeout_s, self._begin, self._opened, self._closed)
+
+    def _opened(self, incoming: Incoming) -> None:
+        self._open.add(incoming)
+        self._all_closed.clear()
+
+    def _closed(self, incoming: Incoming) -> None:
+        self._listener.table.remove(incoming.connection)
+        self._open.discard(incoming)
+        if not self._open:
+            self._all_closed.set()
 
     # ---- one request
 
-    async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
-        connection = self._http.of.get(request.protocol)
-        if connection is None or request.transport is None:  # the client left before its request was looked at
-            return _CLOSE
-        task = asyncio.current_task()
-        assert task is not None
-        self._requests.add(task)
+    def _begin(self, incoming: Incoming) -> None:
+        incoming.connection.enter(Phase.WAITING, self._now())
         self._listener.is_busy.set()
+        task = self._loop.create_task(self._serve(incoming))
+        self._requests.add(task)
+        task.add_done_callback(self._ended)
         self.counters.requests_now = len(self._requests)
-        try:
-            return await self._answer(request, connection)
-        except ConnectionError:  # while a body was read or written; there is nobody to tell
-            return _CLOSE
-        except Exception:  # a bug of ours, which aiohttp's muted log would hide
-            _log.exception("unexpected error while answering %s", connection.address)
-            return _CLOSE
-        finally:
-            self._requests.discard(task)
-            self.counters.requests_now = len(self._requests)
-            connection.enter(Phase.IDLE, self._now())
 
-    async def _answer(self, request: web.BaseRequest, connection: Connection) -> web.StreamResponse:
-        label, taken = _NO_ROUTE, 0
+    def _ended(self, task: asyncio.Task[object]) -> None:
+        self._requests.discard(task)
+        self.counters.requests_now = len(self._requests)
+
+    async def _serve(self, incoming: Incoming) -> None:
+        keep = False
+        try:
+            keep = incoming.is_open and await self._exchange(incoming)
+        except ConnectionError:  # while a body was read or written; there is nobody to tell
+            pass
+        except Exception:  # a bug of ours: nobody awaits this task, so it is logged here and the connection is closed
+            _log.exception("unexpected error while answering %s", incoming.connection.address)
+        finally:
+            incoming.connection.enter(Phase.IDLE, self._now())
+            if keep and not self._stopping:
+                incoming.next()
+            else:
+                incoming.close()
+
+    async def _exchange(self, incoming: Incoming) -> bool:
+        """Whether another request may follow."""
+        try:
+            head = incoming.head()
+        except FormatError as error:
+            await self._write(incoming, error_response(error), keep=False)
+            return False
+        body = RequestBody(incoming, head, self._bandwidth.down, self.counters)
+        await self._answer(incoming, head, body)
+        return await body.drop_rest() and head.keep_alive
+
+    async def _answer(self, incoming: Incoming, head: RequestHead, body: RequestBody) -> None:
+        connection, label, taken = incoming.connection, _NO_ROUTE, 0
         try:
             try:
-                route, params, query = self._route(request)
+                route, params, query = self._route(head)
                 label = f"{route.method} {route.path}"
-                size = self._check(request, route, connection.peer)
-                taken = await self._take_room(connection, size + route.max_reply_bytes)
-                body = await self._read(request, connection, size) if size else b""
-                asked = Request(params, query, request.headers, connection.peer, connection.address, body)
+                size = self._check(head, route, connection.peer)
+                taken = await self._take_room(size + route.max_reply_bytes)
+                stream = body if route.streams and not head.is_chunked else None
+                whole = await _read(body, size) if stream is None else b""
+                asked = Request(params, query, Headers(head.fields), connection.peer, connection.address, whole, stream)
                 response = await self._handle(route, asked, connection)
             except _Refusal as refused:
                 response = refused.response
@@ -223,44 +189,40 @@ class PeerServer:
             self.counters.count_request(label, response.status)
             self.counters.can_wait_now += response.can_wait
             try:
-                return await self._write(request, connection, response)
+                keep = head.keep_alive and not self._stopping
+                await self._write(incoming, response, keep=keep, with_body=head.method != "HEAD")
             finally:
                 self.counters.can_wait_now -= response.can_wait
         finally:
             self._room.give_back(taken)
             self.counters.bodies_bytes_now = self._room.used
 
-    def _route(self, request: web.BaseRequest) -> tuple[Route, dict[str, str], str]:
-        path, _, query = request.raw_path.partition("?")
-        method = "GET" if request.method == "HEAD" else request.method
-        found = self._routes.find(method, path)
+    def _route(self, head: RequestHead) -> tuple[Route, dict[str, str], str]:
+        path, _, query = head.target.partition("?")
+        found = self._routes.find("GET" if head.method == "HEAD" else head.method, path)
         if found is not None:
             return *found, query
         allowed = self._routes.methods(path)
         if allowed:
             raise _Refusal(
-                refusal(405, "method", f"{request.method} is not for this path", headers={"Allow": ", ".join(allowed)})
+                refusal(405, "method", f"{head.method} is not allowed for this path", headers={"Allow": ", ".join(allowed)})
             )
         raise _Refusal(refusal(404, "not-found", "nothing is served under this path"))
 
-    def _check(self, request: web.BaseRequest, route: Route, peer: NodeID | None) -> int:
+    def _check(self, head: RequestHead, route: Route, peer: NodeID | None) -> int:
         """What can be refused on the headers alone; returns the most bytes the body can have."""
-        if request.headers.get(NETWORK_HEADER, self._network) != self._network:
+        if head.fields.get(_NETWORK_FIELD, self._network) != self._network:
             raise _Refusal(refusal(421, "network", f"this node belongs to the network {self._network!r}"))
         if route.peer_required and peer is None:
             raise _Refusal(refusal(401, "unauthenticated", "this needs a client certificate", hint="see docs/spec/identity.md"))
-        if request.headers.get("Content-Encoding", "identity") != "identity":
-            raise _Refusal(refusal(415, "encoding", "bodies are sent as they are, without a content encoding"))
-        declared = request.content_length
-        if declared is None:
-            return route.max_body_bytes if request.can_read_body else 0
-        if declared > route.max_body_bytes:
+        if head.fields.get("content-encoding", "identity") != "identity":
+            raise _Refusal(refusal(415, "encoding", "request bodies must not have a content encoding"))
+        if head.length > route.max_body_bytes:
             raise _Refusal(_too_large(route.max_body_bytes))
-        return declared
+        return route.max_body_bytes if head.is_chunked else head.length
 
-    async def _take_room(self, connection: Connection, size: int) -> int:
+    async def _take_room(self, size: int) -> int:
         if not self._room.try_take(size):
-            connection.enter(Phase.WAITING, self._now())
             try:
                 await self._room.take(size)
             except LimitError as error:
@@ -268,31 +230,6 @@ class PeerServer:
                 raise _Refusal(busy) from None
         self.counters.bodies_bytes_now = self._room.used
         return size
-
-    async def _read(self, request: web.BaseRequest, connection: Connection, size_max: int) -> bytes:
-        connection.enter(Phase.RECEIVING, self._now(), size_max)
-        content = request.content
-        if request.headers.get("Expect", "").lower() == "100-continue":
-            await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        try:
-            if request.content_length is not None and self._bandwidth.down.is_open:
-                return await read_sized(content, size_max)
-            return await self._read_pieces(request, size_max)
-        except (web.RequestPayloadError, web.PayloadAccessError) as error:
-            raise _Refusal(refusal(400, "body", f"the body is malformed: {error}")) from None
-        finally:
-            self.counters.received_bytes += content.total_bytes
-
-    async def _read_pieces(self, request: web.BaseRequest, size_max: int) -> bytes:
-        pieces: list[bytes] = []
-        size = 0
-        while piece := await request.content.readany():
-            size += len(piece)
-            if size > size_max:
-                raise _Refusal(_too_large(size_max))
-            pieces.append(piece)
-            await self._bandwidth.down.take(len(piece))
-        return b"".join(pieces)
 
     async def _handle(self, route: Route, request: Request, connection: Connection) -> Response:
         task = asyncio.current_task()
@@ -314,39 +251,29 @@ class PeerServer:
                 raise
             task.uncancel()
             _log.error("%s %s took longer than %s s", route.method, route.path, self._limits.handler_timeout_s)
-            return refusal(504, "timeout", "this took too long")
-        except Exception:  # a bug of ours in one handler must not cost the others their connection
+            return refusal(504, "timeout", "the request timed out")
+        except Exception as error:  # a bug of ours in one handler must not cost the others their connection
+            if isinstance(error, ConnectionError) and request.stream is not None:
+                raise
             _log.exception("unexpected error in %s %s", route.method, route.path)
-            return refusal(500, "internal", "unexpected error; the node's log has it")
+            return refusal(500, "internal", "unexpected error; see the node's log")
         finally:
             connection.give_up = None
 
     # ---- the answer
 
-    async def _write(self, request: web.BaseRequest, connection: Connection, response: Response) -> web.StreamResponse:
-        body = response.body if request.method != "HEAD" else b""
-        keep = request.keep_alive and not self._stopping and "Upgrade" not in request.headers and request.method != "CONNECT"
-        head = self._head(response, keep)
-        connection.enter(Phase.SENDING, self._now(), len(body))
-        if not self._bandwidth.up.is_open:
-            await self._write_pieces(request, head, body)
-        elif len(body) <= JOIN_BYTES_MAX:
-            await request.writer.write(head + body)
+    async def _write(self, incoming: Incoming, response: Response, *, keep: bool, with_body: bool = True) -> None:
+        head, gate = self._head(response, keep), self._bandwidth.up
+        body: Body = response.body if with_body else b""
+        incoming.connection.enter(Phase.SENDING, self._now(), len(body))
+        if gate.is_open and len(body) <= JOIN_BYTES_MAX:
+            await incoming.write(head + bytes(body))
         else:
-            await request.writer.write(head)
-            await request.writer.write(body)
-            await request.writer.drain()
+            await incoming.write(head)
+            for piece in pieces(body, gate):
+                await gate.take(len(piece))
+                await incoming.write(piece)
         self.counters.sent_bytes += len(body)
-        return _KEEP if keep else _CLOSE
-
-    async def _write_pieces(self, request: web.BaseRequest, head: bytes, body: Body) -> None:
-        await request.writer.write(head)
-        view = memoryview(body)
-        for start in range(0, len(view), self._bandwidth.up.piece_bytes):
-            piece = view[start : start + self._bandwidth.up.piece_bytes]
-            await self._bandwidth.up.take(len(piece))
-            await request.writer.write(piece)
-            await request.writer.drain()
 
     def _head(self, response: Response, keep: bool) -> bytes:
         lines = [
@@ -367,6 +294,15 @@ class PeerServer:
         if self._date[0] != second:
             self._date = (second, formatdate(usegmt=True))
         return self._date[1]
+
+
+async def _read(body: RequestBody, size_max: int) -> bytes:
+    try:
+        return await body.read(size_max)
+    except BodyTooLarge:
+        raise _Refusal(_too_large(size_max)) from None
+    except FormatError as error:
+        raise _Refusal(refusal(400, "body", error.message)) from None
 
 
 def _too_large(size_max: int) -> Response:

@@ -20,9 +20,9 @@ from __future__ import annotations
 
 import os
 import ssl
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from operator import attrgetter
 from typing import Any
 
 from dds.primitives.errors import InputError
@@ -36,9 +36,17 @@ from dds.transport.certificate import (
     pem,
     private_key_der,
 )
+from dds.transport.tls_groups import choose_group
 
 
-class _PinnedServer(ssl.SSLObject):
+class _Direct(ssl.SSLObject):
+    """The event loop calls these for every record. In `ssl` they only pass the call on, at the cost of a Python frame."""
+
+    read = property(attrgetter("_sslobj.read"))
+    pending = property(attrgetter("_sslobj.pending"))
+
+
+class _PinnedServer(_Direct):
     """The client's end: completes a handshake only with the NodeID that was dialled."""
 
     def do_handshake(self) -> None:
@@ -48,10 +56,10 @@ class _PinnedServer(ssl.SSLObject):
         except InputError as error:
             raise ssl.SSLCertVerificationError(1, error.message) from None
         if self.getpeercert(binary_form=True) != expected:
-            raise ssl.SSLCertVerificationError(1, "the server's certificate is not that of the node that was dialled")
+            raise ssl.SSLCertVerificationError(1, "the server's certificate does not belong to the expected node")
 
 
-class _KnownClient(ssl.SSLObject):
+class _KnownClient(_Direct):
     """The server's end: `node_id` is the client's proven identity once the handshake is over, or None."""
 
     node_id: NodeID | None = None
@@ -63,7 +71,7 @@ class _KnownClient(ssl.SSLObject):
             return
         self.node_id = certified_node(presented)
         if self.node_id is None:
-            raise ssl.SSLCertVerificationError(1, "the client's certificate is not the one certificate of any node")
+            raise ssl.SSLCertVerificationError(1, "the client's certificate is not a valid node certificate")
 
 
 def client_context(key: SigningKey | None) -> ssl.SSLContext:
@@ -72,6 +80,7 @@ def client_context(key: SigningKey | None) -> ssl.SSLContext:
     context.check_hostname = True
     context.verify_mode = ssl.CERT_REQUIRED
     context.sslobject_class = _PinnedServer
+    choose_group(context)
     return context
 
 
@@ -113,6 +122,8 @@ def _key_file(key: SigningKey) -> Iterator[str]:
             memory.flush()
             yield f"/proc/self/fd/{memory.fileno()}"
         return
+    import tempfile
+
     with tempfile.TemporaryDirectory(prefix="dds-") as directory:
         path = os.path.join(directory, "key.pem")
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:

@@ -41,7 +41,7 @@ class Upnp:
         """
         address = await self._run(lambda gateway: gateway.externalipaddress())
         if not address:
-            raise UnavailableError("the gateway has no outer address")
+            raise UnavailableError("the gateway has no external address")
         return str(address)
 
     async def map(self, protocol: str, internal_port: int, external_port: int, lifetime_s: int) -> int:

@@ -3,7 +3,7 @@
     GET  /v1/node                          a signed node record
     GET  /v1/peers                         PeersReply
     PUT  /v1/uploads/{upload}/{root}       raw fragment bytes, staged durably under (upload id, fragment root)
-    POST /v1/uploads/{upload}              many small fragments in one frame list -> StageManyReply
+    POST /v1/uploads/{upload}              several fragments in one frame list -> StageManyReply
     GET  /v1/uploads/{upload}              StagedReply: what a broken put need not send again
     DELETE /v1/uploads/{upload}            forget what is staged
     POST /v1/commit                        CommitRequest -> CommitReply (the receipt); with `?answer=full` CommitAnswer
@@ -16,6 +16,7 @@
     POST /v1/segments                      HoldingRequest -> HoldingReply: which of these segments are held, by index
     GET  /v1/fragments/{root}              raw bytes, `Range: bytes=a-b` honoured
     POST /v1/read                          ReadRequest -> frame list
+    POST /v1/read/repair                   the same, served as a repair
     POST /v1/leaves                        LeavesRequest -> LeavesReply: leaves with their paths, for finding a liar
     GET  /v1/blocks/{cid}                  one raw block (an origin, later an edge cache)
     /v1/origin/jobs                        see wire/origin.py
@@ -27,6 +28,7 @@ A frame list is: count u32, then for each frame its length u32 (0xffffffff: abse
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 
 from dds.primitives.errors import FormatError
 from dds.primitives.units import KIB, MIB, RECORD_BYTES_MAX, SLOT_BYTES_MAX
@@ -36,6 +38,7 @@ from dds.wire.signed import ENVELOPE_BYTES_MAX
 
 FRAGMENT_BODY_BYTES_MAX = SLOT_BYTES_MAX
 FRAMES_MAX = 1024
+FRAME_FIELD_BYTES = 4  # of a frame list's count, and of each frame's length
 FRAME_BODY_BYTES_MAX = 4 * MIB
 INLINE_BYTES_MAX = 64 * KIB  # fragments that ride in a commit or content reply, together
 COMMIT_BYTES_MAX = RECORD_BYTES_MAX + SIGNED_MANIFEST_BYTES_MAX + INLINE_BYTES_MAX + 64 * KIB
@@ -54,6 +57,17 @@ PROBE = "?probe"  # behind the path of a content: keep the reply small; an older
 PROBE_REPLY_BYTES_MAX = 6 * KIB
 PROBED_HOLDERS = 3  # that the probes of one read typically reach: each counts its share of the read
 FOR_REPAIR = "?for=repair"  # behind the path of a fragment; an older node passes it over
+FOR_UPKEEP = "for=upkeep"  # a query field of a read that is not counted as one; an older node ignores it
+READ_PATH = "/v1/read"
+REPAIR_READ_PATH = "/v1/read/repair"  # no query, or an older node would charge for it instead of refusing it
+
+
+def is_probe(query: str) -> bool:
+    return PROBE[1:] in query.split("&")
+
+
+def is_upkeep(query: str) -> bool:
+    return FOR_UPKEEP in query.split("&")
 
 
 class ErrorReply(Message, frozen=True):
@@ -175,10 +189,14 @@ _ABSENT = 0xFFFFFFFF
 
 def encode_frames(frames: list[bytes | memoryview | None]) -> bytes:
     """A frame list."""
+    return b"".join((frames_head(frames), *(frame for frame in frames if frame is not None)))
+
+
+def frames_head(frames: Sequence[bytes | memoryview | None]) -> bytes:
+    """What precedes the frames' bytes in their list."""
     assert len(frames) <= FRAMES_MAX
     lengths = [_ABSENT if frame is None else len(frame) for frame in frames]
-    head = struct.pack(f">{len(lengths) + 1}I", len(frames), *lengths)
-    return b"".join((head, *(frame for frame in frames if frame is not None)))
+    return struct.pack(f">{len(lengths) + 1}I", len(frames), *lengths)
 
 
 def decode_frames(raw: bytes, *, max_frame_bytes: int = FRAGMENT_BODY_BYTES_MAX) -> list[memoryview | None]:
@@ -187,21 +205,39 @@ def decode_frames(raw: bytes, *, max_frame_bytes: int = FRAGMENT_BODY_BYTES_MAX)
     Raises:
         FormatError: counts or lengths that do not fit the bytes.
     """
-    if len(raw) < 4:
-        raise FormatError("a frame list without its count")
-    (count,) = _COUNT.unpack_from(raw)
-    if count > FRAMES_MAX or len(raw) < 4 * (count + 1):
-        raise FormatError(f"a frame list of {count} frames in {len(raw)} bytes")
-    view, at = memoryview(raw), 4 * (count + 1)
+    view = memoryview(raw)
+    at = FRAME_FIELD_BYTES * (frame_count(view[:FRAME_FIELD_BYTES], len(raw)) + 1)
     frames: list[memoryview | None] = []
-    for length in struct.unpack_from(f">{count}I", raw, 4):
-        if length == _ABSENT:
-            frames.append(None)
-            continue
-        if length > max_frame_bytes or at + length > len(raw):
-            raise FormatError("a frame longer than its list")
-        frames.append(view[at : at + length])
-        at += length
-    if at != len(raw):
-        raise FormatError("bytes behind the last frame")
+    for size in frame_sizes(view[FRAME_FIELD_BYTES:at], len(raw) - at, max_frame_bytes):
+        frames.append(None if size is None else view[at : at + size])
+        at += size or 0
     return frames
+
+
+def frame_count(field: memoryview, list_bytes: int) -> int:
+    """From the first field of a frame list.
+
+    Raises:
+        FormatError
+    """
+    if len(field) < FRAME_FIELD_BYTES:
+        raise FormatError("a frame list has no count")
+    count: int = _COUNT.unpack(field)[0]
+    if count > FRAMES_MAX or list_bytes < FRAME_FIELD_BYTES * (count + 1):
+        raise FormatError(f"a frame list declares {count} frames in {list_bytes} bytes")
+    return count
+
+
+def frame_sizes(fields: memoryview, rest_bytes: int, max_frame_bytes: int = FRAGMENT_BODY_BYTES_MAX) -> list[int | None]:
+    """From the fields behind the count, which `rest_bytes` follow. None: the frame is absent.
+
+    Raises:
+        FormatError
+    """
+    sizes = [None if size == _ABSENT else size for (size,) in _COUNT.iter_unpack(fields)]
+    present = [size for size in sizes if size]
+    if max(present, default=0) > max_frame_bytes or sum(present) > rest_bytes:
+        raise FormatError("a frame is longer than its list")
+    if sum(present) < rest_bytes:
+        raise FormatError("trailing bytes after the last frame")
+    return sizes

@@ -97,7 +97,7 @@ def open_answer(raw: bytes, network: Networks) -> AuditAnswer:
     envelope = open_signed(raw, AUDIT_TAG, network, max_bytes=ANSWER_BYTES_MAX, known=AUDIT_VERSION)
     answer = decode(envelope.payload, AuditAnswer, max_bytes=ANSWER_BYTES_MAX)
     if answer.network not in names_of(network) or answer.node_id != envelope.key:
-        raise IntegrityError("an audit answer for another network or node than its signer's")
+        raise IntegrityError("an audit answer does not match its signer or network")
     return answer
 
 
@@ -135,5 +135,5 @@ def statement_in(answer: AuditAnswer, raw: bytes) -> LeafStatement:
         IntegrityError: the answer does not sign these bytes.
     """
     if statement_digest(raw) not in answer.statements:
-        raise IntegrityError("a leaf statement that its answer does not sign")
+        raise IntegrityError("a leaf statement is not covered by the answer's signature")
     return open_statement(raw)

@@ -56,7 +56,7 @@ def decode_case(raw: bytes) -> Case:
         FormatError, UnsupportedVersion
     """
     if not raw.startswith(CASE_MAGIC):
-        raise FormatError("this is no evidence file", hint="one is written by: dds explain NODE --evidence FILE")
+        raise FormatError("this is not an evidence file", hint="create one with: dds explain NODE --evidence FILE")
     body = memoryview(raw)[len(CASE_MAGIC) :]
     try:
         return decode_versioned(body, Case, CASE_VERSION, "this evidence file", max_bytes=CASE_BYTES_MAX)

@@ -42,7 +42,7 @@ _version_decoder = msgspec.msgpack.Decoder(_Versioned)
 _decoders: dict[Any, msgspec.msgpack.Decoder[Any]] = {}
 
 
-_building = threading.Lock()  # msgspec (0.22) crashes where two threads look into one struct type for the first time
+building_lock = threading.Lock()  # msgspec (0.22) crashes where two threads look into one struct type for the first time
 
 
 def encode(message: Message) -> bytes:
@@ -67,7 +67,7 @@ def decode(raw: bytes | bytearray | memoryview, kind: type[T], *, max_bytes: int
 
 def in_words(error: Exception) -> str:
     """What msgspec says of a message, for people: where a text has a wrong form it would show a regular expression."""
-    return _PATTERN.sub("a text of the form that belongs there", str(error))
+    return _PATTERN.sub("a string in the expected format", str(error))
 
 
 def decode_versioned(
@@ -106,10 +106,10 @@ def check_version(found: int | None, known: int, what: str) -> None:
 
 def newer(what: str, found: int, known: int) -> str:
     """`what` is that thing, in words or by its path."""
-    return f"{what} is of a newer version ({found}) than this dds knows ({known})"
+    return f"{what} has a newer version ({found}) than this dds supports ({known})"
 
 
 def _new_decoder(kind: type[T]) -> msgspec.msgpack.Decoder[T]:
-    with _building:
+    with building_lock:
         decoder = _decoders[kind] = msgspec.msgpack.Decoder(kind)
     return decoder

@@ -1,4 +1,4 @@
-"""Asking another node how one looks from outside: messages and their limits (docs/spec/wire.md, "Dial-back").
+"""Dial-back messages and limits: a node asks a peer to test its reachability (docs/spec/wire.md, "Dial-back").
 
     POST /v1/dialback            DialbackRequest -> DialbackReply; the caller must be a node that proved its key
     GET  /v1/dialback/{nonce}    the bytes that the caller agreed to send, once, to the node that it asked

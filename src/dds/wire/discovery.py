@@ -21,6 +21,7 @@ import ipaddress
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from nacl.bindings import (
@@ -47,6 +48,7 @@ SIGNED_RECORD_BYTES_MAX: Final = PAYLOAD_BYTES_MAX + ENVELOPE_BYTES_MAX
 NETWORK_CHARS_MAX: Final = 64
 ADDRESSES_MAX: Final = 4
 ADDRESS_CHARS_MAX: Final = 80
+PARSED_ADDRESSES_MAX: Final = 1024
 RELAY_CHARS_MAX: Final = 128
 LABEL_CHARS_MAX: Final = 64
 HOLDERS_MAX: Final = 16
@@ -163,6 +165,7 @@ class Claim(NamedTuple, Generic[R]):
     raw: bytes  # the signed envelope, for passing on
 
 
+@lru_cache(PARSED_ADDRESSES_MAX)  # every exchange of peers repeats the same ones
 def parse_address(text: str) -> tuple[str, int]:
     """Split `host:port` or `[v6]:port`; hosts are IP addresses or lower-case names.
 
@@ -330,7 +333,7 @@ def open_record(raw: bytes, kind: Kind[R], network: str) -> R:
     """
     claim = parse_record(raw, kind, network)
     if not is_signed(claim, kind, network):
-        raise IntegrityError(f"signature does not hold for {kind.tag.decode()} on network {network!r}")
+        raise IntegrityError(f"invalid signature for {kind.tag.decode()} on network {network!r}")
     return claim.record
 
 
@@ -347,9 +350,9 @@ def is_withdrawal(record: Record, now_ms: int) -> bool:
 def _check(kind: Kind[R], record: R, signer: bytes, network: str) -> None:
     check_version(record.version, RECORD_VERSION, record_name(kind.tag))
     if record.network != network or kind.signer(record) != signer:
-        raise IntegrityError("a record of another network or node than its signer's")
+        raise IntegrityError("a record does not match its signer or network")
     if len(network) > NETWORK_CHARS_MAX or not _are_counts(record.seq, record.expires_ms) or not kind.is_sound(record):
-        raise FormatError(f"a {kind.record.__name__} with malformed fields")
+        raise FormatError(f"a {kind.record.__name__} has malformed fields")
 
 
 class DhtPlace(NamedTuple):

@@ -1,8 +1,8 @@
-"""Evidence on the wire: signed words of one key that cannot all be honest (docs/spec/proofs.md, "Evidence").
+"""Evidence on the wire: statements signed by one key that cannot all be honest (docs/spec/proofs.md, "Evidence").
 
     Evidence    [version, proof]      proof = [tag, fields...]
 
-What a proof must satisfy is in proofs/evidence.py; here is only what it looks like. It fits into one transaction.
+This module defines only the format, which fits into one transaction; proofs/evidence.py verifies it.
 """
 
 from __future__ import annotations

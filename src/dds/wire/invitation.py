@@ -63,7 +63,9 @@ def parse_invitation(text: str) -> Invitation:
     """
     word = _DECORATION.sub("", text[:TEXT_CHARS_MAX]).lower()
     if not word.startswith(PREFIX):
-        raise InputError(f"not an invitation: those begin with {PREFIX}", hint="any member prints one: dds network invite")
+        raise InputError(
+            f"not an invitation: invitations begin with {PREFIX}", hint="ask any member to run: dds network invite"
+        )
     word = word.removeprefix(PREFIX)
     try:
         raw = base64.b32decode(word + "=" * (-len(word) % 8), casefold=True)
@@ -71,7 +73,9 @@ def parse_invitation(text: str) -> Invitation:
         raw = b""
     body = raw[:-CHECKSUM_BYTES]
     if _base32(body + _checksum(body)) != word:
-        raise InputError("the invitation is damaged or incomplete", hint="copy all of it again; quote it if it has line breaks")
+        raise InputError(
+            "the invitation is damaged or incomplete", hint="copy the whole invitation again; quote it if it has line breaks"
+        )
     try:
         invitation = decode_versioned(body, Invitation, VERSION, "it")
         for contact in (*invitation.ledger_hosts, *invitation.nodes):

@@ -1,4 +1,4 @@
-"""What a ledger's host and its clients say to each other (docs/spec/ledger.md, "App hash and proofs" and "Blocks").
+"""Messages between a ledger host and its clients (docs/spec/ledger.md, "App hash and proofs" and "Blocks").
 
     POST /v1/ledger/txs               SubmitRequest -> SubmitReply, when every transaction in it is final and durable
     POST /v1/ledger/txs?prove=K,K     the same -> SubmitAnswer, with the entries of these keys (hex) as they are afterwards
@@ -9,8 +9,8 @@
     GET  /v1/ledger/blocks/{height}   BlockReply
     GET  /v1/ledger/genesis           the genesis' canonical bytes
 
-A head is signed by its host's key under HEAD_TAG. Who trusts that key may take an entry from anybody who has the proof. Events
-travel as their canonical bytes: this room knows no event.
+A head is signed by its host's key under HEAD_TAG. A client that trusts that key can accept an entry with its proof from anyone.
+Events travel as canonical bytes, which this package does not parse.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def open_block(raw: bytes, network: str) -> tuple[bytes, Block]:
     envelope = open_signed(raw, BLOCK_TAG, network, max_bytes=ENTRY_BYTES_MAX, known=BLOCK_VERSION)
     block = decode(envelope.payload, Block, max_bytes=ENTRY_BYTES_MAX)
     if encode(block) != envelope.payload or encode(envelope) != raw:
-        raise FormatError("a block that is not in its canonical form")
+        raise FormatError("a block is not in canonical form")
     return envelope.key, block
 
 

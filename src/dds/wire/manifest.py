@@ -123,7 +123,7 @@ def open_manifest(raw: bytes, network: str) -> Manifest:
         raise
     manifest = decode_manifest(envelope.payload)
     if manifest.publisher != envelope.key:
-        raise FormatError("a manifest that its publisher did not sign")
+        raise FormatError("a manifest is not signed by its publisher")
     return manifest
 
 
@@ -148,7 +148,7 @@ def decode_manifest(payload: bytes) -> Manifest:
         raise FormatError("not a manifest")
     check_version(plain["version"], MANIFEST_VERSION, "this manifest")
     if plain.keys() != _ROOT_KEYS:
-        raise FormatError("a manifest with missing or unknown fields")
+        raise FormatError("a manifest has missing or unknown fields")
     return Manifest(
         content=cid_from_bytes(_bytes(plain["content"])),
         publisher=PublisherID(_bytes(plain["publisher"], ID_BYTES)),
@@ -203,7 +203,7 @@ def _segment_row(plain: Any) -> SegmentRow:
     row = _list(plain, 2, exact=True)
     holders = _bytes(row[1])
     if len(holders) % ID_BYTES or len(holders) > N_MAX * ID_BYTES:
-        raise FormatError("a manifest with a malformed holder list")
+        raise FormatError("a manifest has a malformed holder list")
     nodes = tuple(NodeID(holders[at : at + ID_BYTES]) for at in range(0, len(holders), ID_BYTES))
     return SegmentRow(SegmentID(_bytes(row[0], ID_BYTES)), nodes)
 
@@ -212,7 +212,7 @@ def _run(plain: Any, segments: int) -> Run:
     row = [_int(value) for value in _list(plain, 4, exact=True)]
     run = Run(*row)
     if run.segment >= segments or not 0 < run.count <= SEGMENT_ENTRIES_MAX or run.first + run.count > SEGMENT_ENTRIES_MAX:
-        raise FormatError("a manifest run that points nowhere")
+        raise FormatError("a manifest run is out of range")
     return run
 
 
@@ -223,13 +223,13 @@ def _section(plain: Any) -> Section:
 
 def _int(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= _SIZE_MAX:
-        raise FormatError("a manifest number out of bounds")
+        raise FormatError("a manifest number is out of bounds")
     return value
 
 
 def _bytes(value: Any, length: int | None = None) -> bytes:
     if type(value) is not bytes or (length is not None and len(value) != length):
-        raise FormatError("a manifest field is not the bytes it should be")
+        raise FormatError("a manifest byte field has the wrong type or length")
     return value
 
 
@@ -241,5 +241,5 @@ def _text(value: Any) -> str:
 
 def _list(value: Any, limit: int, *, exact: bool = False) -> list[Any]:
     if type(value) is not list or len(value) > limit or (exact and len(value) != limit):
-        raise FormatError("a manifest list of the wrong length")
+        raise FormatError("a manifest list has the wrong length")
     return value

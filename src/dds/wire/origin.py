@@ -1,4 +1,4 @@
-"""What a home's command line and its origin daemon say to each other (docs/spec/origin.md).
+"""Messages between a home's command line and its origin daemon (docs/spec/origin.md).
 
     POST /v1/origin/jobs         OriginPut -> OriginJob     take a put over
     GET  /v1/origin/jobs         OriginJobs

@@ -1,4 +1,4 @@
-"""Receipts: a node's signed word that it holds its share of a segment durably (docs/spec/wire.md)."""
+"""Receipts: a node's signed statement that it has durably stored its share of a segment (docs/spec/wire.md)."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ def open_receipt(raw: bytes, network: Networks) -> Receipt:
     envelope = open_signed(raw, RECEIPT_TAG, network, max_bytes=RECEIPT_BYTES_MAX, known=RECEIPT_VERSION)
     receipt = decode(envelope.payload, Receipt, max_bytes=RECEIPT_BYTES_MAX)
     if receipt.network not in names_of(network) or receipt.node_id != envelope.key:
-        raise IntegrityError("a receipt for another network or node than its signer's")
+        raise IntegrityError("a receipt does not match its signer or network")
     lengths = (len(receipt.segment_id), len(receipt.segment_root))
     if lengths != (ID_BYTES, ID_BYTES) or len(receipt.contract) > CONTRACT_BYTES_MAX:
-        raise FormatError("a receipt with malformed fields")
+        raise FormatError("a receipt has malformed fields")
     if min(receipt.index, receipt.fragment_bytes, receipt.leaf_count, receipt.expires_ms) < 0:
-        raise FormatError("a receipt with a negative number")
+        raise FormatError("a receipt has a negative number")
     return receipt

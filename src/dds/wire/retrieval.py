@@ -1,4 +1,4 @@
-"""What readers and the nodes that serve them say to each other about reading: edge reads, terms, vouchers, popularity.
+"""Messages between readers and serving nodes: edge reads, terms, vouchers and popularity.
 
     POST /v1/edge/read       EdgeReadRequest -> frame list (wire/api.py): a block for each asked, absent where it is not cached
     GET  /v1/reading/terms   ReadingTerms: what reading costs here, and how the asking reader stands

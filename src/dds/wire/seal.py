@@ -1,4 +1,4 @@
-"""The name that signatures about money are made for: under rules 2 it names one ledger, and not every one of a network's name.
+"""The signing domain of payments: from rules 2 on it identifies one ledger, not every ledger with the same network name.
 
     sealed name   NETWORK#GENESIS-HASH, 64 hexadecimal digits
 

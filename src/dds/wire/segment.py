@@ -72,21 +72,21 @@ def decode_index(raw: bytes) -> list[IndexEntry]:
         FormatError: malformed, too many rows, overlapping or gapped rows, impossible sizes.
     """
     if len(raw) < INDEX_HEAD_BYTES or len(raw) > SECTION_BYTES_MAX:
-        raise FormatError(f"a segment index of {len(raw)} bytes")
+        raise FormatError(f"a segment index has an invalid length of {len(raw)} bytes")
     magic, count = _INDEX_HEAD.unpack_from(raw)
     if magic[:4] != _INDEX_MAGIC[:4]:
         raise FormatError("not a segment index")
     if magic != _INDEX_MAGIC:
         raise UnsupportedVersion(newer("this segment index", magic[4], _INDEX_MAGIC[4]), hint=UPGRADE_HINT)
     if count > SEGMENT_ENTRIES_MAX or len(raw) != INDEX_HEAD_BYTES + count * INDEX_ROW_BYTES:
-        raise FormatError("a segment index whose length does not fit its row count")
+        raise FormatError("the length of a segment index does not match its row count")
     entries: list[IndexEntry] = []
     expected = 0
     for cid, offset, stored, size, codec in _ROW.iter_unpack(raw[INDEX_HEAD_BYTES:]):
         plain_ok = codec == CODEC_PLAIN and stored == size
         zstd_ok = codec == CODEC_ZSTD and 0 < stored < size
         if offset != expected or size > BLOCK_BYTES_MAX or not (plain_ok or zstd_ok):
-            raise FormatError(f"segment index row {len(entries)} is impossible")
+            raise FormatError(f"segment index row {len(entries)} is invalid")
         entries.append(IndexEntry(cid_from_bytes(cid), offset, stored, size, codec))
         expected = offset + stored
     return entries
@@ -199,9 +199,9 @@ def decode_encoding(raw: bytes) -> EncodingRecord:
     """
     p = decode_versioned(raw, _EncodingPayload, ENCODING_VERSION, "this encoding record", max_bytes=RECORD_BYTES_MAX)
     if len(p.segment_id) != ID_BYTES or not 0 < len(p.class_name) <= CLASS_NAME_CHARS_MAX:
-        raise FormatError("an encoding record with a bad segment id or class")
+        raise FormatError("an encoding record has an invalid segment ID or class")
     if not 0 < len(p.stripes) <= STRIPES_PER_SEGMENT_MAX:
-        raise FormatError(f"an encoding record with {len(p.stripes)} stripes")
+        raise FormatError(f"an encoding record has an invalid stripe count of {len(p.stripes)}")
     for shape in p.stripes:
         _check_shape(shape)
     total = sum(shape.data_bytes for shape in p.stripes)
@@ -210,7 +210,7 @@ def decode_encoding(raw: bytes) -> EncodingRecord:
         or p.index_offset < 0
         or p.index_offset + p.index_bytes != total
     ):
-        raise FormatError("an encoding record whose index is not the end of its data")
+        raise FormatError("an encoding record's index is not at the end of its data")
     return EncodingRecord(
         SegmentID(p.segment_id), p.class_name, p.index_offset, p.index_bytes, tuple(p.stripes), _unpack_records(p)
     )
@@ -220,14 +220,14 @@ def _check_shape(shape: StripeShape) -> None:
     whole = shape.k * shape.slot_bytes
     ok = 1 <= shape.k <= K_MAX and shape.m >= 0 and shape.k + shape.m <= N_MAX
     if not ok or not 0 < shape.slot_bytes <= SLOT_BYTES_MAX or not 0 < shape.data_bytes <= whole:
-        raise FormatError(f"an impossible stripe: {shape}")
+        raise FormatError(f"invalid stripe: {shape}")
     if shape.k == 1 and shape.data_bytes != shape.slot_bytes:
         raise FormatError("copies (k=1) carry no padding")
 
 
 def _unpack_records(p: _EncodingPayload) -> tuple[tuple[FragmentRecord, ...], ...]:
     if len(p.records) != FRAGMENT_RECORD_BYTES * sum(shape.k + shape.m for shape in p.stripes):
-        raise FormatError("an encoding record with a wrong number of fragment records")
+        raise FormatError("an encoding record has the wrong number of fragment records")
     rows: list[tuple[FragmentRecord, ...]] = []
     records = _FRAGMENT.iter_unpack(p.records)
     for shape in p.stripes:

@@ -48,7 +48,7 @@ def open_signed(raw: bytes, tag: bytes, network: Networks, *, max_bytes: int, kn
         check_version(version_of(envelope.payload), known, record_name(tag))
     names = names_of(network)
     if not any(verify_tagged(envelope.key, envelope.signature, tag, name, envelope.payload) for name in names):
-        raise IntegrityError(f"signature does not hold for {tag.decode()} on network {names[0]!r}")
+        raise IntegrityError(f"invalid signature for {tag.decode()} on network {names[0]!r}")
     return envelope
 
 

@@ -94,7 +94,7 @@ def open_grant(raw: bytes, network: Networks) -> Grant:
     envelope = open_signed(raw, GRANT_TAG, network, max_bytes=VOUCHER_BYTES_MAX, known=GRANT_VERSION)
     grant = decode(envelope.payload, Grant, max_bytes=VOUCHER_BYTES_MAX)
     if grant.network not in names_of(network) or grant.sponsor != envelope.key:
-        raise IntegrityError("a grant for another network, or by another than its sponsor")
+        raise IntegrityError("the grant is for another network or is not signed by its sponsor")
     return grant
 
 
@@ -109,22 +109,24 @@ def open_voucher(raw: bytes, network: Networks, grants: Mapping[bytes, Grant]) -
     envelope = open_signed(raw, VOUCHER_TAG, network, max_bytes=VOUCHER_BYTES_MAX, known=VOUCHER_VERSION)
     voucher = decode(envelope.payload, Voucher, max_bytes=VOUCHER_BYTES_MAX)
     if voucher.network not in names_of(network):
-        raise IntegrityError(f"a voucher for network {voucher.network!r}")
+        raise IntegrityError(f"the voucher is for network {voucher.network!r}")
     if not voucher.grant:
         if voucher.payer != envelope.key:
-            raise IntegrityError("a voucher signed by another than its payer, and under no grant")
+            raise IntegrityError("the voucher is not signed by its payer and has no grant")
         return voucher, None
     grant = grants.get(voucher.grant)
     if grant is None:
-        raise FormatError(f"the grant {voucher.grant.hex()[:16]} does not stand beside its voucher")
+        raise FormatError(f"the voucher's grant {voucher.grant.hex()[:16]} is not attached")
     _check_grant(voucher, envelope.key, grant)
     return voucher, grant
 
 
 def _check_grant(voucher: Voucher, signer: bytes, grant: Grant) -> None:
     if (voucher.payer, signer) != (grant.sponsor, grant.grantee):
-        raise IntegrityError("a voucher by another than the grantee, or on another than the sponsor's deposit")
+        raise IntegrityError("the voucher is not signed by the grantee or does not use the sponsor's deposit")
     if grant.node_id not in (ANY_NODE, voucher.node_id):
-        raise IntegrityError(f"the grant holds for node {grant.node_id.hex()[:16]} only")
+        raise IntegrityError(f"the grant is valid only for node {grant.node_id.hex()[:16]}")
     if voucher.epoch > grant.expires_epoch:
-        raise IntegrityError(f"signed in epoch {voucher.epoch}, the grant ended with {grant.expires_epoch}")
+        raise IntegrityError(
+            f"the voucher was signed in epoch {voucher.epoch}, but the grant ended with epoch {grant.expires_epoch}"
+        )

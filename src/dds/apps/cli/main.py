@@ -1,7 +1,6 @@
-"""`dds`: the command line. Decides the order of commands and how a run ends; each command is a file beside this one.
+"""`dds`: builds the command line and turns the result of a run into an exit status. Each command is a module in a subpackage.
 
-Exit codes: exits.py. Nothing here or in a command's file imports a heavy library at its top, and only the command that is asked
-for is imported and built: commands must answer at once.
+To start quickly, only the requested command is imported and built, and no command imports a heavy library at module level.
 """
 
 from __future__ import annotations
@@ -14,88 +13,115 @@ from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from types import ModuleType
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Any, Final
 
-import typer
-from typer.main import get_command
+from dds.apps.cli.common import exits, shortcut
+from dds.apps.cli.common.session import common_options
 
-from dds import __version__
-from dds.apps.cli import exits
-from dds.apps.cli.session import HomeOption, JsonOption, Session, VerboseOption
+if TYPE_CHECKING:
+    import typer
 
 YOUNG_OBJECTS_MAX: Final = 5_000  # between two collections; loading the program makes some 100,000 that stay
-_EPILOG = (
-    "Exit codes: 0 done, 1 failed, 2 bad usage or input, 3 not found, 4 unavailable (too few nodes or fragments), "
-    "5 integrity, 130 interrupted. Start here: dds devnet up; dds put DIR; dds get CONTENTID"
+_EPILOG: Final = "\n\n".join(
+    (
+        "Run 'dds COMMAND --help' for details on a command.",
+        "\b\nTo try it on this machine:\n  dds devnet up\n  dds put DIR\n  dds get CONTENTID",
+        "\b\nExit status:\n" + "\n".join(f"  {status:<4} {meaning}" for status, meaning in exits.MEANINGS.items()),
+    )
 )
-
-
-# Each command, and the module beside this one that has it; `dds --help` shows them in this order, then the groups.
-COMMANDS: Final = {
-    "cid": "cid",
-    "put": "put",
-    "get": "get",
-    "import": "car",
-    "export": "car",
-    "list": "listing",
-    "renew": "renew",
-    "repair": "repair",
-    "recover": "recover",
-    "audit": "audit",
-    "rm": "rm",
-    "ls": "ls",
-    "stat": "stat",
-    "plan": "plan",
-    "top": "top",
-    "version": "version",
-    "doctor": "doctor",
-    "endow": "endow",
-    "explain": "explain",
-    "verify-evidence": "evidence",
+SECTIONS: Final = {  # the headings of `dds --help`
+    "Store and retrieve": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
+    "Manage your content": ("list", "stat", "renew", "rm", "compact", "index", "site", "catalog", "daemon", "key"),
+    "Durability and repair": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
+    "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
+    "Networks and nodes": ("network", "node", "service", "stake", "ledger", "devnet"),
+    "Diagnostics": ("doctor", "top", "version"),
 }
-GROUPS: Final = (  # each has a module of its name
-    "network",
-    "service",
-    "devnet",
-    "daemon",
-    "node",
-    "gateway",
-    "key",
-    "wallet",
-    "contract",
-    "stake",
-    "market",
-    "placement",
-    "ledger",
-    "policy",
-    "tier",
-)
+
+# The module of each command, and of each group of commands.
+COMMANDS: Final = {
+    "cid": "content.cid",
+    "put": "content.put",
+    "publish": "content.publish",
+    "get": "content.get",
+    "import": "content.car",
+    "export": "content.car",
+    "list": "content.listing",
+    "renew": "content.renew",
+    "repair": "content.repair",
+    "recover": "content.recover",
+    "audit": "content.audit",
+    "rm": "content.rm",
+    "compact": "content.compact",
+    "index": "content.index",
+    "ls": "content.ls",
+    "stat": "content.stat",
+    "plan": "content.plan",
+    "top": "admin.top",
+    "version": "admin.version",
+    "doctor": "admin.doctor",
+    "endow": "money.endow",
+    "sponsor": "content.sponsor",
+    "explain": "ledgers.explain",
+    "verify-evidence": "ledgers.evidence",
+}
+GROUPS: Final = {
+    "network": "admin.network",
+    "service": "admin.service",
+    "devnet": "admin.devnet",
+    "daemon": "admin.daemon",
+    "node": "nodes.node",
+    "gateway": "admin.gateway",
+    "s3": "admin.s3",
+    "cache": "admin.cache",
+    "key": "admin.key",
+    "wallet": "money.wallet",
+    "contract": "money.contract",
+    "stake": "money.stake",
+    "market": "money.market",
+    "placement": "ledgers.placement",
+    "ledger": "ledgers.ledger",
+    "site": "content.site",
+    "catalog": "content.catalog",
+    "policy": "content.policy",
+    "tier": "content.tier",
+}
 
 
+@cache
 def build(wanted: str = "") -> typer.Typer:
     """The application with the command or group `wanted`, or with all of them if there is none of that name."""
-    app = typer.Typer(
-        name="dds",
-        help="Store files on a network of nodes that need not be trusted, and get them back, verified.",
-        epilog=_EPILOG,
-        no_args_is_help=True,
-        rich_markup_mode=None,
-        pretty_exceptions_enable=False,
-        context_settings={"help_option_names": ["-h", "--help"]},
+    from dds.apps.cli.common import parser
+
+    app = parser.program(
+        "Store files on a network of untrusted nodes and get them back verified.", _EPILOG, SECTIONS, common_options
     )
-    app.callback()(_root)
     modules = [COMMANDS[wanted]] if wanted in COMMANDS else [] if wanted in GROUPS else dict.fromkeys(COMMANDS.values())
     for name in modules:
         _module(name).register(app)
     for name in [wanted] if wanted in GROUPS else [] if wanted in COMMANDS else GROUPS:
-        app.add_typer(_module(name).app())
+        app.add_typer(_module(GROUPS[name]).app())
     return app
 
 
 @cache
 def prepared(wanted: str) -> Callable[..., object]:
     """`build`, ready to be run."""
+    from typer.main import get_command
+
     return get_command(build(wanted))
+
+
+@cache
+def declared(wanted: str) -> dict[str, Any]:
+    """The command or group `wanted`, as shortcut.py takes it."""
+    if wanted in GROUPS:
+        from dds.apps.cli.common import parser
+
+        return parser.commands_of(build(wanted))
+    commands: dict[str, Any] = {}
+    _module(COMMANDS[wanted]).register(commands)
+    return commands
 
 
 def _module(name: str) -> ModuleType:
@@ -113,24 +139,6 @@ def _wanted(argv: Sequence[str]) -> str:
     return ""
 
 
-def _print_version(wanted: bool) -> None:
-    if wanted:
-        print(f"dds {__version__}")
-        raise typer.Exit
-
-
-def _root(
-    ctx: typer.Context,
-    home: HomeOption = None,
-    json: JsonOption = False,
-    verbose: VerboseOption = False,
-    version: Annotated[
-        bool, typer.Option("--version", help="Print the version and end.", callback=_print_version, is_eager=True)
-    ] = False,
-) -> None:
-    ctx.obj = Session(home, json, verbose)
-
-
 def run(argv: Sequence[str]) -> int:
     """Run one command line.
 
@@ -139,7 +147,7 @@ def run(argv: Sequence[str]) -> int:
     """
     as_json = "--json" in argv
     try:
-        code = prepared(_wanted(argv))(args=list(argv), prog_name="dds", standalone_mode=False)
+        code = _dispatch(argv)
         sys.stdout.flush()
         return code if isinstance(code, int) else exits.OK
     except (KeyboardInterrupt, exits.Interrupted):
@@ -147,14 +155,34 @@ def run(argv: Sequence[str]) -> int:
     except (BrokenPipeError, exits.ReaderGone):
         _drop_output()
         return exits.BROKEN_PIPE
-    except typer.Abort:
-        return exits.tell("stopped at your word", code="aborted", exit_code=exits.FAILED, as_json=as_json)
-    except typer.TyperException as error:
-        return _usage_error(error, as_json)
     except Exception as error:
+        if "typer" in sys.modules:  # else the error is none of its own
+            import typer
+
+            if isinstance(error, typer.Exit):
+                return error.exit_code
+            if isinstance(error, typer.Abort):
+                return exits.tell("cancelled", code="aborted", exit_code=exits.FAILED, as_json=as_json)
+            if isinstance(error, typer.TyperException):
+                return _usage_error(error, as_json)
         if exits.is_debugging():
             raise
         return exits.tell_error(error, as_json=as_json)
+
+
+def _dispatch(argv: Sequence[str]) -> object:
+    wanted = _wanted(argv)
+    call = shortcut.read(declared(wanted), argv) if wanted else None
+    if call is None:
+        return prepared(wanted)(args=list(argv), prog_name="dds", standalone_mode=False)
+    try:
+        call.command.run(None, call.values, call.given)
+    except EOFError:  # as typer does
+        import typer
+
+        print(file=sys.stderr)
+        raise typer.Abort from None
+    return exits.OK
 
 
 def _usage_error(error: typer.TyperException, as_json: bool) -> int:
@@ -165,6 +193,7 @@ def _usage_error(error: typer.TyperException, as_json: bool) -> int:
     if words.startswith("Usage:"):  # no command given: the words are its help
         print(words, file=sys.stderr)
         return exits.BAD_INPUT
+    words = words.replace("\n\t", " ")  # between the choices of an option
     return exits.tell(words.rstrip("."), hint=f"see: {path} --help", code="usage", exit_code=exits.BAD_INPUT, as_json=as_json)
 
 
@@ -182,7 +211,9 @@ def main() -> None:
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")  # foreign names may hold what the terminal's encoding lacks
+    gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+    gc.enable()
     code = run(sys.argv[1:])
     gc.freeze()  # the interpreter would go through all that was loaded before it ends
     sys.exit(code)

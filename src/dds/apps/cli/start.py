@@ -1,19 +1,21 @@
-"""The `dds` program. It hands its command line to the home's warm process (warm.py) where that runs, else to main.py.
+"""The `dds` entry point. It passes the command line to the home's fork server (warm.py) if one runs, else to main.py.
 
-Loading the program takes several times as long as reading a post, so this file imports next to nothing. A command is begun
-once: whatever goes wrong before the word GO leaves it to this process, and nothing does afterwards.
+Loading the program takes several times as long as a small read, so this file imports almost nothing. A command starts only
+once: any failure before GO runs it in this process, and no failure after GO does.
 
     caller  circumstances, arguments and environment; standard input, output, error and the directory as descriptors
     warm    READY and the number of the process that would run it; anything else is a no
     caller  GO
     warm    ENDED and how
 
-Source: docs/why/rooms-and-processes.md, "Commands".
+Source: docs/why/architecture.md, "Commands".
 """
 
 from __future__ import annotations
 
 import _socket
+import atexit
+import gc
 import marshal
 import os
 import signal
@@ -33,14 +35,37 @@ _READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "OPENSSL")
 def main() -> None:
     code = hand_over(sys.argv[1:]) if sys.platform == "linux" else None
     if code is None:
-        from dds.apps.cli.main import main as run_here
-
-        run_here()
+        _run_here()
     elif code < 0:  # so that a shell sees the same end
         if code != -signal.SIGKILL:
             signal.signal(-code, signal.SIG_DFL)
         os.kill(os.getpid(), -code)
     sys.exit(code)
+
+
+def _run_here() -> None:
+    gc.disable()  # until main.py sets its threshold: loading leaves no garbage
+    from dds.apps.cli.common import generated_code
+
+    status: list[int] = []
+    atexit.register(_exit_at_once, status)  # registered first, so it runs last
+    try:
+        with generated_code.cached_in(generated_code.FILE):
+            from dds.apps.cli import main as program
+
+            program.main()
+    except SystemExit as end:
+        if end.code == 0 and sys.argv[1:2] and sys.argv[1] in WARM_COMMANDS:
+            status.append(0)
+        raise
+
+
+def _exit_at_once(status: list[int]) -> None:
+    """After a success, without taking hundreds of modules apart. These commands end so in the fork server too."""
+    if status:
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(status[0])
 
 
 def circumstances() -> list[object]:
@@ -79,10 +104,10 @@ def hand_over(argv: list[str]) -> int | None:
         line.send(GO)
         return _hear(line, ENDED)
     except (OSError, ValueError):
-        from dds.apps.cli import exits
+        from dds.apps.cli.common import exits
 
-        why, as_json = "the daemon's process that ran this command was killed", "--json" in argv
-        return exits.tell(why, hint="run it again", code="interrupted", exit_code=exits.FAILED, as_json=as_json)
+        why, as_json = "the daemon process that ran this command was killed", "--json" in argv
+        return exits.tell(why, hint="run the command again", code="interrupted", exit_code=exits.FAILED, as_json=as_json)
 
 
 def _home_of(argv: list[str]) -> str | None:

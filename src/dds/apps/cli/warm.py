@@ -1,7 +1,7 @@
-"""A process that has loaded `dds`, and divides for each command that is handed to it (start.py).
+"""A fork server that has `dds` loaded and forks for each command passed to it by start.py.
 
-`dds daemon start` starts it beside the home's daemon. It has no key, no connection and no thread, so commands share nothing but
-code. It takes no more commands when the daemon ends or the program is changed on disk, and ends with the last that runs.
+`dds daemon start` starts it next to the home's daemon. It has no keys, connections or threads, so commands share only code. It
+stops accepting commands when the daemon exits or the program changes on disk, and exits after the last one finishes.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, Literal, TextIO
 
-from dds.apps.cli import exits
 from dds.apps.cli import main as program
-from dds.apps.cli.session import Session
+from dds.apps.cli.common import exits, shortcut
+from dds.apps.cli.common.session import Session
 from dds.apps.cli.start import (
     ENDED,
     GO,
@@ -43,7 +43,7 @@ from dds.apps.cli.start import (
 )
 from dds.primitives.errors import DDSError
 from dds.runtime.ready import READY_FD, announce
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 
 LOADED: Final = (  # by commands only when they run
     "uvloop",
@@ -51,15 +51,19 @@ LOADED: Final = (  # by commands only when they run
     "importlib.readers",
     "encodings.idna",
     "pyeclib.ec_iface",
-    "dds.apps.cli.bar",
-    "dds.apps.cli.ends_notice",
-    "dds.apps.cli.ledger_text",
+    "dds.apps.cli.common.bar",
+    "dds.apps.cli.common.ends_notice",
+    "dds.apps.cli.common.ledger_text",
     "dds.client.client",
+    "dds.client.find.announcing",
+    "dds.client.find.locate",
+    "dds.client.log.routing",
     "dds.client.pay.care",
     "dds.client.pay.content_term",
+    "dds.client.read.completeness",
     "dds.client.storing",
     "dds.client.write.held",
-    "dds.storage.keyfile",
+    "dds.storage.homes.keyfile",
 )
 COMMANDS_AT_ONCE_MAX: Final = 64  # further ones run in their own processes
 KNOCK_TIMEOUT_S: Final = 30.0
@@ -71,11 +75,15 @@ def load(commands: Sequence[str]) -> None:
     for name in LOADED:
         import_module(name)
     for name in commands:
+        shortcut.read(program.declared(name), [name])
         root: Any = program.prepared(name)
         outer = root.make_context("dds", [], resilient_parsing=True)  # typer makes its converters when it first parses
         root.commands[name].make_context(name, [], parent=outer, resilient_parsing=True)
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
+    from dds.transport.tls import client_context
+
+    client_context(None)  # the first one makes OpenSSL load its algorithms
     gc.freeze()  # so that a command's collector does not copy what all share
 
 

@@ -1,1 +1,1 @@
-"""Having holders prove that they have every byte of a content."""
+"""On-demand audits: holders prove that they store every byte of an object."""

@@ -1,4 +1,4 @@
-"""Audits a whole content: every segment that its manifest names. Decides what is told of all of them together.
+"""Audits every segment in an object's manifest and combines the results into one report.
 
 Source: docs/spec/proofs.md, "Possession".
 """
@@ -14,6 +14,7 @@ from typing import Final
 from dds.client.check.segment import AuditedSegment, Found, audit_segment
 from dds.client.find.network import Network
 from dds.client.read.get import Reading
+from dds.client.read.logged import check_packed
 from dds.client.results import Progress
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
@@ -63,7 +64,7 @@ class AuditResult:
             else:
                 self.problems.append(Problem(segment_id, share.found, share.index, share.node))
         if audited.is_misencoded:
-            why = "its holders have what they were given, and the fragments do not fit one another"
+            why = "the holders' fragments are intact but inconsistent with one another"
             self.problems.append(Problem(segment_id, MISENCODED, why=why))
         self.to_spare = _least(self.to_spare, audited.to_spare)
         self.liars_needed = _least(self.liars_needed, audited.liars_needed)
@@ -90,6 +91,7 @@ async def audit_content(
     before_paid = await _paid(network)
     started_s, before_bytes = time.monotonic(), _moved_bytes(network)
     found, rows = await Reading(network, content, hints).segments()
+    check_packed(found.manifest)
     named = {row.segment_id: row.holders for row in rows}
     result, room = AuditResult(content, found.manifest.publisher), asyncio.Semaphore(SEGMENTS_AT_ONCE)
 

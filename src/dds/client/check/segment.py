@@ -1,7 +1,8 @@
-"""Audits one segment: every holder folds its share under one nonce, and shows one leaf; whoever is in doubt then is read.
+"""Audits one segment: each holder sends a possession proof under one nonce and one leaf; doubtful shares are then read.
 
-Decides when a share counts as proven, and when it has to be read. Nobody is called wrong for a fold: only for bytes that do not
-give their root. Does not decide which folds agree (proofs/possession.py). Source: docs/spec/proofs.md, "Possession".
+Decides when a share counts as proven and when it must be read. A possession proof alone never blames a node; only bytes that do
+not match their root do. proofs/possession.py decides which proofs agree.
+Source: docs/spec/proofs.md, "Possession".
 """
 
 from __future__ import annotations

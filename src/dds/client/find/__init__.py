@@ -1,1 +1,1 @@
-"""Who is there, who has what: connections to nodes, what the DHT says, manifests and segments."""
+"""Discovery: connecting to nodes, querying the DHT, and locating manifests and segments."""

@@ -1,6 +1,7 @@
-"""What a home says of its contents in the DHT, and for how long that holds: who has the manifest, and who is an origin.
+"""The DHT announcements for a home's content (manifest holders and origins), and their lifetimes.
 
-Does not decide when it is said. Source: docs/spec/discovery.md.
+The caller decides when to announce.
+Source: docs/spec/discovery.md.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dds.client.find.saying import say
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
 from dds.wire.discovery import (
     CONTENT_ANNOUNCE,

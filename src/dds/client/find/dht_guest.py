@@ -1,4 +1,4 @@
-"""A client's own DHT node, and how long anybody waits for it where UDP may be blocked."""
+"""A client's own DHT node, and how long to wait for it when UDP may be blocked."""
 
 from __future__ import annotations
 
@@ -31,8 +31,11 @@ class DhtGuest:
         self._task: asyncio.Task[None] | None = None
         self._wait_until_s = -math.inf
 
-    async def node(self, request_s: float) -> DHTNode | None:
-        """None while no DHT node answers. `request_s`: how long a request over TCP took on this link."""
+    async def node(self, request_s: float, wait_s_min: float = 0.0) -> DHTNode | None:
+        """None while no DHT node answers. `request_s`: how long a request over TCP took on this link.
+
+        `wait_s_min`: for a caller that would rather wait for an answer than do without the DHT.
+        """
         if not self.contact.connected.is_set() and self._addresses():
             self._task = self._task or asyncio.create_task(self._run())
             await asyncio.sleep(0)  # loading OpenDHT is not part of the wait
@@ -41,7 +44,7 @@ class DhtGuest:
                 self._wait_until_s = now_s + min(CONTACT_WAIT_S_MIN + request_s, CONTACT_WAIT_S_MAX)
                 self.contact.check_now()
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(self._wait_until_s):
+                async with asyncio.timeout_at(max(self._wait_until_s, now_s + wait_s_min)):
                     await self.contact.connected.wait()
         return self._dht if self.contact.connected.is_set() else None
 
@@ -49,7 +52,7 @@ class DhtGuest:
         try:
             await self._dht.start(_bind_host(self._addresses()))
         except ConfigError as error:
-            log.warning("the DHT cannot be joined: %s", error.message)
+            log.warning("cannot join the DHT: %s", error.message)
         else:
             await self.contact.run()
 

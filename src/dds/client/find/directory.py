@@ -1,4 +1,4 @@
-"""The nodes that a client knows, where it dials them, and whom it asks for more.
+"""The nodes that a client knows, their addresses, and the peers to ask for more.
 
 Records are signed by the node they describe. An expired one still gives an address worth trying, since the node proves its key
 when it is dialled. Source: docs/spec/discovery.md, "Joining as a client".
@@ -20,8 +20,8 @@ from dds.client.find.exchange import Exchange
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
 from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_private_daemon
-from dds.storage.home import ClientConfig, parse_host_port, parse_node_address
-from dds.storage.known_nodes import NODES_KEPT_MAX, save_known_nodes
+from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
+from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient
 from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NodeRecord, is_current, open_record
 
@@ -107,7 +107,7 @@ class Directory:
             try:
                 await asyncio.to_thread(save_known_nodes, path, records)
             except ConfigError as error:
-                log.info("known nodes are not saved: %s", error.message)
+                log.info("cannot save the known nodes: %s", error.message)
 
     def dht_addresses(self) -> list[Address]:
         """Of the nodes that answered, then by turns the configured ones and a sample of all."""

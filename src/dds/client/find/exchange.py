@@ -1,6 +1,6 @@
-"""One round of a client's peer exchange: contacts are asked side by side, in growing waves, until one names other nodes.
+"""One round of client peer exchange: queries contacts in growing parallel waves until one returns other nodes.
 
-Decides how many are asked and for how long. Does not decide who the contacts are or what is kept (directory.py).
+Decides how many to query and for how long. directory.py chooses the contacts and keeps the results.
 """
 
 from __future__ import annotations
@@ -91,6 +91,6 @@ class Exchange:
         try:
             records = await peers_of(self._client, host, timeout_s=LATE_TIMEOUTS_S[0])
         except DDSError as error:
-            log.info("ledger host %s names no nodes: %s", id_text(host), error.message)
+            log.info("cannot get the node list from ledger host %s: %s", id_text(host), error.message)
         else:
             self._waiting.extendleft((node, 0) for node in reversed(self._learn(records)))

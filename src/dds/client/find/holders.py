@@ -1,10 +1,9 @@
-"""Who holds which fragments of a segment, beyond what a manifest says: asked of the nodes, of their announcements and, as a
-last resort, of the ledger.
+"""Finds a segment's holders beyond those in the manifest, from the nodes, their announcements and finally the ledger.
 
-A manifest names the nodes that its segments were meant for when it was signed; some were replaced while they were sent, others
-left since. What is found here are hints like any other: a wrong one costs a request.
+A manifest lists the nodes that were selected when it was signed; some were replaced during the upload and others have left
+since. The results are only hints: a wrong one costs a request.
 
-Decides whom to ask and how many. Does not decide when that is worth it (fetcher.py, get.py).
+Decides which nodes to query and how many. fetcher.py and get.py decide when a search is worthwhile.
 """
 
 from __future__ import annotations
@@ -116,13 +115,17 @@ async def registered_holders(network: Network, segment_id: SegmentID) -> list[tu
         async with asyncio.timeout(network.connections.wait_s(LEDGER_TIMEOUT_S)):
             holders = await assigned_holders(ledger, segment_id)
     except (DDSError, TimeoutError) as error:
-        log.debug("the ledger names no holders of %s: %s", id_text(segment_id), error)
+        log.debug("cannot get the holders of %s from the ledger: %s", id_text(segment_id), error)
         return []
-    nodes = [node for _, node in holders]
+    await find_addresses(network, [node for _, node in holders])
+    return holders
+
+
+async def find_addresses(network: Network, nodes: Sequence[NodeID]) -> None:
+    """Of nodes that the ledger names. Asks nobody if all can be dialled already."""
     await find_newcomers(network, nodes)
     unknown = [node for node in nodes if not network.client.known(node)]  # referrals for a node's own bucket name that node
     await gather_all([network.search_providers(ProviderKey(node[:KEY_BYTES])).finish() for node in unknown])
-    return holders
 
 
 async def search_holders(network: Network, segment: Segment) -> bool:

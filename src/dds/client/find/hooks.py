@@ -1,8 +1,9 @@
-"""Hooks in the DHT: asks who has a block, and announces the segments that a put has made.
+"""Deduplication fingerprints ("hooks") in the DHT: looks up blocks, and announces the segments that a put created.
 
-Decides how many values of a place are looked at, how many segments a block may lead to, and at what rate announcements go out.
-Does not choose the blocks (protocol/hooks.py) and believes a record only as far as its signature: that a segment exists and
-holds the block is found out by client/write/dedup.py. Source: docs/spec/deduplication.md.
+The DHT keeps a hook for 7 days. An annotation with the holders keeps it for as long as the segment (pointers.py).
+Limits the values examined per key, the segments per block, and the announcement rate. protocol/hooks.py chooses the blocks.
+Only a record's signature is checked here; client/write/dedup.py verifies that the segment exists and holds the block.
+Source: docs/spec/deduplication.md.
 """
 
 from __future__ import annotations
@@ -15,12 +16,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dds.client.find.annotations import annotate
 from dds.client.find.network import Network
 from dds.client.find.saying import say
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.discovery import Sieve, select_records
+from dds.runtime.tasks import gather_all
 from dds.transport.dht import DHTNode, ValueType
+from dds.wire.annotations import Annotation, Purpose, pointer_key
 from dds.wire.discovery import (
     HOLDERS_MAX,
     HOOK_LIFETIME_MS,
@@ -30,6 +34,7 @@ from dds.wire.discovery import (
     SegmentHook,
     hook_place,
 )
+from dds.wire.providers import ProviderKey
 
 LOOKUP_TIMEOUT_S: Final = 3.0  # a DHT with dead nodes says after 1.2 s that it has nothing; what it has comes in 0.05 s
 GRACE_S: Final = 0.05  # further values are waited for so long, each time one has come
@@ -40,6 +45,8 @@ VALUES_SEEN_MAX: Final = 1024
 SEGMENTS_PER_BLOCK_MAX: Final = 3  # segments tried for one block
 HOOKS_PER_PUT_MAX: Final = 512
 HOOKS_PER_S_MAX: Final = 200
+ANNOTATION_COPIES: Final = 3  # sent by the publisher; the other holders get theirs by reconciling
+ANNOTATED_AT_ONCE: Final = 16  # segments
 HOOK_TIMEOUT_S: Final = 1.5  # live nodes have a value long before; dead ones are waited for
 
 
@@ -116,9 +123,22 @@ class Hooks:
         return selection.records
 
     def announce(self, hooks: Sequence[NewHook]) -> None:
-        """Announce in the background, at most HOOKS_PER_PUT_MAX and HOOKS_PER_S_MAX."""
+        """Announce in the background, at most HOOKS_PER_PUT_MAX and HOOKS_PER_S_MAX in the DHT, and all in annotations."""
         if hooks:
             self._network.in_background(self._announce(hooks[:HOOKS_PER_PUT_MAX]))
+            self._network.in_background(self._annotate(hooks))
+
+    async def _annotate(self, hooks: Sequence[NewHook]) -> None:
+        keys: dict[tuple[SegmentID, tuple[NodeID, ...]], set[ProviderKey]] = {}
+        for hook in hooks:
+            keys.setdefault((hook.segment_id, hook.holders), set()).add(pointer_key(Purpose.HOOKS, hook.block))
+        waiting = iter(keys.items())
+
+        async def work() -> None:
+            for (segment_id, holders), each in waiting:
+                await annotate(self._network, Annotation(Purpose.HOOKS, segment_id, each), holders[:ANNOTATION_COPIES])
+
+        await gather_all([work() for _ in range(min(len(keys), ANNOTATED_AT_ONCE))])
 
     async def _announce(self, hooks: Sequence[NewHook]) -> None:
         dht = await self._network.dht()

@@ -20,8 +20,8 @@ from dds.primitives.ids import NodeID
 from dds.protocol.addresses import all_loopback, is_wildcard
 from dds.runtime.ledger_client import open_ledger
 from dds.runtime.tasks import gather_all
-from dds.storage.addresses import LEDGER_HOSTS_MAX, parse_node_address
-from dds.storage.home import BOOTSTRAP_COUNT_MAX, ClientConfig, NodeConfig
+from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, parse_node_address
+from dds.storage.homes.home import BOOTSTRAP_COUNT_MAX, ClientConfig, NodeConfig
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE, NodeRecord, format_address, open_record, parse_address
 from dds.wire.invitation import VERSION, Contact, Invitation
@@ -73,7 +73,9 @@ async def survey(invitation: Invitation) -> Survey:
         _ask_nodes(name, invitation.nodes), gather_all([_genesis_at(name, str(host)) for host in hosts])
     )
     if any(found not in (None, invitation.genesis) for found in hashes):
-        raise ConfigError("a ledger host serves another ledger than the invitation names", hint="ask for a new invitation")
+        raise ConfigError(
+            "a ledger host serves a different ledger than the one in the invitation", hint="ask for a new invitation"
+        )
     live_hosts = [host for host, found in zip(hosts, hashes, strict=True) if found]
     if not answers:  # ledger hosts pass on the records of registered nodes
         listed = await _ask_nodes(name, live_hosts)
@@ -93,7 +95,7 @@ async def require_same_network(config: ClientConfig | NodeConfig, invitation: In
     Raises:
         ConfigError: the configuration belongs to another network, even one of the same name.
     """
-    hint, access = "one home serves one network: choose another with --home or DDS_HOME", config.ledger_access
+    hint, access = "a home belongs to one network: choose another home with --home or DDS_HOME", config.ledger_access
     if config.network != invitation.network:
         raise ConfigError(f"this home belongs to network {config.network!r}, not {invitation.network!r}", hint=hint)
     genesis = access.genesis or await genesis_of(config)

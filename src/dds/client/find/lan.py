@@ -1,8 +1,8 @@
-"""Peers of the local network: whoever is found there is asked whom it knows.
+"""LAN discovery: asks each peer found on the local network for the nodes that it knows.
 
-Decides how fast finds are asked and what becomes of the answers: signed node records, offered to whoever keeps them. A find is
-dialled under the NodeID that it names, so a stranger on the LAN costs a failed dial and nothing else. Does not speak multicast
-(transport/lan.py) and judges no record (protocol/peers.py). Source: docs/spec/discovery.md, "On the LAN".
+Limits the query rate and passes the signed node records to the caller. A peer is dialled under the NodeID that it advertises,
+so an impostor costs only a failed connection. Multicast is in transport/lan.py; protocol/peers.py validates records.
+Source: docs/spec/discovery.md, "On the LAN".
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class LanPeers:
         try:
             await self._lan.start()
         except DDSError as error:
-            log.warning("not on the LAN yet: %s", error)
+            log.warning("LAN discovery is not available yet: %s", error)
 
     async def _ask_loop(self) -> None:
         while True:

@@ -1,7 +1,8 @@
-"""Asking the DHT who has a content or a segment.
+"""Queries the DHT for the holders of an object or a segment.
 
-Decides: how long and how much is listened to, caching, sharing of one question among askers, and what is remembered when the
-DHT fails. Does not choose among records (protocol/discovery.py) and dials nobody. Source: docs/spec/discovery.md, "Choosing".
+Handles timeouts, result limits, caching, sharing of concurrent queries, and the fallback when the DHT fails. It dials no node;
+protocol/discovery.py chooses among the records.
+Source: docs/spec/discovery.md, "Choosing".
 
 A DHT with dead nodes answers in about a second, so a reader dials `remembered` holders while `find_*` is under way.
 """
@@ -18,7 +19,7 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import N_MAX
 from dds.protocol.discovery import RECORDS_MAX, Memory, Sieve, select_records
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode
 from dds.wire.discovery import (
     CONTENT_ANNOUNCE,

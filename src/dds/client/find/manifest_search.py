@@ -15,6 +15,7 @@ from typing import Final
 
 from dds.client.find.connections import SMALL_NETWORK_NODES_MAX
 from dds.client.find.network import ContentProviders, Network
+from dds.client.find.upkeep import marked
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, PeerProtocolError, PeerRefused
 from dds.primitives.ids import NodeID
@@ -123,7 +124,9 @@ class ManifestSearch:
     def _ask(self, node: NodeID, path: str, max_bytes: int) -> asyncio.Task[ContentReply]:
         self.asked.add(node)
         timeout_s = self._wait_s(ASK_TIMEOUT_S)
-        return asyncio.create_task(self._network.fetch(node, path, ContentReply, max_bytes=max_bytes, timeout_s=timeout_s))
+        return asyncio.create_task(
+            self._network.fetch(node, marked(path), ContentReply, max_bytes=max_bytes, timeout_s=timeout_s)
+        )
 
     async def _wait(self) -> None:
         """Until a reply arrives or the next step is due."""

@@ -17,15 +17,11 @@ from itertools import chain, zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from dds.client.find.announcing import put_holders_record, put_origin_record
 from dds.client.find.connections import SMALL_NETWORK_NODES_MAX, Connections
 from dds.client.find.dht_guest import DhtGuest
 from dds.client.find.directory import Directory
-from dds.client.find.lan import LanPeers
-from dds.client.find.locate import Locator
 from dds.client.find.patience import may_pass
 from dds.client.find.providers import ProviderSearch
-from dds.placement.draw import WEIGHT_MAX, Candidate
 from dds.placement.roles import STORAGE_ROLES, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
@@ -36,9 +32,9 @@ from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.ranking import NodeRanking
 from dds.runtime.tasks import gather_all
-from dds.storage.addresses import LedgerAccess
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import ClientConfig
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.addresses import LedgerAccess
+from dds.storage.homes.home import ClientConfig
 from dds.transport.borrowing import BorrowingClient
 from dds.transport.client import Payer, PeerClient
 from dds.transport.dht import DHTNode
@@ -52,7 +48,10 @@ from dds.wire.discovery import (
 )
 from dds.wire.providers import ProviderKey, content_key, segment_key
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # imported at their use: reading a post needs none of them
+    from dds.client.find.lan import LanPeers
+    from dds.client.find.locate import Locator
+    from dds.placement.draw import Candidate
     from dds.runtime.ledger_client import LedgerClient
     from dds.transport.iroh_link import IrohLink
 
@@ -78,7 +77,7 @@ class ContentProviders:
 class Purse(Payer, Protocol):
     """What pays nodes for what is read from them, as far as a network needs it (client/pay/purse.py)."""
 
-    def start(self, client: PeerClient, ledger: LedgerClient | None = None) -> None:
+    def start(self, client: PeerClient, ledger: Callable[[], LedgerClient] | None = None) -> None:
         """Pay over these connections."""
         ...
 
@@ -162,6 +161,8 @@ class Network:
             UnavailableError: none of the bootstrap nodes answers, and nobody on the LAN.
         """
         if self._config.lan:
+            from dds.client.find.lan import LanPeers
+
             self._lan = LanPeers(self.client, self.name, self._config.lan_host, lambda raw, _: self._learn(raw))
             self._lan.start()
         self._directory.load(self._remembered)
@@ -223,12 +224,14 @@ class Network:
         if not answered and self._lan is not None and not self._config.bootstrap:
             raise UnavailableError(
                 f"no node of network {self.name!r} answers on the LAN",
-                hint="is one running there, with lan = true in its node.toml? `dds doctor`",
+                hint="check that a node is running there with lan = true in its node.toml, and run: dds doctor",
             )
         if self._config.bootstrap and not answered:
             raise UnavailableError(
-                f"none of the {len(self._directory.bootstrap)} bootstrap nodes of network {self.name!r} answers, nor any other",
-                hint="is this machine online, and the network up? `dds doctor`; for a devnet, `dds devnet status`",
+                f"cannot reach any of the {len(self._directory.bootstrap)} bootstrap nodes of network {self.name!r}, or any "
+                "other known node",
+                hint="check that this machine is online and the network is running: dds doctor (for a devnet: dds devnet "
+                "status)",
             )
 
     def _learn(self, raw: bytes) -> None:
@@ -282,6 +285,8 @@ class Network:
 
     def places(self, nodes: Iterable[NodeID]) -> list[Candidate]:
         """Where these nodes say that they are, whether or not they take anything now; without those that are not known."""
+        from dds.placement.draw import WEIGHT_MAX, Candidate
+
         records = [(node, self._nodes[node]) for node in nodes if node in self._nodes]
         return [
             Candidate(node, r.region, r.operator, r.subnet, min(max(r.free_bytes // MIB, 1), WEIGHT_MAX)) for node, r in records
@@ -343,7 +348,7 @@ class Network:
         return self._silent
 
     def received_bytes(self) -> int:
-        return self.client.total().received_bytes
+        return self.client.received_bytes()
 
     def now_ms(self) -> int:
         return self._clock_ms()
@@ -371,11 +376,11 @@ class Network:
 
     # -- the DHT ----------------------------------------------------------------------------------------------------------
 
-    async def dht(self) -> DHTNode | None:
+    async def dht(self, wait_s_min: float = 0.0) -> DHTNode | None:
         """Our DHT node, joined at the first use; None while no other answers, as where UDP is blocked."""
         if self._given_dht is not None:
             return None if self._given_dht.is_isolated else self._given_dht
-        return await self._guest.node(min(self._directory.answered.values(), default=0.0))
+        return await self._guest.node(min(self._directory.answered.values(), default=0.0), wait_s_min)
 
     async def _ask_dht(self, question: Callable[[Locator], Awaitable[T]]) -> T | None:
         """What our DHT node finds; None where there is none, or it has just stopped."""
@@ -383,6 +388,8 @@ class Network:
         if dht is None:
             return None
         if self._locator is None:
+            from dds.client.find.locate import Locator
+
             self._locator = Locator(self.name, dht, os.urandom(32), clock_ms=self.now_ms)
         try:
             return await question(self._locator)
@@ -423,6 +430,8 @@ class Network:
         task.add_done_callback(self._announcing.discard)
 
     async def _announce(self, content: CID, holders: Sequence[NodeID]) -> None:
+        from dds.client.find.announcing import put_holders_record
+
         now = self.now_ms()
         dht = await self.dht()
         if dht is not None:
@@ -436,12 +445,16 @@ class Network:
 
     async def announce_origin(self, content: CID, address: str) -> None:
         """Say in the DHT that this home serves the blocks of `content` at `address`, for ORIGIN_LIFETIME_MS."""
+        from dds.client.find.announcing import put_origin_record
+
         dht = await self.dht()
         if dht is not None:
             await put_origin_record(dht, self.key, self.name, content, [address])
 
     async def withdraw_origin(self, content: CID, address: str) -> None:
         """Say in the DHT that it does so no more."""
+        from dds.client.find.announcing import put_origin_record
+
         dht = await self.dht()
         if dht is not None:
             await put_origin_record(dht, self.key, self.name, content, [address], is_over=True)
@@ -464,7 +477,7 @@ async def open_network(
     async with BorrowingClient(key, network=config.network, distance=distance, payer=purse) as client:
         network = Network(key, config, client, purse=purse, remembered=remembered, cache=cache)
         if purse is not None:
-            purse.start(client, network.ledger(config.ledger) if config.ledger else None)
+            purse.start(client, (lambda: network.ledger(config.ledger)) if config.ledger else None)
         known.append(network)
         try:
             network.connections.are_borrowed = bool(daemon) and await client.borrow(daemon)

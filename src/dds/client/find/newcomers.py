@@ -28,7 +28,7 @@ async def find_newcomers(network: Network, nodes: Sequence[NodeID]) -> None:
     async def ask(peer: NodeID) -> None:
         network.learn(await peers_of(network.client, peer, timeout_s=PEX_TIMEOUT_S))
         if not all(map(network.client.known, nodes)):
-            raise UnavailableError("it does not know all of them")
+            raise UnavailableError("the peer does not know all of the requested nodes")
 
     if not all(map(network.client.known, nodes)) and (known := network.known_nodes()):
         asked = random.SystemRandom().sample(known, min(len(known), ASKED_NODES_MAX))

@@ -1,4 +1,4 @@
-"""Finds a home's contents whose manifest no node has: all their fragments may be there, yet nobody can read them.
+"""Finds a home's content whose manifest no node has. Such content is unreadable even if all its fragments exist.
 
 Source: docs/spec/manifest.md, "Reconciling".
 """
@@ -14,7 +14,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import gather_all
-from dds.storage.catalog import ContentNote
+from dds.storage.client_state.catalog import ContentNote
 from dds.wire.manifest_sync import HELD_PATH, ITEMS_MAX, REQUEST_BYTES_MAX, HeldReply, HeldRequest
 
 NODES_AT_ONCE: Final = 64

@@ -1,7 +1,7 @@
-"""Bearing with nodes that are silent: a node that does not answer now has not lost what it holds.
+"""Waiting for unreachable nodes: a node that does not respond now has not necessarily lost its data.
 
-Decides which failures may pass by themselves (no answer in time, no connection in time, "busy"), how long a read waits for
-them, and that people are told what it waits for. A refused connection or a plain "no" is an answer: it is not waited for.
+Decides which failures are transient (response timeout, connection timeout, "busy") and how long a read waits for them, and
+tells the user what it is waiting for. A refused connection or an explicit rejection is final.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class _Wait:
         if _now() >= self._until:
             raise error
         log.warning("waiting for %s: %s", who, error.message)
-        self._patience.tell(f"waiting for {who}, {self._patience.limit_s:.0f} s at the most")
+        self._patience.tell(f"waiting for {who}, up to {self._patience.limit_s:.0f} s")
         self._told = True
 
     def end(self) -> None:
@@ -123,7 +123,7 @@ class SilentAnswers:
 
     def __call__(self, error: UnavailableError) -> str | None:
         before, self._before = self._before, self._count()
-        return "nodes that do not answer" if self._before > before else None
+        return "unreachable nodes" if self._before > before else None
 
     def unless_answered(self, error: UnavailableError) -> str | None:
         """The same where enough of them have answered to know that nobody has it, if that is the error."""

@@ -44,6 +44,10 @@ class ProviderSearch:
         self._requests: dict[asyncio.Task[ProvidersReply | None], NodeID] = {}
         self._answers: list[list[Provider]] = []
 
+    def be_quick(self) -> None:
+        """Before it begins: ask only the nearest index node that answers."""
+        self._lookup.is_quick = True
+
     @property
     def is_over(self) -> bool:
         return self._lookup.is_over

@@ -1,8 +1,8 @@
-"""What one node is asked, in one place: whom it knows, which fragments of segments it holds, and leaves that prove them.
+"""The queries sent to a single node: its known peers, the fragments that it holds, and leaves that prove them.
 
-Decides how a question is put and how much of an answer is read. Does not decide whom to ask, how often, nor what an answer or a
-silence means: a reader looks for a liar (read/fetcher.py), who moves content wants to see it there (move/holding_proof.py), a
-witness judges a loss (node/audit/recheck.py).
+Builds each request and bounds the response. Callers choose the nodes and interpret the results: a reader looking for corrupt
+data (read/fetcher.py), a move verifying new holders (move/holding_proof.py), or a witness confirming a loss
+(node/audit/recheck.py).
 """
 
 from __future__ import annotations

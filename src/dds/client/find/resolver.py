@@ -1,10 +1,8 @@
-"""From a ContentID to manifests, from a segment id to its encoding record and holders.
+"""Resolves a ContentID to manifests, and a segment ID to its encoding record and holders.
 
-Whom to ask for manifests is decided in manifest_search.py.
-Whatever answers is checked: a manifest by its signature and the ContentID in it, an encoding
-record by its signature and segment id. Neither is bound by the ContentID, so the reader falls back to the next when what one
-says cannot be had: manifests come one by one, and a record that `refuse` was told of is not given again, nor asked of the node
-that gave it.
+manifest_search.py chooses the nodes to ask. A manifest is checked by its signature and ContentID, an encoding record by its
+signature and segment ID. The ContentID binds neither, so the reader must be able to fall back to another: manifests are yielded
+one at a time, and a record passed to `refuse` is not returned again or requested from the same node.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.client.find.holders import holders_among_known, registered_holders
@@ -24,7 +22,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError, UnsupportedVersion
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
-from dds.storage.catalog import ContentNote
+from dds.storage.client_state.catalog import ContentNote
 from dds.wire.api import (
     ENCODINGS_PER_SEGMENT_MAX,
     MANIFESTS_PER_REPLY_MAX,
@@ -157,8 +155,8 @@ class Resolver:
         if row.segment_id in self._unknown:
             raise _only_newer(f"segment {id_text(row.segment_id)} cannot be read", self._unknown[row.segment_id])
         raise NotFoundError(
-            f"none of {len(tried)} nodes has the encoding record of segment {id_text(row.segment_id)}",
-            hint="its holders may be down; try again when they are back",
+            f"none of the {len(tried)} nodes queried has the encoding record of segment {id_text(row.segment_id)}",
+            hint="its holders may be offline; try again later",
         )
 
     def refuse(self, segment: Segment) -> None:
@@ -277,19 +275,19 @@ def _nobody_has(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answe
     silent = len(asked - answered)
     if 2 * silent > len(asked) or (hints and answered.isdisjoint(hints)):
         return UnavailableError(
-            f"{silent} of {len(asked)} nodes could not be asked for {cid_text(content)}, and none of the others has it",
-            hint="the nodes that have it may be down; try again when they are back (dds doctor)",
+            f"cannot locate {cid_text(content)}: {silent} of {len(asked)} nodes are unreachable, and the others do not have it",
+            hint="the nodes that have it may be offline; try again later, or run: dds doctor",
         )
-    more = f"; {silent} could not be asked" if silent else ""
+    more = f"; {silent} could not be reached" if silent else ""
     return NotFoundError(
-        f"nobody of {len(asked)} nodes asked has {cid_text(content)}{more}",
-        hint="what lies in a directory is found by CONTENTID/PATH of that one. Else check the ContentID, and that "
-        "this home is on the right network (dds doctor)",
+        f"none of {len(asked)} nodes queried has {cid_text(content)}{more}",
+        hint="for an entry in a directory, use the directory's CONTENTID/PATH. Otherwise check the ContentID, and that this "
+        "home is on the right network (dds doctor)",
     )
 
 
-async def own_manifest(network: Network, resolver: Resolver, note: ContentNote) -> Found:
-    """The manifest that this home signed.
+async def own_manifest(network: Network, resolver: Resolver, note: ContentNote, noted: bytes | None = None) -> Found:
+    """The manifest that this home signed. `noted`, from its catalog, wins over one that a node has from before a compaction.
 
     Raises:
         NotFoundError: none of the nodes asked has it.
@@ -298,8 +296,10 @@ async def own_manifest(network: Network, resolver: Resolver, note: ContentNote) 
     async with contextlib.aclosing(resolver.manifests(note.cid, note.holders)) as manifests:
         async for found in manifests:
             if found.manifest.publisher == network.key.public:
-                return found
+                own = found.manifest if noted is None else open_manifest(noted, network.name)
+                is_stale = own.dag_bytes == found.manifest.dag_bytes and own.created_ms > found.manifest.created_ms
+                return replace(found, manifest=own, raw=noted) if noted is not None and is_stale else found
             seen += 1
             if seen == MANIFESTS_LOOKED_AT_MAX:
                 break
-    raise NotFoundError(f"nobody has this home's own manifest of {cid_text(note.cid)}", hint="put the content again")
+    raise NotFoundError(f"no node has this home's manifest of {cid_text(note.cid)}", hint="put the content again")

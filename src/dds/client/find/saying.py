@@ -1,7 +1,7 @@
-"""Saying something in the DHT: a record of ours, signed, sealed for its place and put there. The one way in which clients do.
+"""Publishes a client's record in the DHT: signs it, seals it for its key and stores it. Clients have no other way to do so.
 
-Decides that what does not get through is logged, and that is all: whoever announces says it again, or it is found without. Does
-not decide what is worth saying, nor for how long it holds (wire/discovery.py).
+A failure is only logged: the caller announces again later, or the data is found without the record. Callers decide what to
+announce; record lifetimes are in wire/discovery.py.
 """
 
 from __future__ import annotations
@@ -31,4 +31,4 @@ async def say(
     try:
         await dht.put(place.key, seal(place, kind, sign_record(key, kind, record)), value_type, timeout_s=timeout_s)
     except DDSError as error:
-        log.log(level, "the announcement of a %s did not get through: %s", type(record).__name__, error.message)
+        log.log(level, "cannot announce a %s: %s", type(record).__name__, error.message)

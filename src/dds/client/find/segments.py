@@ -1,4 +1,4 @@
-"""A segment as a reader knows it: its encoding record, who may hold which index, and, once loaded, its entries by CID."""
+"""A reader's view of a segment: its encoding record, the candidate holders of each index, and its entries by CID."""
 
 from __future__ import annotations
 

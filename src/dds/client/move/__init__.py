@@ -1,1 +1,1 @@
-"""Contents on their way to another class, and which class each should be in."""
+"""Tiering: choosing each object's storage class and moving it there."""

@@ -11,7 +11,7 @@ from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, SEGMENTS, Con
 from dds.primitives.errors import InputError
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.upgrade_journal import Handover
+from dds.storage.client_state.upgrade_journal import Handover
 from dds.wire.ledger import ExtendSegments, SetContract, SetRenewing, TopUp, WithdrawEscrow
 
 
@@ -23,7 +23,7 @@ def plan_handover(segment: bytes, entry: Segment, source: Contract, name: str, t
     """
     if target is not None and target.segments and target.renews != source.renews:
         raise InputError(
-            f"only one of the contracts {source.class_name} and {name} renews itself", hint="see: dds contract list"
+            f"only one of the contracts {source.class_name} and {name} renews automatically", hint="see: dds contract list"
         )
     (sponsor,) = entry.sponsors
     size = rent.sponsored_bytes(entry.stripes, sponsor.stripes)

@@ -1,6 +1,6 @@
-"""Whether a node really has what it gave a receipt for: leaves drawn at random, with their paths to the fragment's root.
+"""Verifies that a node stores what it signed a receipt for, by requesting random leaves with their Merkle paths.
 
-Decides how many leaves are asked for, and how often. Does not decide what follows from it (tiering.py). It is a check of one's
+Decides how many leaves are asked for, and how often. Does not decide what follows from it. It is a check of one's
 own, at once; what the ledger pays and punishes by are audits (docs/spec/proofs.md).
 Source: docs/spec/tiering.md, "Moving"; docs/spec/wire.md.
 """
@@ -9,18 +9,37 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Sequence
 from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.questions import are_proven, leaves_of
+from dds.client.find.segments import Segment
+from dds.client.read.fetcher import Fetcher
+from dds.erasure.segment_builder import ClosedSegment
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID
+from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord
 
 ATTEMPTS: Final = 3
 PAUSE_S: Final = 0.5  # between them
 TIMEOUT_S: Final = 10.0
 LEAVES_CHECKED: Final = 3
+
+
+async def check_new_segment(
+    network: Network, closed: ClosedSegment, encoding: bytes, holders: Sequence[NodeID], source: random.Random
+) -> None:
+    """Every holder proves some of its leaves, and a block comes back through the new encoding.
+
+    Raises:
+        UnavailableError: one does not.
+    """
+    await gather_all([prove_holding(network, closed.record, index, node, source) for index, node in enumerate(holders)])
+    segment = Segment(closed.record.segment_id, closed.record, encoding, network.key.public)
+    segment.learn_holders(holders)
+    await Fetcher(network).blocks(segment, [source.choice(closed.entries)])
 
 
 async def prove_holding(network: Network, record: EncodingRecord, index: int, node: NodeID, source: random.Random) -> None:
@@ -37,7 +56,7 @@ async def prove_holding(network: Network, record: EncodingRecord, index: int, no
         if not why:
             return
     raise UnavailableError(
-        f"node {network.describe(node)} does not prove fragment {index} that it has just taken: {why}",
+        f"node {network.describe(node)} failed to prove that it stores fragment {index} after accepting it: {why}",
         hint="nothing has changed; run the same move again",
     )
 

@@ -15,7 +15,7 @@ from dds.client.pay.adopting import spread_manifest
 from dds.primitives.errors import NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.tiering import Tier
-from dds.storage.catalog import Catalog, ContentNote
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.manifest import Manifest, open_manifest
 
 
@@ -40,7 +40,9 @@ async def copy_manifest(
         return []
     took = await spread_manifest(network, raw, dict.fromkeys(to), copies)
     if len(took) < copies:
-        raise UnavailableError(f"only {len(took)} of {copies} nodes took the manifest of {note.name}", hint="try again later")
+        raise UnavailableError(
+            f"only {len(took)} of {copies} nodes accepted the manifest of {note.name}", hint="try again later"
+        )
     return took
 
 

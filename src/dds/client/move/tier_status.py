@@ -1,14 +1,15 @@
-"""What a home's contents are, how often they are read, and which class each should be in.
+"""Reports a home's content with its read counts and recommended classes.
 
-Asks the holders of each content's segments how often they served them, and the edges how much of the content: readers whom an
-edge serves never come to the holders. Does not move anything (client/move/tiering.py), nor decide what a count means
-(protocol/popularity.py, protocol/tiering.py). Source: docs/spec/tiering.md, "Recommendations".
+Read counts come from the segments' holders and from edges, because reads served by an edge never reach the holders.
+protocol/popularity.py and protocol/tiering.py interpret the counts; client/move/tiering.py moves the content.
+Source: docs/spec/tiering.md, "Recommendations".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+import logging
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,16 +17,22 @@ from dds.client.find.holders import search_holders
 from dds.client.find.network import Network
 from dds.client.find.resolver import Resolver, own_manifest
 from dds.client.find.segments import Segment, open_segment
+from dds.client.pay.following import follow_move
+from dds.client.pay.home_terms import needs_of_home, read_books
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
-from dds.erasure.geometry import CUSTOM_CLASS
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS
+from dds.ledger.records import MOVE_BUDGETS, MoveBudget
+from dds.ledger.tiering import obstacle
+from dds.placement.roles import ASN
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.popularity import content_reads, edge_reads, segment_reads
-from dds.protocol.tiering import Recommendation, Tier, idle_days, patience, recommend
+from dds.protocol.terms import Books
+from dds.protocol.tiering import STANDARD, Recommendation, Tier, idle_days, patience, recommend
 from dds.runtime.tasks import gather_all
-from dds.storage.catalog import Catalog, ContentNote, TierNote
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.wire.manifest import SegmentRow
 from dds.wire.retrieval import PopularityReply, PopularityRequest
 
@@ -35,6 +42,19 @@ POPULARITY_REPLY_BYTES_MAX: Final = 16 << 10
 CONTENTS_PER_PAGE: Final = 200  # as many as one edge is asked for at once
 EDGES_ASKED_MAX: Final = 256
 NODES_ASKED_AT_ONCE: Final = 32
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Automatic:
+    """How an object's holders move it."""
+
+    segments: int  # of the object
+    allowed: int  # of them, with a consent
+    archived: int  # of them, in the archive now
+    after_epochs: int  # without reads; the longest
+    waits_for: str  # why a segment could not move now whatever its reads; empty: nothing is in the way
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +70,7 @@ class TierStatus:
     idle_days: int  # since the last whole read, at least
     archive_after_days: int  # for this content; 0: never
     recommendation: Recommendation
+    automatic: Automatic | None = None  # None: no segment of it has a consent
 
 
 class TierDesk:
@@ -64,14 +85,31 @@ class TierDesk:
         last: ContentNote | None = None
         while page := await asyncio.to_thread(self._page, last):
             at_edges = await self._ask_edges(page)
+            automatic = await self._automatic(page)
             for note in page:
-                yield await self._status(note, at_edges[note.cid])
+                yield await self._status(note, at_edges[note.cid], automatic.get(note.cid))
             last = page[-1]
 
     def _page(self, after: ContentNote | None) -> list[ContentNote]:
         return self._catalog.contents(after=after, limit=CONTENTS_PER_PAGE)
 
-    async def _status(self, note: ContentNote, at_edges: int) -> TierStatus:
+    async def _automatic(self, notes: Sequence[ContentNote]) -> dict[CID, Automatic]:
+        """Of those with a consent; of none if the identity never had a budget, or the ledger does not answer."""
+        ledger, publisher = self._network.configured_ledger(), self._network.key.public
+        try:
+            if ledger is None or (budget := await ledger.find(MOVE_BUDGETS, publisher)) is None:
+                return {}
+            needs = await needs_of_home(self._network, self._catalog, notes)
+            books = await read_books(ledger, publisher, [segment for each in needs.values() for segment in each])
+        except DDSError as error:
+            log.warning("automatic tiering is not shown: %s", error.message)
+            return {}
+        for segment_id, entry in books.segments.items():
+            if entry is not None and entry.former is not None:
+                await follow_move(self._network, self._catalog, ledger, segment_id, entry)
+        return {cid: found for cid, each in needs.items() if (found := _automatic_of(books, budget, each)) is not None}
+
+    async def _status(self, note: ContentNote, at_edges: int, automatic: Automatic | None) -> TierStatus:
         held = await self.reads(note)
         reads = None if held is None else max(held, at_edges)
         move, tier = await asyncio.to_thread(lambda: (self._catalog.last_move(note.cid), self._catalog.tier(note.cid)))
@@ -79,7 +117,14 @@ class TierDesk:
         idle = idle_days(reads, since_ms, self._network.now_ms())
         wait = patience(tier.archive_after_days, self._archive_after_days)
         advice = recommend(note.class_name, note.size_bytes, reads, idle, wait, _goes_back_to(tier))
-        return TierStatus(note.cid, note.name, note.class_name, note.size_bytes, reads, at_edges, idle, wait.days, advice)
+        class_name = note.class_name
+        if automatic is not None:
+            if automatic.archived == automatic.segments:
+                class_name = ARCHIVE_CLASS
+            elif class_name == ARCHIVE_CLASS:
+                class_name = STANDARD.class_name
+            advice = Recommendation(class_name, _automatic_text(automatic))
+        return TierStatus(note.cid, note.name, class_name, note.size_bytes, reads, at_edges, idle, wait.days, advice, automatic)
 
     async def reads(self, note: ContentNote) -> int | None:
         """Thousandths of reads of a content, as those who hold it say; None where none of them could be asked."""
@@ -156,6 +201,27 @@ class TierDesk:
             return None
         fits = len(reply.reads) == len(request.segments) and len(reply.content_bytes) == len(request.contents)
         return reply if fits else None
+
+
+def _automatic_of(books: Books, budget: MoveBudget, segments: Collection[SegmentID]) -> Automatic | None:
+    entries = [entry for each in segments if (entry := books.segments[each]) is not None]
+    allowed = [
+        (each, each.tiering) for each in entries if each.tiering is not None and each.tiering.contract in books.contracts
+    ]
+    if not allowed:
+        return None
+    found = (obstacle(each, its, books.contracts[its.contract], budget, books.chain, books.params) for each, its in allowed)
+    archived, after_epochs = sum(each.role == ASN for each in entries), max(its.after_epochs for _, its in allowed)
+    return Automatic(len(segments), len(allowed), archived, after_epochs, next((each.message for each in found if each), ""))
+
+
+def _automatic_text(found: Automatic) -> str:
+    parts = ["moved automatically"]
+    if found.allowed < found.segments:
+        parts[0] += f" ({found.allowed} of {found.segments} segments)"
+    if 0 < found.archived < found.segments:
+        parts.append(f"{found.archived} of {found.segments} segments are in the archive")
+    return "; ".join(filter(None, [*parts, found.waits_for]))
 
 
 def _k_of(segment: Segment) -> int:

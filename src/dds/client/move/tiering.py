@@ -1,13 +1,14 @@
-"""Moves a content to another class: the same blocks, the same segment ids, another geometry on other nodes.
+"""Moves content to another class: the same blocks and segment IDs, in a different geometry on other nodes.
 
-Each segment is moved by itself, in two phases: it is read whole, verified against its CIDs, and stored anew; the new holders
-prove what they hold, and a block is read back from them; only then does the ledger's entry change, in one transaction. Whatever
-fails before that leaves the old encoding as it was, and the money comes back. ContentID and manifests never change.
+Each segment moves separately, in two phases. First it is read in full, verified against its CIDs and stored again; the new
+holders prove their shares, and a block is read back from them. Only then does one transaction change the ledger's entry. An
+earlier failure leaves the old encoding intact and refunds the payment. The ContentID and manifests never change.
 
-Decides the order of things and what is checked. Does not decide whether a move is worth it (protocol/tiering.py), who stores
-(the ledger's draw, or one of our own where nobody pays), what it costs, nor when the old holders let go (node/keep/let_go.py).
-A segment that is in the target class already is skipped, so a broken move is simply run again; what its nodes had staged is
-found there. Source: docs/spec/tiering.md, "Moving".
+Decides the order of the steps and the checks. It does not decide whether a move is worthwhile (protocol/tiering.py), which
+nodes store the segment (selected by the ledger, or by the client on an unpaid network), the cost, or when the old holders
+delete their shares (node/keep/let_go.py). Segments already in the target class are skipped and staged fragments are reused, so
+an interrupted move can simply be run again.
+Source: docs/spec/tiering.md, "Moving".
 """
 
 from __future__ import annotations
@@ -20,11 +21,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from dds.client.find.annotations import copy_annotations
 from dds.client.find.holders import holders_among_known
 from dds.client.find.network import Network
 from dds.client.find.resolver import Found, Resolver, own_manifest
 from dds.client.find.segments import Segment, open_segment
-from dds.client.move.holding_proof import prove_holding
+from dds.client.move.holding_proof import check_new_segment
 from dds.client.move.manifests import copy_manifest, names_segment, note_reencoded
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.home_terms import all_contents, needs_of_home
@@ -39,6 +41,7 @@ from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, CONTRACTS, NODES, SEGMENTS, Holding, contract_id, number_key
 from dds.ledger.records import Segment as LedgerSegment
+from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, IntegrityError, UnavailableError
 from dds.primitives.hashing import sha256, tagged_hash
@@ -46,8 +49,7 @@ from dds.primitives.ids import NodeID, SegmentID, UploadID, id_text
 from dds.primitives.units import MIB
 from dds.protocol.quote import MONTH_EPOCHS, sizes_by_index
 from dds.protocol.tiering import Tier
-from dds.runtime.tasks import gather_all
-from dds.storage.catalog import Catalog, ContentNote
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import stripe_runs
 from dds.wire.manifest import SegmentRow
 from dds.wire.segment import EncodingRecord, IndexEntry, StripeShape
@@ -151,7 +153,8 @@ class Move:
         """
         resolver, fetcher = Resolver(self.network), Fetcher(self.network)
         try:
-            found = await own_manifest(self.network, resolver, self.note)
+            noted = await asyncio.to_thread(self.catalog.care.manifest, self.note.cid)
+            found = await own_manifest(self.network, resolver, self.note, noted)
             blocks = ContentBlocks(found, resolver, fetcher)
             parts = [await self._part(blocks, row) for row in await blocks.rows() if self.only in (None, row.segment_id)]
             before = self._standing(parts)
@@ -170,9 +173,9 @@ class Move:
         most = self.target.geometry.segment_bytes
         if record.data_bytes > most:
             raise InputError(
-                f"segment {id_text(row.segment_id)[:16]} has {record.data_bytes} bytes, and one of {self.target.geometry} at "
-                f"most {most}",
-                hint="a segment keeps its blocks when it moves: choose a class of larger stripes, or put the content anew",
+                f"segment {id_text(row.segment_id)[:16]} has {record.data_bytes} bytes, but a segment of "
+                f"{self.target.geometry} holds at most {most}",
+                hint="a move does not split segments: choose a class with larger stripes, or put the content again",
             )
         shapes = stripe_shapes(self.target.geometry, record.data_bytes)
         paid, is_there = None, (record.class_name, list(record.stripes)) == (self.target.class_name, shapes)
@@ -200,29 +203,34 @@ class Move:
         chain, entry = await desk.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
         name = f"segment {id_text(segment_id)[:16]}"
         if entry is None or not entry.sponsors:
-            raise UnavailableError(f"{name} is not on the ledger: nobody is paid for it", hint="put the content again")
+            raise UnavailableError(
+                f"{name} is not registered on the ledger, so its storage is unpaid", hint="put the content again"
+            )
         await self._check_sponsors(desk, entry, segment_id)
         desk.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
         target = contract_id(self.network.key.public, self.target.contract_name)
-        if any(sponsor.contract == target for sponsor in entry.sponsors):
-            if list(entry.stripes) == stripe_runs(shapes):
-                return entry, True
+        is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
+        is_paid = is_in_lane and any(sponsor.contract == target for sponsor in entry.sponsors)
+        if (is_paid or (is_in_lane and entry.role == ASN)) and list(entry.stripes) == stripe_runs(shapes):
+            return entry, True
+        if is_paid:
             raise InputError(
-                f"{name} is in another geometry, and contract {self.target.contract_name!r} pays for it in that already",
-                hint="it was put again after it had been moved; it can move when that contract's term for it is over",
+                f"{name} has a different geometry, but contract {self.target.contract_name!r} already pays for it in the "
+                "target geometry",
+                hint="it was put again after a move; move it once that contract's term for it has ended",
             )
         if entry.released:
-            raise UnavailableError(f"stripes of {name} are released: nobody paid for them", hint="put the content again")
+            raise UnavailableError(f"stripes of {name} were released because they were unpaid", hint="put the content again")
         if entry.registered_epoch >= chain.epoch:
-            raise UnavailableError(f"{name} was stored in this very epoch", hint="move it in the next epoch")
+            raise UnavailableError(f"{name} was stored in the current epoch", hint="move it in the next epoch")
         return entry, False
 
     async def _check_sponsors(self, desk: ContractDesk, entry: LedgerSegment, segment_id: SegmentID) -> None:
         contracts = await desk.ledger.find_many([(CONTRACTS, sponsor.contract) for sponsor in entry.sponsors])
         if any(contract is None or contract.publisher != self.network.key.public for contract in contracts):
             raise InputError(
-                f"other publishers pay for segment {id_text(segment_id)[:16]} too: it stays where it is",
-                hint="store the content anew with --dedup off to have it for yourself",
+                f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it",
+                hint="put the content again with --dedup off to get a copy that is not shared",
             )
 
     def _plan(self, parts: Sequence[_Part], before: SegmentStanding) -> MovePlan:
@@ -280,6 +288,7 @@ class Move:
                 await copy_manifest(self.network, self.catalog, note, part.row.segment_id, outcome.holders, wanted.m + 1)
                 for note in sharing
             ]
+            await copy_annotations(self.network, part.row.segment_id, taken, outcome.holders)
             if self.desk is not None and reserved is not None:
                 await self.desk.reencode(reserved, closed.record, closed.record.encode(), outcome.receipts)
         finally:
@@ -329,33 +338,19 @@ class Move:
             self.progress(Progress("moving", builder.stored_bytes, total))
         closed = await asyncio.to_thread(builder.close)
         if closed.record.segment_id != segment.segment_id:
-            raise IntegrityError("a segment that was read became another one: it stays as it was")
+            raise IntegrityError("a segment changed when it was re-encoded; it was not moved")
         for stripe in closed.stripes:
             await sender.add(stripe, last=stripe is closed.stripes[-1])
         return closed
 
     # -- checking ---------------------------------------------------------------------------------------------------------
 
-    async def _check(self, closed: ClosedSegment, encoding: bytes, outcome: SegmentOutcome) -> None:
-        """Every new holder proves some of its leaves, and a block comes back through the new encoding.
-
-        Raises:
-            UnavailableError: one does not.
-        """
-        proofs = [
-            prove_holding(self.network, closed.record, index, node, self._random) for index, node in enumerate(outcome.holders)
-        ]
-        await gather_all(proofs)
-        segment = Segment(closed.record.segment_id, closed.record, encoding, self.network.key.public)
-        segment.learn_holders(outcome.holders)
-        await Fetcher(self.network).blocks(segment, [self._random.choice(closed.entries)])
-
     async def _check_or_forget(
         self, closed: ClosedSegment, encoding: bytes, outcome: SegmentOutcome, upload_id: UploadID
     ) -> None:
         """After a failed check the next run begins anew, with a draw of its own."""
         try:
-            await self._check(closed, encoding, outcome)
+            await check_new_segment(self.network, closed, encoding, outcome.holders, self._random)
         except DDSError:
             await asyncio.to_thread(self.catalog.close_upload, upload_id)
             raise
@@ -382,7 +377,7 @@ class Move:
         if moved:
             after = self._standing([await self._after(part) for part in parts])
         if moved and self.desk is None:
-            self._notes.append("nobody pays on this network: the old copies stay where they are, beside the new ones")
+            self._notes.append("storage on this network is unpaid: the old fragments are kept alongside the new ones")
         payment = self.desk.payment() if self.desk is not None and moved else None
         return MoveResult(
             content=self.note.cid,

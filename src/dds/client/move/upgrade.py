@@ -32,9 +32,9 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.protocol.tiering import Tier
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.home import Home
-from dds.storage.upgrade_journal import UpgradeJournal
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.upgrade_journal import UpgradeJournal
+from dds.storage.homes.home import Home
 
 COST_HEADROOM: Final = 2  # a quote adds the repair reserve and some slack to a step's cost
 

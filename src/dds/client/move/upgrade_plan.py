@@ -17,10 +17,10 @@ from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.sizing import nodes_to_move, upgrade_geometry
 from dds.primitives.ids import SegmentID
 from dds.protocol.terms import Books
-from dds.storage.catalog import ContentNote
+from dds.storage.client_state.catalog import ContentNote
 
 NODES_ENOUGH: Final = nodes_to_move(STANDARD.n, STANDARD.n)  # for any upgrade
-PUT_AGAIN: Final = "put it again to store it at today's default"
+PUT_AGAIN: Final = "put it again to store it in the current default class"
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,10 @@ def _step(books: Books, segment: SegmentID, entry: Segment, notes: tuple[Content
     geometry = upgrade_geometry(nodes, *shape)
     if geometry is None:
         needed = next((count for count in range(nodes, NODES_ENOUGH) if upgrade_geometry(count, *shape)), NODES_ENOUGH)
-        return f"an upgrade takes {needed} storage nodes, and the network has {nodes}"
+        return (
+            f"an upgrade needs {needed} storage nodes, but the network has {nodes} "
+            "(it moves the data to other nodes, so the number differs by object)"
+        )
     if reason := obstacle(books, entry):
         return reason
     (sponsor,) = entry.sponsors
@@ -105,7 +108,7 @@ def obstacle(books: Books, entry: Segment) -> str:
     if entry.released or sponsor.stripes.bit_count() < rent.stripe_count(entry.stripes):
         return f"it shares a segment with removed content: {PUT_AGAIN}"
     if sponsor.contract in books.endowments:
-        return "its contract has an endowment, which would not follow an upgrade"
+        return "its contract has an endowment, which an upgrade would not carry over"
     if contract.cancelled_epoch >= 0 or sponsor.course != Course.PAID or sponsor.end_epoch <= books.epoch:
         return "renew it before an upgrade: dds renew"
     if books.chain.lane(entry.role).price > contract.price_max:

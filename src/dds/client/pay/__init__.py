@@ -1,1 +1,1 @@
-"""What storing and reading costs a home, and until when its contents are paid for."""
+"""Payments for storage and reads, and the terms of a home's content."""

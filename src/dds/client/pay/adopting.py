@@ -1,8 +1,8 @@
-"""Keeping what somebody else has published: paying for it under one's own contract, beside its publisher or after him.
+"""Adopts another publisher's content by paying for it under this home's contract, alongside or after the publisher.
 
-Whoever pays signs a manifest too: nodes let go of one whose publisher pays no longer, and the content could not be found by its
-ContentID then. From that on it is a content of this home like any other: listed, renewed, kept, removed. Decides what is looked
-up before the quote, and what is noted when it has been agreed to; paying is renewal.py's.
+The adopter also signs a manifest, because nodes delete a manifest whose publisher has stopped paying, and the content could
+then not be found by its ContentID. Adopted content is listed, renewed and removed like any other. This module does the lookups
+before the quote and the bookkeeping after it is accepted; renewal.py pays.
 """
 
 from __future__ import annotations
@@ -17,23 +17,26 @@ from typing import Final
 from dds.client.find.holders import holders_among_known
 from dds.client.find.network import Network
 from dds.client.find.resolver import Found, Resolver
+from dds.client.find.upkeep import upkeep
 from dds.client.pay.after_end import RESCUE
-from dds.client.pay.home_terms import HomeTerms, Term, contract_of, find_all, needs_by, read_books
+from dds.client.pay.home_terms import HomeTerms, Term, contract_of, find_all, needs_by, present_need, read_books
 from dds.client.pay.renewal import RenewalResult
 from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
 from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
-from dds.ledger.records import CONTRACTS
+from dds.ledger.records import CONTRACTS, Holding, Segment
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotEnoughNodes, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.units import N_MAX
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import Books, content_end, paid_until_ms
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.catalog import Catalog, ContentNote, TierNote
-from dds.storage.term_notes import Need
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.storage.client_state.term_notes import Need
 from dds.wire.api import ManifestReply, ManifestRequest
 from dds.wire.ledger import OpenContract
 from dds.wire.manifest import Manifest
@@ -56,6 +59,7 @@ class Adopted:
     needs: Mapping[SegmentID, Need]
     is_known: bool = False
     is_partial: bool = False
+    moved_to: tuple[NodeID, ...] = ()  # who holds those of its segments that were encoded anew
 
 
 async def find_adopted(
@@ -88,6 +92,7 @@ async def _left_to_others(network: Network, catalog: Catalog, ledger: LedgerClie
     return [note for note, each in zip(left, contracts, strict=True) if each is None or each.cancelled_epoch >= 0]
 
 
+@upkeep
 async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adopted:
     """What a content needs that this home does not pay for, by the best manifest that serves.
 
@@ -110,6 +115,15 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adop
     return Adopted(note, said, needs, known is not None, is_partial)
 
 
+async def after_moves(ledger: LedgerClient, found: Adopted, entries: Mapping[SegmentID, Segment | None]) -> Adopted:
+    """`found` in the encodings that the ledger has now. A manifest leads to a moved segment's old holders for as long as they
+    keep their shares, and the numbers of their stripes would pay for other bytes."""
+    needs = {at: present_need(need, entries[at]) for at, need in found.needs.items()}
+    moved = [entry for at in needs if (entry := entries[at]) is not None and entry.former is not None]
+    numbers = list(dict.fromkeys(each.node for entry in moved for each in entry.assignments if each.state == Holding.ACTIVE))
+    return replace(found, needs=needs, moved_to=tuple(await ledger.node_ids(numbers[:N_MAX])) if numbers else ())
+
+
 @dataclass(slots=True)
 class Adoption:
     """Of some contents at once, beside those of this home that `found` has."""
@@ -126,9 +140,10 @@ class Adoption:
         Raises:
             UnavailableError: nobody pays for one any more. RemoteError: the ledger does not answer.
         """
-        needs = {**found.needs, **{each.note.cid: each.needs for each in self.contents}}
-        segments = [segment_id for each in needs.values() for segment_id in each]
+        segments = [at for needs in (*found.needs.values(), *(each.needs for each in self.contents)) for at in needs]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        self.contents = [await after_moves(self.ledger, each, books.segments) for each in self.contents]
+        needs = {**found.needs, **{each.note.cid: each.needs for each in self.contents}}
         terms = dict(found.terms)
         for each in self.contents:
             end = content_end(books, {segment_id: need.stripes for segment_id, need in each.needs.items()})
@@ -143,7 +158,7 @@ class Adoption:
         payers = [entry.contract for segment in segments if segment is not None for entry in segment.sponsors]
         theirs = await self.ledger.find(CONTRACTS, payers[0]) if payers else None
         if theirs is None:
-            raise UnavailableError("nobody pays for it any more: its term is over", hint=RESCUE)
+            raise UnavailableError("it is no longer paid for: its term has ended", hint=RESCUE)
         price = books.chain.lane(storage_role(theirs.class_name)).price * PRICE_HEADROOM
         return OpenContract(theirs.class_name, theirs.k, theirs.m, parse_term(TERM, books.params.epoch_ms), price, 0)
 
@@ -168,7 +183,7 @@ class Adoption:
 async def take_over(network: Network, catalog: Catalog, adopted: Adopted, contract: OpenContract) -> None:
     note = adopted.note
     if adopted.manifest.publisher != network.key.public:
-        note = replace(note, holders=tuple(await _publish(network, adopted, contract.m)))
+        note = replace(note, holders=tuple(await publish_manifest(network, adopted, network.key, contract.m)))
     tier = TierNote(contract.k, contract.m) if note.class_name in (CUSTOM_CLASS, SMALL_CLASS) else None
     if adopted.is_known:
         tier = await asyncio.to_thread(catalog.tier, note.cid)
@@ -177,12 +192,12 @@ async def take_over(network: Network, catalog: Catalog, adopted: Adopted, contra
     await asyncio.to_thread(catalog.terms.set_needs, note.cid, adopted.needs)
 
 
-async def _publish(network: Network, adopted: Adopted, loss_tolerance: int) -> list[NodeID]:
+async def publish_manifest(network: Network, adopted: Adopted, key: SigningKey, loss_tolerance: int) -> list[NodeID]:
     """With m + 1 holders, of which a third of m may be missing: as a put does."""
-    mine = replace(adopted.manifest, publisher=PublisherID(network.key.public), created_ms=network.now_ms())
-    raw, wanted = mine.sign(network.key, network.name), loss_tolerance + 1
+    mine = replace(adopted.manifest, publisher=PublisherID(key.public), created_ms=network.now_ms())
+    raw, wanted = mine.sign(key, network.name), loss_tolerance + 1
     rows = (*mine.body.segments, *mine.meta.segments)
-    named = [node for row in rows for node in row.holders]
+    named = [*adopted.moved_to, *(node for row in rows for node in row.holders)]
     took = await spread_manifest(network, raw, dict.fromkeys(named), wanted)
     if len(took) < wanted:  # some have gone since: others hold it now
         others = [node for row in rows for _, node in await holders_among_known(network, row.segment_id)]
@@ -191,7 +206,7 @@ async def _publish(network: Network, adopted: Adopted, loss_tolerance: int) -> l
         )
     if len(took) < wanted - loss_tolerance // 3:
         raise NotEnoughNodes(
-            f"only {len(took)} of {wanted} nodes keep a manifest of yours: nothing was paid", hint="try again later"
+            f"only {len(took)} of {wanted} nodes accepted your manifest; nothing was paid", hint="try again later"
         )
     return took
 
@@ -211,7 +226,7 @@ async def spread_manifest(network: Network, raw: bytes, nodes: Mapping[NodeID, N
                 timeout_s=MANIFEST_TIMEOUT_S,
             )
         except DDSError as error:
-            log.info("manifest not taken by %s: %s", id_text(node), error)
+            log.info("manifest not accepted by %s: %s", id_text(node), error)
             continue
         took += [node] * reply.kept
     return took

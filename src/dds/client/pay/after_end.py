@@ -1,8 +1,8 @@
-"""What people are told of content whose term is over: nodes keep it for a while yet, and who has no other copy must hear that.
+"""Messages about content whose term has ended. Nodes keep it a little longer, which matters to a user with no other copy.
 
-Decides until about when it is still there and what to do, most urgent first. Nobody is told to forget what may be there. The
-ledger ends a segment for good, so it can only be stored anew (docs/spec/tiering.md, "Letting go"). When a node really lets go
-is protocol/letting_go.py's.
+Estimates how long the content remains available and gives advice, most urgent first. It never advises forgetting content that
+may still exist. The ledger ends a segment permanently, so it can only be stored again (docs/spec/tiering.md, "Letting go").
+protocol/letting_go.py decides when a node deletes it.
 """
 
 from __future__ import annotations
@@ -14,11 +14,13 @@ from dds.protocol.letting_go import grace_ms
 from dds.protocol.terms import PUT_AGAIN, TermOver
 from dds.runtime.dates import date_text
 
-FETCH: Final = "'dds get' it now if you have no other copy"
-RESCUE: Final = f"nodes keep it for a week at most: {FETCH}, then 'dds put' pays for it again"
-UNREGISTERED: Final = "the ledger does not know it any more, though it was paid for: nobody pays its holders or repairs it"
+FETCH: Final = "download it with 'dds get' now if you have no other copy"
+RESCUE: Final = f"nodes keep it for a week at most: {FETCH}, then store it again with 'dds put'"
+UNREGISTERED: Final = (
+    "it was paid for but is no longer registered on the ledger, so its holders are unpaid and it is not repaired"
+)
 RECOVER: Final = "if the ledger was restored or replaced, 'dds recover' registers it again without an upload"
-SEE_FIRST: Final = f"'dds get' tells whether it is still there; {PUT_AGAIN}"
+SEE_FIRST: Final = f"check with 'dds get' whether it is still available; {PUT_AGAIN}"
 
 
 def held_until_ms(params: Params, ends_ms: int) -> int:
@@ -29,10 +31,11 @@ def held_until_ms(params: Params, ends_ms: int) -> int:
 def over(params: Params, ends_ms: int | None, now_ms: int) -> TermOver:
     """Why a content cannot be made longer, and what to do. `ends_ms`: until when it was paid for; None: not known."""
     if ends_ms is None:
-        return TermOver("its term is over", hint=RESCUE)
+        return TermOver("its term has ended", hint=RESCUE)
     held_ms, ended = held_until_ms(params, ends_ms), f"its term ended on {date_text(ends_ms)}"
     if now_ms < held_ms:
         return TermOver(
-            f"{ended}; it is still there until about {date_text(held_ms)}", hint=f"{FETCH}, then 'dds put' pays for it again"
+            f"{ended}; it remains available until about {date_text(held_ms)}",
+            hint=f"{FETCH}, then store it again with 'dds put'",
         )
-    return TermOver(f"{ended}, and since {date_text(held_ms)} nodes may let go of it", hint=SEE_FIRST)
+    return TermOver(f"{ended}, and nodes have been free to delete it since {date_text(held_ms)}", hint=SEE_FIRST)

@@ -1,8 +1,8 @@
-"""Looking after what a home has stored: asking how it is, remembering that, and saying what its owner should know.
+"""Health checks of a home's content: polls the holders, records the results, and produces warnings for the owner.
 
-`look` is what `dds list` and the home's daemon do when they look; `troubles` is what can be said at once and offline, from what
-was noted then. Decides what is worth a word, and that a machine without a network has learned nothing. Does not decide when
-anybody looks (node/home/watching.py), nor what is renewed (keeping.py).
+`dds list` and the home's daemon call `look`; `troubles` reports offline from the recorded results. Decides what deserves a
+warning, and discards results obtained while this machine was offline. node/home/watching.py schedules the checks, and
+keeping.py renews.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from dds.client.find.network import Network
 from dds.client.find.own_manifests import without_manifest
+from dds.client.find.upkeep import upkeep
 from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
 from dds.client.pay.home_list import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
 from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms, noted_terms
@@ -22,9 +23,9 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.dates import date_text
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.care_notes import Look
-from dds.storage.catalog import Catalog
-from dds.storage.term_notes import Need, soon_ms
+from dds.storage.client_state.care_notes import Look
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_notes import Need, soon_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,7 @@ class Seen:
     answers: Mapping[NodeID, bool] = field(default_factory=dict)  # of the holders that were asked, who did
 
 
+@upkeep
 async def look(
     network: Network,
     catalog: Catalog,
@@ -57,7 +59,7 @@ async def look(
     try:
         found = await look_at_terms(network, catalog, ledger, notes, patience_s)
     except DDSError as error:
-        said = [f"terms are as they were noted last: {error.message}"]
+        said = [f"showing the last known terms: {error.message}"]
         found = await look_at_terms(network, catalog, None, notes, 0)
     if not health:
         return Seen(found, None, said)
@@ -65,7 +67,7 @@ async def look(
     live = await live_fragments(network, catalog, ledger, found, answers)
     is_offline = not any(live.values()) and not network.answered - {own}
     if is_offline and live:
-        said = [*said, "no node answers now"]
+        said = [*said, "no node is reachable"]
     if not is_offline:
         looks = {cid: look_of(needs, live, now_ms) for cid, needs in found.needs.items()}
         await asyncio.to_thread(catalog.care.note_looks, {cid: each for cid, each in looks.items() if each is not None})
@@ -108,18 +110,22 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
     found = []
     if row.health in ("at-risk", "lost"):
         is_lost = row.health == "lost"
-        said = "too few are left to read it" if is_lost else "few more may be lost"
+        said = "too few to read it" if is_lost else "little redundancy is left"
         todo = (
-            f"it is repaired when holders return; {PUT_AGAIN}" if is_lost else f"dds repair {word_for(row.name, row.content)}"
+            f"it will be repaired when holders return; {PUT_AGAIN}"
+            if is_lost
+            else f"dds repair {word_for(row.name, row.content)}"
         )
         found.append(trouble(row.health, f"{row.live} of {row.fragments} holders answer, {said}", todo))
     elif row.health == "no-manifest":
-        says = "its fragments are there, but no node that answers has its manifest"
+        says = "its fragments are available, but no reachable node has its manifest"
         found.append(trouble(row.health, says, f"dds repair {word_for(row.name, row.content)}"))
     elif row.live is not None and row.fragments is not None and row.live < row.fragments:
         silent = row.fragments - row.live
         found.append(
-            trouble("silent", f"{silent} of {row.fragments} holders {'is' if silent == 1 else 'are'} silent, stored safely")
+            trouble(
+                "silent", f"{silent} of {row.fragments} holders {'is' if silent == 1 else 'are'} unreachable, stored safely"
+            )
         )
     if row.problem is not None:
         found.append(trouble("not-renewed", f"it could not be renewed: {row.problem}", row.hint or ""))
@@ -128,14 +134,12 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
         return found
     if row.term == "unknown":
         if last_ms <= now_ms:
-            found.append(
-                trouble("unsure", f"there was money for it until {date_text(last_ms)}", "dds list tells how it is now")
-            )
+            found.append(trouble("unsure", f"it was funded until {date_text(last_ms)}", "check its current state: dds list"))
     elif row.in_grace and not row.renews:
-        says = f"its term is over; its repair reserve keeps it until {date_text(ends_ms)}"
+        says = f"its term has ended; its repair reserve keeps it until {date_text(ends_ms)}"
         found.append(trouble("grace", says, renew_command(row.name, row.content)))
     elif row.term == "paid" and last_ms - now_ms <= soon_ms(ends_ms - since_ms):
-        says = f"paid until {date_text(last_ms)}" + ("" if row.renews is None else ", and not renewed by itself then")
+        says = f"paid until {date_text(last_ms)}" + ("" if row.renews is None else ", with no automatic renewal after that")
         if row.renews:
             says = f"the escrow renews it until about {date_text(last_ms)}"
         found.append(trouble("ends", says, renew_command(row.name, row.content)))

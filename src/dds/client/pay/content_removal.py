@@ -1,14 +1,14 @@
-"""Forgetting contents: their rent ends, and this home remembers them no more. What other contents of it need stays paid.
+"""Removes content: stops its rent and deletes the home's records of it. Data that other content needs stays paid for.
 
-A sponsorship is of a whole segment, so a segment ends when no content that is left needs any stripe of it. Where it is not
-known what one that is left needs, nothing is ended. Local files are never touched; others may keep copies, and pay on.
-Decides what is ended and in which order: the ledger first, so that what was forgotten is never paid for.
+A sponsorship covers a whole segment, so a segment ends only when no remaining content needs any of its stripes. If the needs of
+some remaining content are unknown, nothing is ended. Local files are never touched, and others may keep paying for their
+copies. The ledger is updated before the catalog, so the home never pays for content that it has no record of.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,10 +17,11 @@ from dds.ledger.records import SponsorEntry
 from dds.primitives.errors import InputError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
+from dds.protocol.compaction import CompactionResult
 from dds.protocol.terms import Books, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.catalog import Catalog, ContentNote
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import BATCH_MAX, Unsponsor
 
 NAMED_MAX: Final = 3  # contents in one message
@@ -38,6 +39,7 @@ class RemovalPlan:
     refund_ms: int | None  # from when on
     contracts: list[str]  # classes of the contracts that it comes back to
     unread: list[str]  # of `contents`: whose manifest cannot be had now; what is paid for them goes on to its end
+    compaction: CompactionResult | None = None  # of the shared segments, afterwards
 
     @property
     def refund_from(self) -> str | None:
@@ -63,42 +65,21 @@ class Removal:
         """
         books = self.found.books
         own = {segment for note in self.chosen for segment in self.found.needs.get(note.cid, ())}
-        needed = own if books is None else self._needed_by_others(now_ms)  # where nobody pays, nodes keep all of it
-        paid = [] if books is None else self._paid(books, own - needed)
-        plan = self._plan(books, paid, 0 if books is None else len(own & needed))
-        if not self.confirm(plan):
-            raise InputError("nothing was removed", hint="say --yes to go ahead")
-        for contract in dict.fromkeys(entry.contract for _, entry in paid):
-            await self._unsponsor(contract, sorted(segment for segment, entry in paid if entry.contract == contract))
-        await asyncio.to_thread(self._forget, own - needed)
-        return plan
-
-    def _needed_by_others(self, now_ms: int) -> set[SegmentID]:
-        """What the contents that stay need. One whose term is over for good needs nothing."""
         going = {note.cid for note in self.chosen}
         staying = [note for note in self.found.notes if note.cid not in going]
-        unknown = [
-            note.name
-            for note in staying
-            if note.cid not in self.found.needs and not self.found.terms[note.cid].has_ended(now_ms)
-        ]
-        if unknown:
-            more = f" and {len(unknown) - NAMED_MAX} more" if len(unknown) > NAMED_MAX else ""
-            raise UnavailableError(
-                f"it cannot be told what is shared with {', '.join(unknown[:NAMED_MAX])}{more}: nothing was removed",
-                hint="their manifests cannot be had now: try again later, or remove them too",
-            )
-        return {segment for note in staying for segment in self.found.needs.get(note.cid, ())}
-
-    def _paid(self, books: Books, segments: set[SegmentID]) -> list[tuple[SegmentID, SponsorEntry]]:
-        """This publisher's sponsorships of them that go on beyond the present epoch."""
-        return [
-            (segment_id, entry)
-            for segment_id in segments
-            if (segment := books.segments.get(segment_id)) is not None
-            for entry in segment.sponsors
-            if entry.contract in books.contracts and entry.end_epoch > books.epoch
-        ]
+        # Where nobody pays, nodes keep all of it.
+        needed = own if books is None else needed_segments(self.found, staying, now_ms, "nothing was removed")
+        elsewhere = going & await asyncio.to_thread(self.catalog.posts.packed_elsewhere)  # beside that home's own posts
+        needed = needed.union(*(self.found.needs.get(content, ()) for content in elsewhere))
+        paid = [] if books is None else sponsorships(books, own - needed)
+        plan = self._plan(books, paid, 0 if books is None else len(own & needed))
+        if not self.confirm(plan):
+            raise InputError("nothing was removed", hint="pass --yes to confirm")
+        if self.ledger is not None:
+            await asyncio.to_thread(self.catalog.compaction.note_releasing, own - needed)
+            await end_rent(self.ledger, self.key, paid)
+        await asyncio.to_thread(self._forget, own - needed)
+        return plan
 
     def _plan(self, books: Books | None, paid: Sequence[tuple[SegmentID, SponsorEntry]], shared: int) -> RemovalPlan:
         if books is None:
@@ -116,19 +97,48 @@ class Removal:
         segments = len({segment for segment, _ in paid})
         return RemovalPlan(list(self.chosen), segments, shared, others, back, when, names, unread)
 
-    async def _unsponsor(self, contract: bytes, segments: Sequence[bytes]) -> None:
-        """What the ledger has ended meanwhile needs no end."""
-        assert self.ledger is not None
-        for at in range(0, len(segments), BATCH_MAX):
-            part = list(segments[at : at + BATCH_MAX])
-            try:
-                await self.ledger.submit(self.key, Unsponsor(contract, part))
-            except LedgerRefused:
-                await self.ledger.submit_many(self.key, [Unsponsor(contract, [segment]) for segment in part])
-
     def _forget(self, segments: set[SegmentID]) -> None:
         """A later put must not count on what nobody is paid to keep."""
         for segment in segments:
             self.catalog.forget_segment(segment)
         for note in self.chosen:
             self.catalog.forget_content(note.cid)
+
+
+def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: int, outcome: str) -> set[SegmentID]:
+    """What must not be released. A content whose term is over for good needs nothing.
+
+    Raises:
+        UnavailableError: it is not known for one of them; `outcome` ends the message.
+    """
+    unknown = [note.name for note in staying if note.cid not in found.needs and not found.terms[note.cid].has_ended(now_ms)]
+    if unknown:
+        more = f" and {len(unknown) - NAMED_MAX} more" if len(unknown) > NAMED_MAX else ""
+        raise UnavailableError(
+            f"cannot determine which data is shared with {', '.join(unknown[:NAMED_MAX])}{more}; {outcome}",
+            hint="their manifests are currently unavailable: try again later, or remove them too",
+        )
+    return {segment for note in staying for segment in found.needs.get(note.cid, ())}
+
+
+def sponsorships(books: Books, segments: Iterable[SegmentID]) -> list[tuple[SegmentID, SponsorEntry]]:
+    """This publisher's sponsorships of them that go on beyond the present epoch."""
+    return [
+        (segment_id, entry)
+        for segment_id in segments
+        if (segment := books.segments.get(segment_id)) is not None
+        for entry in segment.sponsors
+        if entry.contract in books.contracts and entry.end_epoch > books.epoch
+    ]
+
+
+async def end_rent(ledger: LedgerClient, key: SigningKey, paid: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
+    """Other publishers' sponsorships go on. What the ledger has ended meanwhile needs no end."""
+    for contract in dict.fromkeys(entry.contract for _, entry in paid):
+        segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
+        for at in range(0, len(segments), BATCH_MAX):
+            part = segments[at : at + BATCH_MAX]
+            try:
+                await ledger.submit(key, Unsponsor(contract, part))
+            except LedgerRefused:
+                await ledger.submit_many(key, [Unsponsor(contract, [segment]) for segment in part])

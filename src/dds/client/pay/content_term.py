@@ -1,6 +1,6 @@
-"""The term of one content as `stat` tells it, and the word about it when nobody has the content any more.
+"""The term of one object as `stat` reports it, and the explanation added to errors when the content is gone.
 
-For one's own content and for others': who published it pays for it, so its end is that of the publisher's contracts.
+Works for any publisher's content: its term ends with that publisher's contracts.
 """
 
 from __future__ import annotations
@@ -26,17 +26,23 @@ from dds.protocol.outlook import in_grace, looking_ahead
 from dds.protocol.terms import PUT_AGAIN, Books, content_end, is_unpaid, paid_until_ms
 from dds.runtime.dates import about_date, date_text, iso_text
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.catalog import Catalog
-from dds.storage.term_notes import End
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_notes import End
+from dds.wire.log import LOGGED_CLASS
 
 UNPAID_PATIENCE_S: Final = 5.0
-GONE_HINT: Final = f"nodes let go of what nobody pays for: {PUT_AGAIN}"
+GONE_HINT: Final = f"nodes delete content that is not paid for; {PUT_AGAIN}"
 
 
 async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Catalog, now_ms: int) -> ContentStat:
     """`stat` with its term: as the ledger has it now, else as this home noted it; without one where neither knows."""
     if ledger is None:
         return stat
+    if stat.class_name == LOGGED_CLASS:  # its segment is not registered, and only its owner knows the log
+        post = await asyncio.to_thread(catalog.posts.get, stat.content)
+        if post is None or post.ends_ms <= now_ms:
+            return stat
+        return replace(stat, term="paid", paid_until=iso_text(post.ends_ms), paid_until_ms=post.ends_ms)
     needs = {segment.segment: sum(1 << stripe for stripe in segment.used_stripes) for segment in stat.segments}
     noted = await asyncio.to_thread(catalog.terms.end, stat.content)
     ends_ms, is_gone = None if noted is None else noted.ends_ms, False
@@ -48,7 +54,7 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
             if await note_unregistered(ledger, catalog, stat.publisher, {stat.content: needs}, books):
                 return replace(stat, term="unregistered")
         except DDSError as error:
-            stat = replace(stat, findings=[*stat.findings, f"until when it is paid for is not known: {error.message}"])
+            stat = replace(stat, findings=[*stat.findings, f"cannot determine the end of its term: {error.message}"])
         else:
             end, is_unsure = content_end(books, needs), False
             ends_ms, is_gone = (ends_ms, True) if end is None else (paid_until_ms(books.params, end), False)
@@ -91,12 +97,12 @@ def term_text(stat: ContentStat, now_ms: int) -> str | None:
     date = None if stat.paid_until_ms is None else date_text(stat.paid_until_ms)
     if stat.term == "paid" and stat.kept_until_ms is not None:
         return (
-            f"paid until {date}, then renewed out of its contract to {about_date(stat.kept_until_ms, now_ms)} at today's price"
+            f"paid until {date}, then renewed from its contract until {about_date(stat.kept_until_ms, now_ms)} at today's price"
         )
     if stat.term == "paid" and stat.in_grace:
-        return f"over: its repair reserve keeps it until {date}; dds renew {cid_text(stat.content)} pays longer"
+        return f"ended: its repair reserve keeps it until {date}; extend it with: dds renew {cid_text(stat.content)}"
     if stat.term == "paid":
-        return f"paid until {date}" + ("" if stat.renews is None else "; its contract has no money to renew it")
+        return f"paid until {date}" + ("" if stat.renews is None else "; its contract has no funds to renew it")
     return ("its term has ended" if date is None else f"its term ended on {date}") + f"; {RESCUE}"
 
 
@@ -114,7 +120,7 @@ async def tell_unpaid(error: DDSError, network: Network, ledger: LedgerClient, c
         async with asyncio.timeout(UNPAID_PATIENCE_S):
             unpaid, count = await count_unpaid(network, ledger, content)
         if unpaid:
-            error.message = f"{error.message}; nobody pays for {unpaid} of its {count} segments any more: its term is over"
+            error.message = f"{error.message}; its term has ended: {unpaid} of its {count} segments are no longer paid for"
             error.hint = GONE_HINT
 
 

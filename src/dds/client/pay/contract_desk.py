@@ -1,8 +1,8 @@
-"""Paying for a put: quote, escrow, reservations, registration; and the money back when it fails half-way.
+"""Manages the payment for one put: quote, escrow, reservations, registration, and the refund after a failure.
 
-One desk a put. Decides what is asked of the ledger and when. Does not decide prices or who stores (the ledger's rules do),
-whether a quote is accepted (whoever put says so in `confirm`), nor what a stored segment still lacks (stored_share.py). Nothing
-is uploaded before the ledger has drawn its nodes, and a segment counts as stored only when the ledger has its receipts.
+Decides which ledger requests to send and when. The ledger's rules set prices and select nodes, the caller's `confirm` accepts
+the quote, and stored_share.py works out what an existing segment still needs. Nothing is uploaded before the ledger has
+selected its nodes, and a segment counts as stored only when the ledger has its receipts.
 
     quote -> confirm -> escrow covers it -> per segment: reserve -> [upload] -> register with receipts
                                             reused segments: sponsor
@@ -27,7 +27,7 @@ from dds.client.pay.offers import Confirm, Offer, Reserved, Spent
 from dds.client.pay.put_escrow import NO_ESCROW, PutEscrow
 from dds.client.pay.put_terms import PutTerms, settle_terms
 from dds.client.pay.sealed_share import SEALED_ALREADY, require_seals, seals_owed
-from dds.client.pay.stored_share import Share, share_owed, sizes_of, unpaid
+from dds.client.pay.stored_share import Reused, Share, merged, shares_owed, sizes_of, unpaid
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
 from dds.ledger.records import (
@@ -53,8 +53,8 @@ from dds.protocol.terms import paid_until_ms
 from dds.runtime.ledger_client import LedgerClient, TxDone
 from dds.runtime.ledger_prefetch import Prefetch, Wanted
 from dds.runtime.logs import TOLD
-from dds.storage.clock import wall_clock_ms
-from dds.storage.standing_terms import StandingTerms
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import (
     AnyBody,
     CancelReservations,
@@ -95,6 +95,7 @@ class ContractDesk:
     segments: list[list[StripeShape]] | None = None  # what will be stored, where that is known: then the quote is exact
     spent: Spent = field(default_factory=Spent)
     sealed: bool = False  # whether all that the put stores or relies on is to be
+    until_ms_min: int = 0  # the term is lengthened to reach it
     _paid_price: int = 0  # of the last segment
     _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
     _escrow: PutEscrow = field(init=False)
@@ -164,7 +165,7 @@ class ContractDesk:
         self._absent = segment if rest and rest[0] is None else None
         self._reservations = 0 if contract is None else contract.reservations
         if params is None or chain is None:
-            raise UnavailableError("the ledger has no parameters yet", hint="is it set up? dds ledger status")
+            raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
         self.sealed &= self.class_name != ARCHIVE_CLASS  # that is sealed unasked
         if self.sealed:
             await require_seals(self.ledger)
@@ -180,6 +181,7 @@ class ContractDesk:
             term=self.term,
             standing_epochs=standing,
             price_max=self.price_max,
+            until_ms_min=self.until_ms_min,
         )
         escrow = 0
         if contract is not None:
@@ -222,9 +224,9 @@ class ContractDesk:
             raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
         reservation, ticket = await self._prove(identifier, ahead)
         if reservation is None:
-            raise UnavailableError("the ledger has no such reservation any more", hint="run the same put again")
+            raise UnavailableError("the reservation no longer exists on the ledger", hint="run the same put again")
         if reservation.price > self.terms.price:
-            raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new one")
+            raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
         ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), ())
         return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(reservation.bends))
@@ -289,7 +291,7 @@ class ContractDesk:
             return False
         agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
         if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter: its own, or by a put at the same time
-            await self._pay_share(record.segment_id, record, everything)
+            await self._pay_shares([(record, everything)])
         else:
             self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
         await self._seal(record.segment_id, everything)
@@ -342,8 +344,14 @@ class ContractDesk:
         Raises:
             UnavailableError: it cannot be paid for, so that nobody would keep that part of the content.
         """
-        self.spent.sponsored += await self._pay_share(segment_id, record, stripes)
-        await self._seal(segment_id, stripes)
+        assert segment_id == record.segment_id
+        await self.reuse_all([(record, stripes)])
+
+    async def reuse_all(self, reused: Sequence[Reused]) -> None:
+        """The same for several segments, with one request to the ledger where nothing is owed."""
+        self.spent.sponsored += await self._pay_shares(reused)
+        for record, stripes in reused:
+            await self._seal(record.segment_id, stripes)
 
     async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
         if self.sealed and (share := await seals_owed(self.ledger, self.terms, segment_id, stripes)):
@@ -353,20 +361,23 @@ class ContractDesk:
                 if refusal.refusal != SEALED_ALREADY:  # by a put at the same time
                     raise
 
-    async def _pay_share(self, segment_id: SegmentID, record: EncodingRecord, stripes: set[int]) -> bool:
-        """Whether anything was owed. Who joins for the contract's term may have to extend after that."""
-        is_longer = self.terms.epochs > self.terms.drawn_epochs
-        for step in range(1 + is_longer):
-            share = await share_owed(self.ledger, self.terms, segment_id, record, stripes)
-            if isinstance(share, int):
-                self._ends.add(share)
-                return step > 0
+    async def _pay_shares(self, reused: Sequence[Reused]) -> int:
+        """For how many anything was owed. Who joins for the contract's term may have to extend after that."""
+        is_longer, owing = self.terms.epochs > self.terms.drawn_epochs, 0
+        for _ in range(1 + is_longer):
+            owed = await shares_owed(self.ledger, self.terms, reused)
+            self._ends.update(each for each in owed if isinstance(each, int))
+            reused = [segment for segment, each in zip(reused, owed, strict=True) if isinstance(each, Share)]
+            if not reused:
+                return owing
+            owing = owing or len(reused)
             try:
-                await self._to_the_end(self._take_part(share))
+                for share in merged([each for each in owed if isinstance(each, Share)]):
+                    await self._to_the_end(self._take_part(share))
             except LedgerRefused as refusal:
                 raise unpaid(refusal) from None
         self._ends.add(self.terms.end_epoch)
-        return True
+        return owing
 
     async def _take_part(self, share: Share) -> None:
         self._charge(await self._escrow.pay(share.needed, share.body), share.price)
@@ -385,8 +396,8 @@ class ContractDesk:
                 await self._give_back(keep)
         except (DDSError, TimeoutError) as error:
             told.warning(
-                "what the put did not use is still in the contract's escrow (%s): the next put uses it, or take it out with "
-                "'dds contract withdraw'",
+                "the put's unused funds remain in the contract's escrow (%s): the next put will use them, or withdraw them "
+                "with 'dds contract withdraw'",
                 error or "the ledger does not answer",
             )
         finally:
@@ -406,8 +417,8 @@ class ContractDesk:
                 return
             if keep:
                 told.warning(
-                    "%s stay reserved for it: run the same put again, and it goes on where it stopped; else they come back "
-                    "with the next put, or with 'dds contract withdraw', once %d epochs have passed",
+                    "%s remain reserved for this put: run it again to resume. Otherwise the next put or 'dds contract "
+                    "withdraw' releases them after %d epochs",
                     format_tokens(contract.reserved),
                     self.terms.params.reservation_epochs,
                 )
@@ -451,9 +462,9 @@ def open_desk(
     """The desk of one put. `ledger` and `claims` are those of all puts of the session."""
     geometry = class_geometry(options.class_name, options.k, options.m)
     name = contract_class(options.class_name, *geometry)
-    return ContractDesk(
-        ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing, sealed=options.sealed
-    )
+    desk = ContractDesk(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
+    desk.sealed, desk.until_ms_min = options.sealed, options.until_ms_min
+    return desk
 
 
 def _now_s() -> float:

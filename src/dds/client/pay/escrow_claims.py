@@ -1,8 +1,8 @@
-"""What the puts of one session count on in their contracts' escrow.
+"""Tracks the escrow funds that the concurrent puts of one session rely on.
 
-Several puts at once pay from one escrow. What one of them found there, or moved there, and has not reserved yet is no deposit
-for the next one and nothing for a failing one to withdraw. Decides nothing else; the ledger alone knows what is in the escrow,
-and puts of other programs, which are not in these books, show as its refusals (contract_desk.py).
+Funds that one put found or deposited, but has not reserved yet, must not be counted by another put or withdrawn by a failing
+one. Only the ledger knows the actual balance. Puts from other programs are not tracked here and show up as ledger refusals
+(contract_desk.py).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What this home has stored, a row a content: how healthy it is, until when it is paid for, what it costs.
+"""Lists a home's content, one row per object, with its health, term and cost.
 
-Terms come from the ledger (home_terms.py), health from the nodes themselves: each is asked once for all segments that it should
-hold, some hundred a request, and whoever does not answer in time holds nothing for now. Where this home does not know who holds
-a segment, that is looked up first; what nobody is found to hold is unknown, and not lost. Decides when a content is at risk.
+Terms come from the ledger (home_terms.py) and health from the nodes. Each node is queried once for all its segments, a few
+hundred per request; a node that times out counts as holding nothing for now. Unknown holders are looked up first, and a segment
+with no known holder is reported as unknown, not lost. Decides when content is at risk.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from dds.protocol.terms import Books, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
-from dds.storage.care_notes import Look
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.term_notes import Need
+from dds.storage.client_state.care_notes import Look
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
 RECOVER_COMMAND: Final = "dds recover"
@@ -70,6 +70,8 @@ class ContentRow:
     held_until: str | None = None  # of one that has ended: about until when nodes keep it yet; as `paid_until`
     held_until_ms: int | None = None
     private: bool = False
+    live_bytes: int | None = None  # as in HomeList, of the segments that it lies in
+    paid_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +82,13 @@ class HomeList:
     size_bytes: int
     rent_month: int | None
     notes: list[str] = field(default_factory=list)
+    live_bytes: int | None = None  # what contents need of the paid bytes; both as stored, without parity
+    paid_bytes: int | None = None
 
 
 def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: int, *, is_paid: bool) -> HomeList:
     """`live`: how many fragments of each segment are there now; None: as the home noted it when they were asked last."""
+    found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
     known = [note.cid for note in found.notes if note.cid in found.needs]
     rents: dict[CID, int] = {}
     if found.books is not None:
@@ -98,13 +103,11 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     rows.sort(key=lambda row: (row.paid_until_ms is None, row.paid_until_ms or 0, -row.put_ms, row.name))
     month = sum(rents.values()) if found.books is not None else None
     missing = len(found.notes) - len(known)
-    unread = (
-        f"the manifests of {missing} could not be read yet, so their terms are as noted last: the next list goes on with them"
-    )
+    unread = f"the manifests of {missing} could not be read yet, so their last known terms are shown; list again to continue"
     notes = [unread] if missing else []
     looked = [row.looked_ms for row in rows if row.looked_ms is not None]
     if live is None and looked:
-        notes.append(f"health is as it was found on {date_text(min(looked))}")
+        notes.append(f"health was last checked on {date_text(min(looked))}")
     return HomeList(rows, sum(row.size_bytes for row in rows), month, notes)
 
 
@@ -217,7 +220,7 @@ async def live_fragments(
         for node in nodes:
             asked.setdefault(node, {})[segment_id] = None
     if ledger is not None and found.books is not None:
-        for segment_id, node in await _assigned(ledger, found.books):
+        for segment_id, node in await assigned_nodes(ledger, found.books):
             asked.setdefault(node, {})[segment_id] = None
     room = asyncio.Semaphore(NODES_ASKED_AT_ONCE)
     said = await gather_all([_ask(network, room, node, list(named)) for node, named in asked.items()])
@@ -236,7 +239,7 @@ async def live_fragments(
     }
 
 
-async def _assigned(ledger: LedgerClient, books: Books) -> list[tuple[SegmentID, NodeID]]:
+async def assigned_nodes(ledger: LedgerClient, books: Books) -> list[tuple[SegmentID, NodeID]]:
     """Whom the ledger pays for holding them: since the put some may have been replaced."""
     held = [
         (segment_id, assignment.node)

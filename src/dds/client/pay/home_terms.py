@@ -1,7 +1,7 @@
-"""Until when this home's contents are paid for: what each needs, read from its manifest once, and what the ledger has of that.
+"""Determines the terms of a home's content: reads each object's segments from its manifest once, then queries the ledger.
 
-Decides whom to ask and what to note in the catalog; the arithmetic is protocol/terms.py's. Whoever lists, renews or removes
-contents begins here. A content whose manifest cannot be had now keeps the end that was noted when it was put.
+Does the queries and catalog updates; protocol/terms.py does the arithmetic. Listing, renewal and removal all start here. An
+object whose manifest is unavailable keeps the end date recorded when it was put.
 """
 
 from __future__ import annotations
@@ -14,12 +14,16 @@ from typing import Any, Final
 from dds.client.find.network import Network
 from dds.client.find.resolver import Found, Resolver, own_manifest
 from dds.client.find.segments import Segment, open_segment, stripes_of
+from dds.client.find.upkeep import upkeep
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
+from dds.client.read.logged import check_packed
 from dds.erasure.geometry import contract_class
 from dds.erasure.savings import rows_of
+from dds.ledger import rent
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, PARAMS, ROLLBACKS, SEGMENTS, Table, contract_id
+from dds.ledger.records import Segment as LedgerSegment
 from dds.ledger.rules.rates import is_rated, told_in_epochs
 from dds.ledger.rules.recovery import is_open
 from dds.primitives.cid import CID
@@ -29,10 +33,10 @@ from dds.protocol.outlook import in_grace, looking_ahead
 from dds.protocol.terms import Books, content_end, paid_until_ms
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import cancel_all, gather_all
-from dds.storage.care_notes import Keep, Look, Private
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.clock import wall_clock_ms
-from dds.storage.term_notes import Ahead, Kept, Need
+from dds.storage.client_state.care_notes import Keep, Look, Private
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Ahead, Kept, Need
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger_api import ENTRIES_PER_QUERY_MAX
 from dds.wire.manifest import Manifest, SegmentRow
 
@@ -47,10 +51,10 @@ HomeNeeds = Mapping[CID, Mapping[SegmentID, Need]]
 
 
 def all_contents(catalog: Catalog) -> list[ContentNote]:
-    """Everything that was put from this home, the newest first."""
-    found = page = catalog.contents(limit=CONTENTS_PER_PAGE)
+    """Everything that this home pays for, the newest first: the objects that hold its catalog too."""
+    found = page = catalog.contents(limit=CONTENTS_PER_PAGE, with_own=True)
     while page:
-        page = catalog.contents(after=page[-1], limit=CONTENTS_PER_PAGE)
+        page = catalog.contents(after=page[-1], limit=CONTENTS_PER_PAGE, with_own=True)
         found = found + page
     return found
 
@@ -100,6 +104,7 @@ async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[Conten
         await cancel_all(tasks)
 
 
+@upkeep
 async def read_needs(network: Network, catalog: Catalog, note: ContentNote) -> dict[SegmentID, Need]:
     """The stripes that a content of this home lies in, those of its manifest's own sections included.
 
@@ -108,7 +113,8 @@ async def read_needs(network: Network, catalog: Catalog, note: ContentNote) -> d
     """
     resolver = Resolver(network)
     try:
-        return await needs_by(network, catalog, resolver, await own_manifest(network, resolver, note))
+        found = await own_manifest(network, resolver, note, await asyncio.to_thread(catalog.care.manifest, note.cid))
+        return await needs_by(network, catalog, resolver, found)
     finally:
         resolver.close()
 
@@ -119,6 +125,7 @@ async def needs_by(network: Network, catalog: Catalog, resolver: Resolver, found
     Raises:
         DDSError: the index of a segment cannot be had.
     """
+    check_packed(found.manifest)
     blocks = ContentBlocks(found, resolver, Fetcher(network))
     usage = Usage()
     async for body in blocks.bodies():
@@ -131,12 +138,12 @@ async def needs_by(network: Network, catalog: Catalog, resolver: Resolver, found
 
 
 async def _need(network: Network, catalog: Catalog, blocks: ContentBlocks, row: SegmentRow, bits: int) -> Need:
-    segment = await asyncio.to_thread(_remembered, catalog, row.segment_id, network.name) or await blocks.load_index(row)
+    segment = await asyncio.to_thread(remembered_segment, catalog, row.segment_id, network.name) or await blocks.load_index(row)
     blocks.forget(row.segment_id)
-    return _need_of(segment, bits)
+    return need_of(segment, bits)
 
 
-def _need_of(segment: Segment, bits: int) -> Need:
+def need_of(segment: Segment, bits: int) -> Need:
     """What a content needs that has the blocks in these rows (bits) of a segment's index."""
     assert segment.entries is not None
     stripes = stripes_of(segment, {row for row in rows_of(bits) if row < len(segment.entries)})
@@ -144,10 +151,14 @@ def _need_of(segment: Segment, bits: int) -> Need:
     return Need(sum(1 << each for each in stripes), max(each.k for each in shapes), max(each.k + each.m for each in shapes))
 
 
-def _remembered(catalog: Catalog, segment_id: SegmentID, network: str) -> Segment | None:
+def remembered_segment(catalog: Catalog, segment_id: SegmentID, network: str) -> Segment | None:
+    """With its index and holders, as the catalog has them."""
     cached = catalog.segment(segment_id)
     segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, network)
-    return segment if cached is not None and segment is not None and segment.accepts_index(cached.index_raw) else None
+    if cached is None or segment is None or not segment.accepts_index(cached.index_raw):
+        return None
+    segment.learn_holders(cached.holders)
+    return segment
 
 
 def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | None) -> None:
@@ -159,8 +170,8 @@ def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | 
         return
     usage = Usage()
     usage.add(manifest.body)
-    segments = {segment_id: _remembered(catalog, segment_id, network) for segment_id in usage.bits}
-    needs = {each: _need_of(segment, usage.bits[each]) for each, segment in segments.items() if segment is not None}
+    segments = {segment_id: remembered_segment(catalog, segment_id, network) for segment_id in usage.bits}
+    needs = {each: need_of(segment, usage.bits[each]) for each, segment in segments.items() if segment is not None}
     if len(needs) == len(segments):
         catalog.terms.set_needs(manifest.content, needs)
 
@@ -195,7 +206,7 @@ async def read_books(
     contracts = await find_all(ledger, CONTRACTS, list(payers))
     params, chain = await ledger.find_many([(PARAMS, b""), (CHAIN, b"")])
     if params is None or chain is None:
-        raise UnavailableError("the ledger has no parameters yet", hint="is it set up? dds ledger status")
+        raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
     own = {
         identifier: contract
         for identifier, contract in zip(payers, contracts, strict=True)
@@ -302,8 +313,27 @@ async def look_at_terms(
     if ledger is not None:
         segments = [segment for each in needs.values() for segment in each]
         books = await read_books(ledger, network.key.public, segments, network.now_ms)
+        needs = await asyncio.to_thread(_following_moves, catalog, needs, books)
         await note_unregistered(ledger, catalog, network.key.public, needs, books)
     return await asyncio.to_thread(_with_terms, catalog, HomeTerms(notes, needs, books), network.now_ms())
+
+
+def _following_moves(catalog: Catalog, needs: HomeNeeds, books: Books) -> HomeNeeds:
+    """Holders may have moved segments to other stripes since the needs were noted."""
+    present = {cid: {at: present_need(need, books.segments[at]) for at, need in each.items()} for cid, each in needs.items()}
+    for cid in [cid for cid in needs if present[cid] != needs[cid]]:
+        catalog.terms.set_needs(cid, present[cid])
+    return present
+
+
+def present_need(need: Need, entry: LedgerSegment | None) -> Need:
+    """A moved segment is paid for as a whole, so a need of stripes that it no longer has becomes one of all that it has."""
+    if entry is None or entry.former is None:
+        return need
+    count, shapes = rent.stripe_count(entry.stripes), {(run.k, run.k + run.m) for run in entry.stripes}
+    if not need.stripes >> count and (need.k, need.n) in shapes:
+        return need
+    return Need((1 << count) - 1 & ~entry.released, *max(shapes))
 
 
 def noted_terms(catalog: Catalog) -> HomeTerms:

@@ -1,9 +1,9 @@
-"""Renewing by itself what the owner of a home has said is to be kept (`dds renew --keep`).
+"""Automatically renews the content that its owner marked with `dds renew --keep`.
 
-Decides when a content is due, and what keeps two payments for one thing apart: the ledger is asked before each, what it will
-renew out of the escrow is left to it, and whoever finds a payment that began and never ended waits until the ledger must have
-settled it. Pays for nothing that is lost, and never for time that has passed. What a renewal takes is renewal.py's; the price
-limit is that of the content's contract. Does not decide when anybody looks (node/home/renewing.py).
+Decides when content is due and prevents double payment: it queries the ledger before each payment, leaves renewals from the
+escrow to the ledger, and after an unfinished payment waits until the ledger must have settled it. It never pays for lost
+content or for past time. renewal.py performs the renewal within the contract's price limit; node/home/renewing.py schedules the
+checks.
 """
 
 from __future__ import annotations
@@ -19,14 +19,15 @@ from dds.client.pay.home_list import health_of
 from dds.client.pay.home_terms import HomeTerms, look_at_terms
 from dds.client.pay.recovering import Recovering
 from dds.client.pay.renewal import Renewal
+from dds.client.pay.segment_lock import using_segments
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
-from dds.storage.care_notes import Keep, Look
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.term_notes import Ahead, End, Kept, Need
+from dds.storage.client_state.care_notes import Keep, Look
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Ahead, End, Kept, Need
 
 DUE_PART: Final = 3  # renewed when less than a third of the term is left
 TOO_LATE_MS: Final = 24 * 3_600_000  # after its end the ledger lets a content be renewed for about an epoch
@@ -73,11 +74,12 @@ class Keeper:
             if cid in keeps and not is_unsettled(keeps[cid], now_ms):
                 by_term.setdefault(keeps[cid].term, []).append(cid)
         done: list[CID] = []
-        for term, cids in by_term.items():
-            try:
-                done += await self._pay(cids, term, now_ms)
-            except InputError:
-                done += await self._pay_in_turn(cids, term, now_ms)
+        async with using_segments(self.catalog):
+            for term, cids in by_term.items():
+                try:
+                    done += await self._pay(cids, term, now_ms)
+                except InputError:
+                    done += await self._pay_in_turn(cids, term, now_ms)
         return done
 
     async def recover(self, lost: Sequence[CID]) -> None:
@@ -149,6 +151,6 @@ def _lost(look: Look | None) -> tuple[str, str] | None:
     if look is None or health_of(Need(0, look.k, look.n), look.live) != "lost":
         return None
     return (
-        f"{look.live} of its {look.n} holders answer, and {look.k} are needed",
-        f"it is repaired when they return; {PUT_AGAIN}",
+        f"{look.live} of its {look.n} holders answer, but {look.k} are needed",
+        f"it will be repaired when they return; {PUT_AGAIN}",
     )

@@ -1,8 +1,8 @@
-"""What earlier puts under a contract left reserved: an interrupted one goes on there, what has expired is given back.
+"""Finds reservations left by earlier puts under a contract, so that interrupted puts resume and expired ones are released.
 
-Nobody else gives back what a killed put had earmarked in the escrow, and the room at its nodes. And only under its own
-reservation do its nodes have what it had sent: another draw names others. Decides which reservations these are, from the ledger
-and from what the home's catalog says of its uploads. Does not cancel or use them (contract_desk.py).
+Nothing else releases the escrow funds and node space that a killed put reserved. Resuming needs the original reservation,
+because a new one selects other nodes. The reservations are identified from the ledger and the catalog's upload records;
+contract_desk.py uses or cancels them.
 """
 
 from __future__ import annotations

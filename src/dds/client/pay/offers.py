@@ -1,6 +1,6 @@
-"""What paying for a put is told in: the offer that somebody accepts, the nodes reserved for a segment, what was spent so far.
+"""Records that describe a put's payment: the quote, the nodes reserved for a segment, and the amount spent so far.
 
-Records only. What is asked of the ledger, and when, is contract_desk.py's.
+Data only; contract_desk.py talks to the ledger.
 Source: docs/spec/ledger.md, "Contracts", "Segments, assignments, sponsors".
 """
 
@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from dds.placement.draw import Draw
-from dds.protocol.quote import PutQuote
+if TYPE_CHECKING:
+    from dds.placement.draw import Draw
+    from dds.protocol.quote import PutQuote
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +28,7 @@ class Offer:
     deposit: int  # what will be moved into escrow
     epoch_ms: int
     sealed: bool = False  # the quote has what seals cost
+    with_log: bool = False  # it includes the anchor of the log of posts; if it is declined, a quote without that follows
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,12 @@
-"""Pays nodes for what was read from them, where the home is willing to: vouchers, and the deposit that stands behind them.
+"""Payment channels for reads: pays nodes with vouchers backed by a deposit, if the home is configured to pay.
 
-A node that serves no more without money answers 402; the client's transport then asks here (`pay`) and repeats the request
-once if it was paid. At the end of a session, and now and then in a daemon, `settle` pays what is owed beyond small change. Both
-go to whoever served: storage nodes, origins and edges alike, but to nobody that sent wrong bytes. What was read within a node's
-allowance asks no ledger, and neither does a promise that the deposit is known to cover.
+A node that requires payment responds with 402. The transport then calls `pay` and, if that succeeds, retries once. `settle`
+pays all but negligible debts at the end of a session, and periodically in a daemon. Storage nodes, origins and edges are paid
+alike, but never a node that sent corrupt data. The ledger is not contacted for reads within a node's allowance, or for a
+voucher that the deposit is known to cover.
 
-Decides when to pay and when to put money into the deposit: `reading_deposit` at a time, never without being told to in
-config.toml. Does not decide how much a voucher says (protocol/reading_purse.py) nor keep it (storage/purse_book.py).
+Decides when to pay and when to top up the deposit: by `reading_deposit` at a time, and only if config.toml sets it.
+protocol/reading_purse.py computes voucher amounts, and storage/client_state/purse_book.py stores them.
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
@@ -17,26 +17,25 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from dds.ledger.records import CHAIN, DEPOSITS, PAID
-from dds.ledger.rules.retrieval import direct_key, grant_key
 from dds.primitives.errors import ConfigError, DDSError, LedgerRefused, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.primitives.units import KIB, MIB
 from dds.protocol.reading_purse import SETTLED_BYTES_MIN, Step, Tab, is_worth_settling, next_promise
-from dds.runtime.ledger_client import ledger_at
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.tasks import gather_all
-from dds.storage.addresses import LedgerAccess
-from dds.storage.purse_book import PurseBook
+from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.ledger import Deposit
 from dds.wire.retrieval import ReadingTerms, VoucherRequest
 from dds.wire.vouchers import VOUCHER_VERSION, Voucher, grant_name, open_grant, sign_voucher, stated_networks
+
+if TYPE_CHECKING:  # most reads are free, and load nothing of the ledger
+    from dds.runtime.ledger_watch import LedgerPort
 
 log = logging.getLogger(__name__)
 
@@ -83,12 +82,14 @@ class Purse:
         self._key, self._network, self._terms, self._ledger = key, network, terms, ledger
         self._grant_file, self._grant = grant, open_grant(grant, stated_networks(grant, network)) if grant else None
         if self._grant is not None and self._grant.grantee != key.public:
-            raise ConfigError(f"the grant is for {id_text(self._grant.grantee)}, and this home is {id_text(key.public)}")
+            raise ConfigError(
+                f"the grant is for {id_text(self._grant.grantee)}, but this home's identity is {id_text(key.public)}"
+            )
         name = grant_name(self._grant) if self._grant else b""
         self._payer, self._grant_name = (self._grant.sponsor if self._grant else key.public), name
         self._book = PurseBook(catalog, network, self._payer + name)
         self._client: PeerClient | None = None
-        self._asked_ledger: LedgerPort | None = None
+        self._asked_ledger: Callable[[], LedgerPort] | LedgerPort | None = None
         self._read: dict[bytes, int] = {}  # since it was written down
         self._came: dict[NodeID, int] = {}  # in this session, less what was counted of the next on its account
         self._given_up: dict[NodeID, int] = {}  # asked for and broken off by us, and not counted as read yet
@@ -102,8 +103,8 @@ class Purse:
         self.paid = 0  # promised in this session
         self.unpaid: dict[NodeID, str] = {}  # who stopped serving, and why it was not paid
 
-    def start(self, client: PeerClient, ledger: LedgerPort | None = None) -> None:
-        """`ledger`: one that signs with the same key already, for the nonces of a key have one counter."""
+    def start(self, client: PeerClient, ledger: Callable[[], LedgerPort] | LedgerPort | None = None) -> None:
+        """`ledger`, or a function that gives it: one that signs with the same key already, for a key has one nonce counter."""
         self._client, self._asked_ledger = client, ledger
 
     @property
@@ -183,7 +184,7 @@ class Purse:
         if not self.unpaid:
             return None
         reason = next(iter(self.unpaid.values()))
-        return f"{len(self.unpaid)} nodes serve no more without being paid: {reason}"
+        return f"{len(self.unpaid)} nodes require payment for further reads: {reason}"
 
     async def _settle_all(self, nodes: list[NodeID]) -> None:
         """Who may hang is asked like the others, but hardly waited for unless it answers."""
@@ -206,7 +207,7 @@ class Purse:
                 await gather_all([settle(node) for node in nodes])
         except TimeoutError:
             self._unsettled_until |= dict.fromkeys(left & self._hung, now() + UNSETTLED_S)
-            log.info("some nodes could not be settled with in time: it is done in the next session")
+            log.info("settling with some nodes timed out; the next session will settle with them")
 
     async def _settle(self, node: NodeID, answered: Callable[[], None]) -> None:
         if node in self._liars:
@@ -219,7 +220,7 @@ class Purse:
             if is_worth_settling(terms):
                 await self._pay(node, terms)
         except DDSError as error:
-            log.info("node %s was not settled with: %s", id_text(node), error.message)
+            log.info("cannot settle with node %s: %s", id_text(node), error.message)
 
     def _note(self) -> None:
         read, self._read = self._read, {}
@@ -231,24 +232,24 @@ class Purse:
     async def _pay_or_say_why(self, node: NodeID) -> bool:
         try:
             if not self.is_willing:
-                raise PaymentRequired("this home pays for no reads", hint=self._how_to_pay())
+                raise PaymentRequired("this home is not configured to pay for reads", hint=self._how_to_pay())
             if node in self._liars:
-                raise PaymentRequired("it sent wrong bytes and is not paid")
+                raise PaymentRequired("the node sent corrupt data and will not be paid")
             self._note()
             await self._pay(node, await self._ask_terms(node))
         except DDSError as error:
             self.unpaid[node] = error.message + (f" ({error.hint})" if error.hint else "")
-            log.info("node %s is not paid: %s", id_text(node), error.message)
+            log.info("cannot pay node %s: %s", id_text(node), error.message)
             return False
         self.unpaid.pop(node, None)
         return True
 
     def _how_to_pay(self) -> str:
         if self._book.refusal:
-            return f"the home cannot be written to, where promises are noted: {self._book.refusal}"
+            return f"cannot record vouchers because the home is not writable: {self._book.refusal}"
         if not self._ledger:
-            return "name the network's ledger in config.toml, and set reading_deposit there"
-        return "set reading_deposit in config.toml: so many base units go into the deposit that reads are paid from"
+            return "set ledger and reading_deposit in config.toml"
+        return "set reading_deposit in config.toml to the number of base units to deposit for paid reads"
 
     async def _pay(self, node: NodeID, terms: ReadingTerms) -> None:
         """
@@ -268,8 +269,8 @@ class Purse:
             if round_ + 1 < ROUNDS_MAX:
                 await self._top_up(node, max(step.short, 1))
         raise PaymentRequired(
-            f"asks for {format_tokens(terms.owed - terms.paid)} more than was read from it",
-            hint="it is not paid; other nodes are read from",
+            f"charges {format_tokens(terms.owed - terms.paid)} more than is due for the data read",
+            hint="this node will not be paid; reading continues from other nodes",
         )
 
     def _decide(self, terms: ReadingTerms) -> Callable[[Tab, int, int], Step]:
@@ -311,7 +312,7 @@ class Purse:
             UnavailableError, RemoteError: the ledger cannot be asked.
         """
         if not self._ledger:
-            raise PaymentRequired("the grant is used up as far as this home knows", hint=self._how_to_pay())
+            raise PaymentRequired("the grant is used up, according to this home's records", hint=self._how_to_pay())
         async with self._topping_up:
             ledger = self._ledger_client()
             if await self._count_cover(ledger, node) >= missing:
@@ -320,7 +321,7 @@ class Purse:
                 raise PaymentRequired("the sponsor's grant or deposit is used up", hint="ask for another one")
             loop = asyncio.get_running_loop()
             if loop.time() < self._poor_until:
-                raise PaymentRequired("the deposit could not be topped up a moment ago", hint="see: dds wallet show")
+                raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
             try:
                 await ledger.submit(self._key, Deposit(self._terms.deposit))
             except LedgerRefused as refusal:
@@ -330,18 +331,23 @@ class Purse:
                 ) from None
             if await self._count_cover(ledger, node) < missing:
                 raise PaymentRequired(
-                    f"reading_deposit in config.toml is too little: {format_tokens(missing)} are asked at once",
-                    hint="set more, or: dds wallet deposit AMOUNT",
+                    f"reading_deposit in config.toml is too low: {format_tokens(missing)} are needed at once",
+                    hint="raise it, or run: dds wallet deposit AMOUNT",
                 )
 
     def _ledger_client(self) -> LedgerPort:
+        from dds.runtime.ledger_client import ledger_at
+
         assert self._client is not None, "started"
         if self._asked_ledger is None:
             self._asked_ledger = ledger_at(self._ledger, self._client, self._network)
-        return self._asked_ledger
+        return self._asked_ledger() if callable(self._asked_ledger) else self._asked_ledger
 
     async def _count_cover(self, ledger: LedgerPort, node: NodeID) -> int:
         """What of the deposit no promise counts on, by the ledger."""
+        from dds.ledger.records import CHAIN, DEPOSITS, PAID
+        from dds.ledger.rules.retrieval import direct_key, grant_key
+
         tabs = await asyncio.to_thread(self._book.tabs)
         nodes = sorted({*tabs, node})
         keys: list[tuple[Any, bytes]] = [(CHAIN, b""), (DEPOSITS, self._payer)]
@@ -350,7 +356,7 @@ class Purse:
             keys.append((PAID, grant_key(self._grant_name)))
         chain, deposit, *found = await ledger.find_many(keys)
         if chain is None:
-            raise UnavailableError("the ledger has no genesis")
+            raise UnavailableError("the ledger has no genesis state")
         paid = {each: entry.amount for each, entry in zip(nodes, found, strict=False) if entry is not None}
         available = deposit.amount if deposit else 0
         if self._grant is not None:

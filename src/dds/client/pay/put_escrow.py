@@ -1,7 +1,7 @@
 """One put's deposits into its contract's escrow, sent together with the transactions that spend them.
 
-Puts of one contract share its escrow. Those of one session know of each other (escrow_claims.py); where one of another program
-was quicker, the ledger refuses, and the escrow is topped up again in the same breath as the reservation.
+Puts of one contract share its escrow. Puts of one session coordinate through escrow_claims.py. If another program spends the
+funds first, the ledger refuses, and the reservation is sent again together with another top-up.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What one put pays by: its contract, price, limit and term, settled once when it begins; and what it is offered for that.
+"""The payment terms of one put (contract, price, limit and term), fixed when it starts, and the resulting quote.
 
-Pure: decides from the ledger's entries and from what whoever puts has asked for. What the ledger is told then is
-contract_desk.py's. Source: docs/spec/ledger.md, "Contracts".
+Pure: computed from ledger entries and the caller's options. contract_desk.py sends the transactions.
+Source: docs/spec/ledger.md, "Contracts".
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract
 from dds.ledger.seals import first_term_price
 from dds.placement.roles import storage_role
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, InsufficientBalance
 from dds.primitives.money import format_tokens, share_ppm
 from dds.protocol.quote import parse_term, price_per_tib_month, segments_quote
 from dds.protocol.terms import paid_until_ms
@@ -66,16 +66,16 @@ class PutTerms:
         """
         if self.price_now > self.limit:
             raise InputError(
-                f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB and 720 epochs, above your limit",
+                f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB for 720 epochs, above your limit",
                 hint="raise --max-price, or wait: dds market price",
             )
         price = first_term_price(self.price, self.epochs) if sealed else self.price
         bound = segments_quote(self.params, segments, data_bytes, price, self.epochs)
         deposit = max(0, bound.total - escrow)
         if balance < deposit:
-            raise InputError(
-                f"the account has {format_tokens(balance)}, and {format_tokens(deposit)} are needed",
-                hint="look at it with 'dds wallet show'; somebody must send it tokens",
+            raise InsufficientBalance(
+                f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(deposit)}",
+                hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
             )
         return Offer(bound, self.price_now, self.limit, self.reference, escrow, balance, deposit, self.params.epoch_ms, sealed)
 
@@ -92,8 +92,10 @@ def settle_terms(
     term: str,
     standing_epochs: int | None,
     price_max: int | None,
+    until_ms_min: int = 0,
 ) -> PutTerms:
     """`term`, `price_max`: as asked for, or empty and None. `standing_epochs`: what the home notes as usual for the contract.
+    `until_ms_min`: the term is lengthened to reach it.
 
     Raises:
         InputError: no such term.
@@ -105,11 +107,16 @@ def settle_terms(
     usual = standing_epochs
     if usual is None:
         usual = parse_term(TERM, params.epoch_ms) if contract is None else contract.term_epochs
+    epoch = max(chain.epoch, params.epoch_of(now_ms))  # a ledger that had nothing to do for long says an old one
+    epochs = parse_term(term, params.epoch_ms) if term else usual
+    # New data gets one epoch more than its term. That alone lengthens nothing, or every put would outlast the one before.
+    if until_ms_min and (needed := params.epoch_of(until_ms_min - 1) + 1 - epoch) > epochs + 1:
+        epochs = needed
     return PutTerms(
         contract=identifier,
         params=params,
-        epoch=max(chain.epoch, params.epoch_of(now_ms)),  # a ledger that had nothing to do for long says an old one
-        epochs=parse_term(term, params.epoch_ms) if term else usual,
+        epoch=epoch,
+        epochs=epochs,
         usual_epochs=usual,
         price=min(price_max, lane.price + share_ppm(lane.price, PRICE_SLACK_PPM)),
         price_now=lane.price,

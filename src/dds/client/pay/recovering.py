@@ -22,12 +22,12 @@ from dds.client.pay.contract_desk import FEES
 from dds.client.pay.held_receipts import HeldReceipts
 from dds.client.pay.home_terms import find_all, look_at_terms, read_books
 from dds.client.pay.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
-from dds.erasure.geometry import CLASSES, contract_class
+from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
-from dds.ledger.records import CONTRACTS, ROLLBACKS, UPGRADE, Upgrade, contract_id
+from dds.ledger.records import CONTRACTS, NODES, NUMBERS, ROLLBACKS, UPGRADE, Upgrade, contract_id, number_key
 from dds.ledger.rules.recovery import is_open
 from dds.ledger.rules.upgrade import UNATTENDED
-from dds.placement.roles import storage_role
+from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
@@ -35,11 +35,12 @@ from dds.primitives.money import share_ppm
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import PRICE_SLACK_PPM, Books, paid_until_ms
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.term_notes import Need
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Need
 from dds.wire.ledger import OpenContract, RegisterHeld, TopUp
+from dds.wire.receipts import open_receipt
 
-INSTEAD: Final = f"{FETCH}, then 'dds put' stores it again"
+INSTEAD: Final = f"{FETCH}, then store it again with 'dds put'"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,7 @@ class Recovering:
     _problems: dict[CID, DDSError] = field(default_factory=dict)
     _spent: Counter[str] = field(default_factory=Counter)  # by the name of the event
     _notes: Counter[str] = field(default_factory=Counter)  # how many segments each is about
+    _contracts: dict[bytes, OpenContract] = field(default_factory=dict)  # that may pay, by id
     _registered: int = 0
 
     async def run(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryResult:
@@ -89,7 +91,7 @@ class Recovering:
         notes = [*own, *(each.note for each in others.values())]
         wanted = await asyncio.to_thread(lambda: [self._lost(n, needs.get(n.cid, {}), books, others.get(n.cid)) for n in notes])
         lost = [each for each in wanted if each.missing]
-        unread = UnavailableError("its manifest cannot be had now", hint="try again later")
+        unread = UnavailableError("its manifest is currently unavailable", hint="try again later")
         self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
         if lost:
             await self._require_open(books)
@@ -111,17 +113,17 @@ class Recovering:
     async def _require_open(self, books: Books) -> None:
         upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
         if (version := (upgrade or Upgrade()).version) < UNATTENDED:
-            message = f"the ledger follows rules {version}; content can be registered again from rules {UNATTENDED} on"
+            message = f"the ledger uses rules {version}; registering content again requires rules {UNATTENDED} or later"
             raise UnavailableError(message, hint=INSTEAD)
         if not is_open(until, books.epoch):
-            hint = f"they do so within ten minutes of a restore: try again. If there was none lately, {INSTEAD}"
+            hint = f"nodes report a restore within five minutes, so try again. If there was no recent restore, {INSTEAD}"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
     async def _recover(self, books: Books, lost: Sequence[_Lost]) -> None:
         bodies = await self._bodies(books, lost)
         for each in lost:
             if count := len(each.missing.keys() - bodies.keys()):
-                message = f"too few nodes offer {count:,} of its segments: they are offline, or keep it no longer"
+                message = f"too few nodes offer {count:,} of its segments: the holders are offline or have deleted them"
                 self._problems[each.note.cid] = UnavailableError(message, hint=f"try again later; {INSTEAD}")
         lost = [each for each in lost if each.note.cid not in self._problems]
         if not lost:
@@ -144,9 +146,28 @@ class Recovering:
     async def _bodies(self, books: Books, lost: Sequence[_Lost]) -> dict[SegmentID, RegisterHeld]:
         """A segment that several objects need is paid by the contract of the one that ends last."""
         payers = {segment: each for each in sorted(lost, key=lambda each: each.end_epoch) for segment in each.missing}
+        bodies = await self._collect(books, payers)
+        moved = {segment: await self._where_held(books, payers[segment], body) for segment, body in bodies.items()}
+        return bodies | await self._collect(books, {segment: each for segment, each in moved.items() if each is not None})
+
+    async def _where_held(self, books: Books, lost: _Lost, body: RegisterHeld) -> _Lost | None:
+        """With a contract of the other lane, if automatic tiering has moved the segment there."""
+        role = storage_role(lost.contract.class_name)
+        signers = [open_receipt(raw, self.network.name).node_id for raw in body.segment.receipts]
+        numbers = [number_key(each.number) for each in await find_all(self.ledger, NUMBERS, signers) if each is not None]
+        others = [node for node in await find_all(self.ledger, NODES, numbers) if role not in node.roles]
+        if 2 * len(others) <= len(numbers):
+            return None
+        name = "standard" if role == ASN else ARCHIVE_CLASS
+        k, m = CLASSES[name] if role == ASN else (body.segment.stripes[0].k, max(1, body.segment.stripes[0].m))
+        limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
+        return replace(lost, contract=replace_fields(lost.contract, class_name=name, k=k, m=m, price_max=limit))
+
+    async def _collect(self, books: Books, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, RegisterHeld]:
         needs: dict[bytes, dict[SegmentID, Need]] = {}
         for segment, each in payers.items():
             needs.setdefault(self._contract_id(each.contract), {})[segment] = each.missing[segment]
+            self._contracts[self._contract_id(each.contract)] = each.contract
         bodies, epoch = {}, books.epoch
         for contract, wanted in needs.items():
             entries = await HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch).collect(wanted)
@@ -156,8 +177,7 @@ class Recovering:
 
     async def _agree(self, books: Books, lost: Sequence[_Lost], bodies: Sequence[RegisterHeld]) -> list[OpenContract | TopUp]:
         """Have the quote accepted; returns the transactions that fill the escrows."""
-        contracts = {self._contract_id(each.contract): each.contract for each in lost}
-        contracts = {body.contract: contracts[body.contract] for body in bodies}
+        contracts = {body.contract: self._contracts[body.contract] for body in bodies}
         costs = [_cost(books, contracts[body.contract], body) for body in bodies]
         funding: list[OpenContract | TopUp] = []
         deposit = 0
@@ -188,7 +208,7 @@ class Recovering:
                 if event.name == "segment-recovered":
                     self._notes.update(event.detail.split("; ", 1)[1:])
             if sum(event.name == "locked" for event in done.events) < rent.width(bodies[segment].segment.stripes):
-                self._notes["some holders are missing or were left out: nodes repair that, or 'dds repair' at once"] += 1
+                self._notes["some holders are missing or were excluded: nodes will repair this, or run 'dds repair' now"] += 1
         return refusals
 
     async def _result(self, notes: Sequence[ContentNote], done: Sequence[_Lost]) -> RecoveryResult:

@@ -1,12 +1,12 @@
-"""Paying for contents longer: each is then paid `term` more than until its present end, or from now on where that is over.
+"""Renews content: extends each object by `term` from its current end, or from now if that has passed.
 
-The present end is that of what this home pays itself. Where only others pay for part of a content that is now, however long
-they have paid: who pays beside them pays in advance as if alone, and would pay for all of their time.
+The current end is that of this home's own payments. If only others pay for part of an object, that part counts from now,
+however long they have paid: each sponsor prepays as if it were alone, and would otherwise pay for all of their time too.
 
-A segment that several of them need is paid once, until the latest end that one of them asks for; one that is paid for so long
-already is left alone. The ends are noted before anything is paid, and a renewal that was cut off is simply run again: it keeps
-to them. Decides the order: quote, confirm, escrow, stripes that must be joined, then everything made longer. What a content is
-refused does not hold up the others. What each segment needs and costs is protocol/terms.py's.
+A segment shared by several objects is paid once, until the latest end requested, and is skipped if already paid that long. The
+target ends are recorded before any payment, so an interrupted renewal can be run again and keeps them. The order is: quote,
+confirm, fund the escrow, sponsor missing stripes, extend. A refusal for one object does not block the others. protocol/terms.py
+computes each segment's needs and cost.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -25,15 +25,15 @@ from dds.client.pay.home_terms import HomeTerms, contract_of, read_books
 from dds.client.pay.put_escrow import NO_ESCROW
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import PUT_AGAIN, Books, Step, TermOver, Wish, own_end, paid_until_ms, plan_segment, wishes
 from dds.runtime.ledger_client import LedgerClient, TxDone
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.clock import wall_clock_ms
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, OpenContract, SetContract, Sponsor, TopUp
 
 TERM: Final = "30d"  # when nobody says otherwise
@@ -50,7 +50,7 @@ class Renewed:
     after_ms: int | None  # None: as before
     problem: str | None = None
     hint: str | None = None
-    adopted: bool = False  # somebody else's: this home pays for it from now on
+    adopted: bool = False  # not in this home's catalog before: this home pays for it from now on
     repeated: bool = False  # an equal renewal was cut off: this is the end of that one, and not a second
     beside: bool = False  # until `before_ms` others pay for it, or for part of it, and this home did not
 
@@ -110,7 +110,7 @@ class Renewal:
         """
         books = self.found.books
         if books is None:
-            raise InputError("nobody pays on this network: content has no term")
+            raise InputError("storage on this network is unpaid, so content has no term")
         epochs = parse_term(self.term or TERM, books.params.epoch_ms)
         contracts = await self._default_contracts(books)
         books = replace(books, contracts={**books.contracts, **contracts})
@@ -164,7 +164,7 @@ class Renewal:
         """
         term = self.found.terms[note.cid]
         if note.cid not in self.found.needs:
-            raise UnavailableError("its manifest cannot be had now", hint=f"try again later; if it is lost, {PUT_AGAIN}")
+            raise UnavailableError("its manifest is currently unavailable", hint=f"try again later; if it is lost, {PUT_AGAIN}")
         if term.is_unregistered:
             raise UnavailableError(UNREGISTERED, hint=RECOVER)
         if term.end_epoch is None:
@@ -322,9 +322,9 @@ async def require_balance(ledger: LedgerClient, key: SigningKey, deposit: int) -
     account = await ledger.find(ACCOUNTS, key.public)
     balance = 0 if account is None else account.balance
     if balance < deposit:
-        raise InputError(
-            f"the account has {format_tokens(balance)}, and {format_tokens(deposit)} are needed",
-            hint="renew fewer contents or for a shorter --term; or somebody sends it tokens: dds wallet show",
+        raise InsufficientBalance(
+            f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(deposit)}",
+            hint="renew less content, choose a shorter --term, or add tokens to the account (dds wallet show)",
         )
     return balance
 

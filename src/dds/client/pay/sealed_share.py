@@ -1,6 +1,7 @@
-"""What a put's contract must still ask and pay for, so that stripes which it sponsors are sealed.
+"""Computes what a put's contract must still request and pay to have its sponsored stripes sealed.
 
-Reads the ledger and sends nothing: that is contract_desk.py's. Source: docs/spec/ledger.md, "Sealed stripes".
+Only reads the ledger; contract_desk.py sends the transactions.
+Source: docs/spec/ledger.md, "Sealed stripes".
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ async def require_seals(ledger: LedgerClient) -> None:
     """
     rules = (await ledger.find(UPGRADE) or Upgrade()).version
     if rules < ON_REQUEST:
-        message = f"content is sealed on request from rules {ON_REQUEST} on, and this ledger follows rules {rules}"
-        raise InputError(message, hint="leave out --sealed; 'dds ledger status' says when new rules begin")
+        message = f"sealing on request requires rules {ON_REQUEST} or later, but this ledger uses rules {rules}"
+        raise InputError(message, hint="omit --sealed; 'dds ledger status' shows when new rules take effect")
 
 
 async def seals_owed(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, stripes: set[int]) -> Share | None:
@@ -42,7 +43,7 @@ async def seals_owed(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentI
     segment, chain = await ledger.find_many([(SEGMENTS, segment_id), (CHAIN, b"")])
     ours = None if segment is None else next((each for each in segment.sponsors if each.contract == terms.contract), None)
     if ours is None:
-        raise UnavailableError("a segment that is to be sealed is not paid for any more", hint="run the same put again")
+        raise UnavailableError("a segment to be sealed is no longer paid for", hint="run the same put again")
     wanted = sum(1 << stripe for stripe in stripes) & ~ours.sealed
     if not wanted or segment.role == ASN:
         return None
@@ -52,8 +53,8 @@ async def seals_owed(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentI
     quoted = rent.rent(rent.sponsored_bytes(segment.stripes, wanted), first_term_price(terms.price, terms.epochs), terms.epochs)
     if left > terms.epochs and most > quoted:
         raise InputError(
-            f"part of it is paid for {left:,} more epochs: having it sealed for so long costs more than was quoted",
-            hint=f"for a quote that covers it: --term {left}",
+            f"part of it is paid for {left:,} more epochs; sealing it for that long costs more than the quote",
+            hint=f"get a quote that covers it with --term {left}",
         )
     body = SealStripes(terms.contract, segment_id, wanted.to_bytes(8, "little"))
     return Share(body, cost.price, rent.quote_rent(terms.params, most + ROUNDED_UNITS).total)

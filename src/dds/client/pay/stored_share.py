@@ -1,30 +1,30 @@
-"""A put's share in a segment that is stored already: what its contract must pay, so that the stripes it relies on stay.
+"""Computes what a put's contract must pay to keep the stripes that it reuses from an existing segment.
 
-Decides whether the contract has to become a sponsor, has to extend what it pays, or owes nothing; and what that costs at most.
-Reads the ledger and sends nothing: that is contract_desk.py's, which has the escrow. Source: docs/spec/ledger.md, "Segments,
-assignments, sponsors"; docs/spec/deduplication.md.
+Decides whether the contract must become a sponsor, extend its sponsorship or pay nothing, and the maximum cost. Only reads the
+ledger; contract_desk.py manages the escrow and sends the transactions.
+Source: docs/spec/ledger.md, "Segments, assignments, sponsors"; docs/spec/deduplication.md.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from dds.client.pay.put_terms import PutTerms
 from dds.ledger import rent
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, SEGMENTS, Segment, SponsorEntry
+from dds.ledger.records import CHAIN, SEGMENTS, Chain, Segment, SponsorEntry
 from dds.ledger.rent import quote, quote_rent
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
 from dds.primitives.errors import LedgerRefused, UnavailableError
-from dds.primitives.ids import SegmentID
 from dds.protocol.terms import settled_before
 from dds.runtime.ledger_client import LedgerClient
-from dds.wire.ledger import AnyBody, ExtendSegments, Sponsor
+from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, Sponsor
 from dds.wire.segment import EncodingRecord
 
-UNPAID_HINT: Final = "store it anew with --dedup off, or wait for the next epoch"
+UNPAID_HINT: Final = "put it again with --dedup off, or wait for the next epoch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,26 +36,56 @@ class Share:
     needed: int  # the most that it takes from the escrow
 
 
-async def share_owed(
-    ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, record: EncodingRecord, stripes: set[int]
-) -> Share | int:
-    """What the contract must do to keep `stripes` for its term; where it does so already, the first epoch that it does not pay.
+Reused = tuple[EncodingRecord, set[int]]  # a stored segment, and the stripes that a put needs
+
+
+async def shares_owed(ledger: LedgerClient, terms: PutTerms, reused: Sequence[Reused]) -> list[Share | int]:
+    """For each segment, what the contract must do to keep its stripes for the term; where it does so already, the first epoch
+    that it does not pay.
 
     Raises:
-        UnavailableError: the ledger does not know the segment, so nobody is paid for it.
+        UnavailableError: the ledger does not know a segment, so nobody is paid for it.
     """
-    segment = await ledger.find(SEGMENTS, segment_id)
+    chain, *segments = await ledger.find_many([(CHAIN, b""), *((SEGMENTS, record.segment_id) for record, _ in reused)])
+    return [_share_owed(terms, chain, segment, *each) for segment, each in zip(segments, reused, strict=True)]
+
+
+def merged(shares: Sequence[Share]) -> list[Share]:
+    """Extensions by the same number of epochs as one transaction. The segments of a site end together, or nearly."""
+    found: list[Share] = []
+    extensions: dict[tuple[bytes, int], list[tuple[bytes, Share]]] = {}
+    for share in shares:
+        if isinstance(share.body, ExtendSegments):
+            extensions.setdefault((share.body.contract, share.body.epochs), []).append((share.body.segments[0], share))
+        else:
+            found.append(share)
+    for (contract, epochs), group in extensions.items():
+        for at in range(0, len(group), BATCH_MAX):
+            part = dict(group[at : at + BATCH_MAX])
+            price, needed = max(each.price for each in part.values()), sum(each.needed for each in part.values())
+            found.append(Share(ExtendSegments(contract, sorted(part), epochs), price, needed))
+    return found
+
+
+def _share_owed(
+    terms: PutTerms, chain: Chain, segment: Segment | None, record: EncodingRecord, stripes: set[int]
+) -> Share | int:
+    segment_id = record.segment_id
     if segment is None:
-        raise UnavailableError("a segment stored earlier is not on the ledger: nobody is paid for it", hint=UNPAID_HINT)
-    chain = await ledger.find(CHAIN)
-    assert chain is not None
+        raise UnavailableError(
+            "a previously stored segment is not registered on the ledger, so its storage is unpaid", hint=UNPAID_HINT
+        )
     wanted = sum(1 << stripe for stripe in stripes)
+    sizes = sizes_of(record, stripes)
+    if segment.former is not None and segment.segment_root != record.root():  # it has moved during the put
+        wanted = (1 << rent.stripe_count(segment.stripes)) - 1 & ~segment.released
+        sizes = [rent.sponsored_bytes(segment.stripes, wanted)]
     ours = next((sponsor for sponsor in segment.sponsors if sponsor.contract == terms.contract), None)
     end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
     if ours is None or wanted & ~ours.stripes:
         price = max(segment.price, today)
         body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
-        return Share(body, price, quote(terms.params, sizes_of(record, stripes), price, terms.drawn_epochs).total)
+        return Share(body, price, quote(terms.params, sizes, price, terms.drawn_epochs).total)
     if ours.end_epoch >= end:
         without_block = max(0, terms.epoch - chain.epoch)  # such epochs count for nobody
         return ours.end_epoch + (without_block if is_rated(segment) else 0)
@@ -73,7 +103,7 @@ def _cost_until(params: Params, segment: Segment, ours: SponsorEntry, end: int, 
 
 
 def unpaid(refusal: LedgerRefused) -> UnavailableError:
-    return UnavailableError(f"a segment stored earlier cannot be paid for: {refusal.message}", hint=UNPAID_HINT)
+    return UnavailableError(f"cannot pay for a previously stored segment: {refusal.message}", hint=UNPAID_HINT)
 
 
 def sizes_of(record: EncodingRecord, stripes: set[int]) -> list[int]:

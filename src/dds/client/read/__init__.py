@@ -1,1 +1,1 @@
-"""Bytes off the network: blocks out of segments, whole trees to disk, and what a content takes."""
+"""Downloads: reading blocks from segments, writing trees to disk, and reporting storage usage."""

@@ -1,7 +1,8 @@
-"""Two sources of one content's blocks, the second asked beside the first: holders and an origin.
+"""Hedged reads from two sources of an object's blocks: its holders and an origin.
 
-Decides when the second is asked (the first has given no byte for a while, or fails) and who leads from then on. The first is
-never left for being silent: whoever gives the blocks wins, and a read fails only when both have. Source: docs/spec/reading.md.
+The second source is tried when the first stalls or fails; this module also decides which leads afterwards. A stalled source is
+not abandoned: the first to deliver wins, and a read fails only when both fail.
+Source: docs/spec/reading.md.
 """
 
 from __future__ import annotations
@@ -68,8 +69,8 @@ class Beside:
     async def _while_it_comes(self, leader: asyncio.Task[list[bytes]]) -> None:
         """Until it is done, or no byte has come for as long as we wait."""
         before = -1
-        while not leader.done() and not self._both and before != self._received():
-            before = self._received()
+        while not leader.done() and not self._both and before != (received := self._received()):
+            before = received
             await asyncio.wait((leader,), timeout=self._patience_s)
 
     async def _from_first(self, refs: Sequence[Ref]) -> list[bytes]:
@@ -90,12 +91,13 @@ async def _sooner(tasks: Sequence[asyncio.Task[list[bytes]]]) -> asyncio.Task[li
     Raises:
         What the first of them raised, or rather which fragments lack, when none has. LongBlockError: one has it, but for room.
     """
-    running = set(tasks)
-    while running:
-        done, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+    while True:
         for task in tasks:
-            if task in done and task.exception() is None:
+            if task.done() and task.exception() is None:
                 return task
+        if not (running := [task for task in tasks if not task.done()]):
+            break
+        await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     errors = [task.exception() for task in tasks]
     first = (error for kind in (LongBlockError, NotEnoughFragments) for error in errors if isinstance(error, kind))
     told = next(first, errors[0])

@@ -8,9 +8,10 @@ wrong sizes. Source: docs/spec/manifest.md, "Partial manifests".
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
+from dds.client.find.network import Network
 from dds.client.find.resolver import Found, Resolver
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.dag_export import Wanted, all_links
@@ -21,6 +22,7 @@ from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of
 from dds.primitives.errors import DDSError, FormatError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block, kept_cid
+from dds.primitives.ids import NodeID
 
 T = TypeVar("T")
 
@@ -56,7 +58,7 @@ async def _has_gap(blocks: ContentBlocks) -> bool | None:
     seen, fetched = set[bytes](), 0
     while stack:
         link = stack.pop()
-        if link.cid in seen or link.ref.cid == EMPTY_BLOCK or inline_block(CID(link.cid)) is not None:
+        if link.cid in seen or link.is_optional or _needs_no_block(link):
             continue
         seen.add(link.cid)
         if kept_cid(link.cid) is None or not await blocks.has(link.ref):
@@ -67,6 +69,40 @@ async def _has_gap(blocks: ContentBlocks) -> bool | None:
         if fetched > WALKED_NODES_MAX or len(seen) + len(stack) > WALKED_LINKS_MAX:
             return None
     return False
+
+
+def _needs_no_block(link: Wanted) -> bool:
+    return link.ref.cid == EMPTY_BLOCK or inline_block(CID(link.cid)) is not None
+
+
+class StoredBlocks:
+    """Tells blocks that were never stored from blocks that are unreachable now, by the content's best manifest."""
+
+    def __init__(self, network: Network, content: CID, hints: Sequence[NodeID]) -> None:
+        self._network, self._content, self._hints = network, content, hints
+        self._resolver = Resolver(network)
+        self._best: ContentBlocks | None = None
+
+    async def lacks(self, link: Wanted) -> bool:
+        """
+        Raises:
+            DDSError: the manifest or an index cannot be read, so the answer is unknown.
+        """
+        if _needs_no_block(link):
+            return False
+        if self._best is None:
+            manifests = self._resolver.manifests(self._content, self._hints)
+            best, _ = await by_best_manifest(manifests, self._resolver, Fetcher(self._network), _with_root)
+            self._best = best
+        return kept_cid(link.cid) is None or not await self._best.has(link.ref)
+
+    def close(self) -> None:
+        self._resolver.close()
+
+
+async def _with_root(blocks: ContentBlocks) -> ContentBlocks:
+    await blocks.root_block()
+    return blocks
 
 
 async def by_best_manifest(

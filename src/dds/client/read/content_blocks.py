@@ -31,6 +31,7 @@ log = logging.getLogger(__name__)
 
 RECORDS_TRIED_MAX: Final = 8  # of one segment: more than the nodes that a segment of any class may lose lie at the same time
 SECTIONS_CACHED_MAX: Final = 64  # 16 MiB of manifest sections
+INDEXES_AT_ONCE: Final = 4  # so many full ones fit the smallest cache
 SEGMENTS_CACHED_MAX: Final = 512
 ENTRIES_CACHED_MAX: Final = 200_000  # of loaded indexes together; some 400 bytes each
 
@@ -69,6 +70,7 @@ class ContentBlocks:
             LongBlockError: blocks are longer than their references have room for; nothing was fetched.
             NotEnoughFragments, IntegrityError: see Fetcher.
         """
+        await self._load_ahead(refs)
         places = [await self._locate(ref) for ref in refs]
         too_long = [ref.cid for ref, (_, entry) in zip(refs, places, strict=True) if entry.raw_bytes > ref.bytes_max]
         if too_long:
@@ -156,19 +158,28 @@ class ContentBlocks:
                 other = await self._resolver.segment(row, self.found)
             except NotFoundError:
                 return None
-            log.warning("segment %s: its encoding record does not serve, another is tried", id_text(failed.segment_id))
+            log.warning("segment %s: unusable encoding record; trying another", id_text(failed.segment_id))
             other.entries, other.by_cid = failed.entries, failed.by_cid
             self._segments[failed.segment_id] = asyncio.create_task(_at_hand(other))
             return other
 
     # -- where a block is -------------------------------------------------------------------------------------------------
 
+    async def _load_ahead(self, refs: Sequence[Ref]) -> None:
+        """Indexes that a batch needs are loaded side by side: one after the other, each would cost two round trips."""
+        if len(refs) < 2 or len(self.found.manifest.body.segments) == 1:
+            return
+        rows = {body.segments[run.segment]: None for ref in refs for body, run in await self._likely(ref)}
+        new = [row for row in rows if row.segment_id not in self._segments][:INDEXES_AT_ONCE]
+        if len(new) > 1:
+            await gather_all([self._loaded(row) for row in new])
+
     async def _locate(self, ref: Ref) -> tuple[Segment, IndexEntry]:
         place = await self._place_of(ref)
         if place is None:
             raise NotFoundError(
-                f"the manifest does not say where block {cid_text(ref.cid)} is",
-                hint="its publisher stored only a part of the content, or made the manifest wrongly",
+                f"the manifest has no location for block {cid_text(ref.cid)}",
+                hint="its publisher stored only part of the content, or the manifest is invalid",
             )
         return place
 
@@ -245,9 +256,7 @@ class ContentBlocks:
                 segment = other
             else:
                 return segment
-        raise NotFoundError(
-            f"no encoding record of segment {id_text(segment.segment_id)} serves: {RECORDS_TRIED_MAX} were tried"
-        )
+        raise NotFoundError(f"segment {id_text(segment.segment_id)} has no usable encoding record ({RECORDS_TRIED_MAX} tried)")
 
     async def _segment(self, row: SegmentRow) -> Segment:
         """Where nobody had its record and nodes were silent, they are asked again."""
@@ -271,7 +280,7 @@ class ContentBlocks:
         if body is None:
             raw = await self._section_bytes(section.cid)
             if not matches(section.cid, raw):
-                raise FormatError("a manifest section that is not what its root names")
+                raise FormatError("a manifest section does not match the manifest's root")
             body = decode_section(raw)
             if len(self._sections) >= SECTIONS_CACHED_MAX:
                 self._sections.pop(next(iter(self._sections)))
@@ -284,7 +293,7 @@ class ContentBlocks:
             entry = segment.entry_of(cid)
             if entry is not None:
                 return (await self._read(segment, [entry]))[0]
-        raise NotFoundError(f"manifest section {cid_text(cid)} is in none of the segments that its root names")
+        raise NotFoundError(f"manifest section {cid_text(cid)} is in none of the segments that the root lists")
 
 
 def _has_failed(task: asyncio.Task[Segment]) -> bool:

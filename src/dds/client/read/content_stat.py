@@ -1,12 +1,12 @@
-"""What a content takes, measured: from the segments' own indexes instead of what its manifest says.
+"""Measures an object's storage usage from its segments' indexes instead of trusting its manifest.
 
-An index is bound by the segment id, so its rows say truly what each block takes, raw and compressed; which rows a content uses
-is the manifest's word, and the sum of the whole DAG stands in its root block, which the ContentID binds. Where the manifest's
-own figures differ, that is a finding.
+The segment ID binds the index, so its raw and compressed block sizes are reliable. The manifest says which rows the object
+uses, and the root block, bound by the ContentID, gives the size of the whole DAG. Manifest figures that differ are reported as
+findings.
 
     logical = unique + saved by deduplication        unique = stored + saved by compression
 
-Segments are looked at a few at a time and let go, so memory does not grow with the content but by half a kilobyte a segment.
+Segments are processed a few at a time, so memory grows by only half a kilobyte per segment.
 Source: docs/spec/deduplication.md, "Statistics".
 """
 
@@ -14,24 +14,29 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
-from dds.client.find.holders import indices_held, search_holders
+from dds.client.find.holders import ASKED_AT_ONCE, NODES_ASKED_MAX, indices_held, search_holders
+from dds.client.find.manifest_search import ASK_TIMEOUT_S
 from dds.client.find.network import Network
 from dds.client.find.segments import Segment, stripes_of
+from dds.client.find.upkeep import marked
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.results import ContentStat, HolderStat, SegmentStat
 from dds.content.dagpb import decode_node
 from dds.erasure.savings import rows_of, stripe_shares
 from dds.ledger.records import Segment as LedgerSegment
-from dds.primitives.cid import DAG_PB, codec_of
+from dds.primitives.cid import CID, DAG_PB, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError
-from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
 from dds.protocol.repair.policy import live_count
 from dds.runtime.tasks import gather_all
-from dds.storage.distinct import DistinctBlocks
+from dds.storage.disk.distinct import DistinctBlocks
+from dds.wire.api import CONTENT_REPLY_BYTES_MAX, ContentReply
+from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Body, Manifest, SegmentRow
 from dds.wire.segment import IndexEntry
 
@@ -110,7 +115,7 @@ def used_entries(segment: Segment, bits: int) -> list[IndexEntry]:
     """
     assert segment.entries is not None
     if bits >> len(segment.entries):
-        raise FormatError(f"a manifest names blocks that segment {id_text(segment.segment_id)} does not have")
+        raise FormatError(f"a manifest lists blocks that are not in segment {id_text(segment.segment_id)}")
     return [segment.entries[row] for row in rows_of(bits)]
 
 
@@ -148,6 +153,8 @@ class ContentStatistics:
                         bits = usage.bits.get(row.segment_id, 0) | meta.bits.get(row.segment_id, 0)
                         self.shares[row.segment_id] = stripe_shares(segment.record, used_entries(segment, bits))
                         self.stripes[row.segment_id] = sorted(stripes_of(segment, set(rows_of(bits))))
+                    if manifest.class_name == LOGGED_CLASS:  # its encoding record does not know how many copies there are
+                        self.shares[row.segment_id] = [stat.encoded_bytes]
                     stats.append(stat)
                     self.blocks.forget(row.segment_id)
         result = self._result(usage, tally if is_measured else None, stats, findings)
@@ -160,7 +167,7 @@ class ContentStatistics:
         try:
             paid = await self.payers([segment.segment for segment in stat.segments])
         except DDSError as error:
-            return replace(stat, findings=[*stat.findings, f"who pays for it is not known: {error.message}"])
+            return replace(stat, findings=[*stat.findings, f"cannot determine who pays for it: {error.message}"])
         segments = [
             segment if entry is None else self._with_sponsors(segment, entry)
             for segment, entry in zip(stat.segments, paid, strict=True)
@@ -193,6 +200,8 @@ class ContentStatistics:
                 segment = await self.blocks.load_index(row)
             except (NotEnoughFragments, NotFoundError, IntegrityError):
                 segment.entries = None
+        if (manifest := self.blocks.found.manifest).class_name == LOGGED_CLASS:
+            return segment, await _post_stat(self.network, manifest.content, segment)
         return segment, await segment_stat(self.network, segment)
 
     def _result(self, usage: Usage, tally: Tally | None, segments: list[SegmentStat], findings: list[str]) -> ContentStat:
@@ -240,7 +249,7 @@ def _differences(manifest: Manifest, logical_bytes: int, tally: Tally) -> list[s
         ("bytes in distinct blocks", manifest.unique_bytes, tally.unique_bytes),
         ("bytes after compression", manifest.stored_bytes, tally.stored_bytes),
     )
-    return [f"the manifest says {said:,} {what}, and there are {true:,}" for what, said, true in rows if said != true]
+    return [f"the manifest declares {said:,} {what}, but there are {true:,}" for what, said, true in rows if said != true]
 
 
 def _batches(rows: Sequence[SegmentRow]) -> Iterator[list[SegmentRow]]:
@@ -264,6 +273,31 @@ async def segment_stat(network: Network, segment: Segment) -> SegmentStat:
             holders.append(HolderStat(index, node, region, operator, index in live))
     encoded = sum(fragment.size for row in record.records for fragment in row)
     return SegmentStat(segment.segment_id, k, record.width, live_count(live, k), len(record.stripes), encoded, holders)
+
+
+async def _post_stat(network: Network, content: CID, segment: Segment) -> SegmentStat:
+    """Of a post in a log, which has no fixed holders: a copy for each node that serves it now."""
+    room = asyncio.Semaphore(ASKED_AT_ONCE)
+
+    async def has_it(node: NodeID) -> bool:
+        path, timeout_s = f"/v1/content/{cid_text(content)}", network.connections.wait_s(ASK_TIMEOUT_S)
+        with suppress(DDSError):
+            async with room:
+                reply = await network.fetch(
+                    node, marked(path), ContentReply, max_bytes=CONTENT_REPLY_BYTES_MAX, timeout_s=timeout_s
+                )
+            return any(
+                each.root in segment.inline and each.data == segment.inline[FragmentRoot(each.root)][1] for each in reply.inline
+            )
+        return False
+
+    named = [] if network.is_small else (await network.content_providers(content)).holders
+    asked = list(dict.fromkeys([*named, *network.storing_nodes()]))[:NODES_ASKED_MAX]
+    nodes = [node for node, is_live in zip(asked, await gather_all([has_it(node) for node in asked]), strict=True) if is_live]
+    holders = [HolderStat(index, node, *network.labels(node), True) for index, node in enumerate(nodes)]
+    return SegmentStat(
+        segment.segment_id, 1, len(nodes), len(nodes), 1, len(nodes) * segment.record.records[0][0].size, holders
+    )
 
 
 async def _live_holders(network: Network, segment: Segment) -> dict[int, list[NodeID]]:

@@ -1,9 +1,8 @@
-"""The blocks of a content as a CAR, piece by piece: what `ipfs dag export` writes for the same DAG, byte for byte.
+"""Streams an object's blocks as a CAR that is byte-identical to `ipfs dag export` of the same DAG.
 
-Decides their order: depth first, a node before what it links to, each block once, each link as its writer spelled it. Several
-blocks are on their way while one is written. Memory: WINDOW_BYTES of blocks, the links of the nodes that are open, and some 120
-bytes for each block that was written. Does not decide where blocks come from. Whoever wants less than all of a DAG says which
-links are followed (`walk_dag`).
+The order is depth first, parents before children, each block once, with links encoded as their writer encoded them. Several
+blocks are fetched while one is written. Memory: WINDOW_BYTES of blocks, the links of the open nodes, and about 120 bytes per
+written block. The caller supplies the block source, and can export part of a DAG by choosing the links to follow (`walk_dag`).
 """
 
 from __future__ import annotations
@@ -11,14 +10,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
 from dds.client.read.dag_host import Fetch
 from dds.content.block import Ref, child_refs
 from dds.content.car import car_header, car_section
-from dds.content.dag_links import block_links, is_json
+from dds.content.dag_links import block_links, is_json, optional_links
 from dds.content.dagpb import decode_node
 from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, codec_of
@@ -40,12 +39,14 @@ class Wanted(NamedTuple):
     cid: bytes
     ref: Ref
     span: tuple[int, int] | None = None
+    is_optional: bool = False  # a complete DAG need not contain it
 
 
 Below = Callable[[Wanted, bytes], Iterable[Wanted]]  # what follows from a block
+Skip = Callable[[Wanted], Awaitable[bool]]  # whether to leave a link's target out
 
 
-async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"") -> AsyncGenerator[bytes, None]:
+async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"", skip: Skip | None = None) -> AsyncGenerator[bytes, None]:
     """A CARv1 of `root` and all below it. `spelled`: the root's CID as whoever wants the file wrote it, of version 0 too.
 
     Raises:
@@ -56,19 +57,25 @@ async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"") -> AsyncGene
     elif not spelled or kept_cid(spelled) != root.cid:
         spelled = root.cid
     yield car_header([spelled])
-    async with contextlib.aclosing(walk_dag(Wanted(spelled, root), fetch)) as blocks:
+    async with contextlib.aclosing(walk_dag(Wanted(spelled, root), fetch, skip=skip)) as blocks:
         async for cid, block in blocks:
             yield car_section(cid, block)
 
 
 async def walk_dag(
-    root: Wanted, fetch: Fetch, below: Below | None = None, *, repeats: bool = False, window_bytes: int | None = None
+    root: Wanted,
+    fetch: Fetch,
+    below: Below | None = None,
+    *,
+    repeats: bool = False,
+    window_bytes: int | None = None,
+    skip: Skip | None = None,
 ) -> AsyncGenerator[tuple[bytes, bytes], None]:
     """The blocks with their CIDs as they are spelled, in the order of `export_dag`: of all that is below `root`, or of what
     `below` follows. With `repeats` each as often as it is linked to. `window_bytes`: fetched ahead. Raises as `export_dag`."""
     export = _Export(fetch, below or all_links, repeats=repeats, window_bytes=window_bytes or WINDOW_BYTES)
     try:
-        async for found in export.blocks(root):
+        async for found in export.blocks(root, skip):
             yield found
     finally:
         await cancel_all(export.under_way())
@@ -85,7 +92,7 @@ class _Export:
     def under_way(self) -> list[asyncio.Task[list[bytes]]]:
         return [task for task, _, _ in self._coming.values()]
 
-    async def blocks(self, root: Wanted) -> AsyncGenerator[tuple[bytes, bytes], None]:
+    async def blocks(self, root: Wanted, skip: Skip | None) -> AsyncGenerator[tuple[bytes, bytes], None]:
         self._line.append(root)
         while self._line:
             wanted = self._line.popleft()
@@ -95,7 +102,8 @@ class _Export:
                 self._written.add(wanted.cid)
             block = await self._block(wanted)
             yield wanted.cid, block
-            self._line.extendleft(reversed(list(self._below(wanted, block))))
+            below = [link for link in self._below(wanted, block) if skip is None or not await skip(link)]
+            self._line.extendleft(reversed(below))
 
     async def _block(self, wanted: Wanted) -> bytes:
         held = _at_hand(wanted)
@@ -158,7 +166,9 @@ def all_links(wanted: Wanted, block: bytes) -> Iterator[Wanted]:
         refs: Iterator[Ref] = child_refs(wanted.ref.start, decode_node(block).links)
     else:
         refs = (Ref(kept_cid(link) or CID(link), None) for link in links)
-    return (Wanted(link, ref._replace(cid=kept_cid(link) or ref.cid)) for link, ref in zip(links, refs, strict=True))
+    optional = optional_links(wanted.cid, block)
+    for link, ref in zip(links, refs, strict=True):
+        yield Wanted(link, ref._replace(cid=kept_cid(link) or ref.cid), is_optional=link in optional)
 
 
 def _size_of(ref: Ref) -> int:

@@ -1,7 +1,8 @@
-"""Drives a DagReader over the network: fetches what it requests in batches, hands its events on in order.
+"""Drives a DagReader over the network: fetches its requests in batches and passes its events on in order.
 
-A batch is what can be fetched together with one request a slot: neighbouring blocks up to BATCH_BYTES. Several batches are
-under way at once, so that the next is on its way while one is being used.
+A batch is up to BATCH_BYTES of neighbouring blocks, fetched with one request per slot. Several batches are in flight at once,
+so the next one downloads while one is consumed. In a bulk read, batches and the window are larger, so that a node is asked
+for several fragments at a time.
 """
 
 from __future__ import annotations
@@ -20,24 +21,32 @@ from dds.primitives.units import MIB
 READ_WINDOW: Final = Window(bytes_max=40 * MIB, requests_max=1024)
 BATCH_BYTES: Final = 10 * MIB  # a full stripe of whole chunks
 BATCH_REQUESTS: Final = 256
+BULK_BATCH_BYTES: Final = 4 * BATCH_BYTES  # one reply has room for four slots
+BULK_WINDOW: Final = Window(bytes_max=2 * BULK_BATCH_BYTES, requests_max=READ_WINDOW.requests_max)
 
 Fetch = Callable[[Sequence[Ref]], Awaitable[list[bytes]]]
 
 
-async def drive(reader: DagReader, fetch: Fetch) -> AsyncGenerator[Event, None]:
-    """The reader's events, in order.
+async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | None = None) -> AsyncGenerator[Event, None]:
+    """The reader's events, in order. `is_bulk`, if given, chooses the reader's window as it goes.
 
     Raises:
         Whatever `fetch` and the reader raise; requests under way are cancelled.
     """
     running: dict[asyncio.Task[list[bytes]], list[Request]] = {}
+    held: list[Request] = []  # a short batch that waits for more while another runs
 
     def start(batch: list[Request]) -> None:
         running[asyncio.ensure_future(fetch([bounded(request) for request in batch]))] = batch
 
     try:
         while not reader.done:
-            for batch in batches(reader.requests()):
+            in_bulk = is_bulk is not None and is_bulk()
+            if is_bulk is not None:
+                reader.set_window(BULK_WINDOW if in_bulk else READ_WINDOW)
+            groups = batches([*held, *reader.requests()], BULK_BATCH_BYTES if in_bulk else BATCH_BYTES)
+            held = groups.pop() if in_bulk and groups and (running or groups[1:]) and _may_grow(groups[-1]) else []
+            for batch in groups:
                 start(batch)
             for event in reader.events():
                 yield event
@@ -92,12 +101,18 @@ def bounded(request: Request) -> Ref:
     return Ref(ref.cid, ref.start, request.bytes_max if is_leaf else ref.tsize, request.bytes_max)
 
 
-def batches(requests: Sequence[Request]) -> list[list[Request]]:
-    """Neighbouring requests grouped up to BATCH_BYTES and BATCH_REQUESTS."""
+def _may_grow(batch: Sequence[Request]) -> bool:
+    """Only leaves wait: a node of the DAG leads to further requests."""
+    has_room = len(batch) < BATCH_REQUESTS and sum(request.bytes_max for request in batch) + MIB <= BULK_BATCH_BYTES
+    return has_room and all(codec_of(request.ref.cid) == RAW for request in batch)
+
+
+def batches(requests: Sequence[Request], bytes_max: int = BATCH_BYTES) -> list[list[Request]]:
+    """Neighbouring requests grouped up to `bytes_max` and BATCH_REQUESTS."""
     groups: list[list[Request]] = []
     size = 0
     for request in requests:
-        if not groups or size + request.bytes_max > BATCH_BYTES or len(groups[-1]) >= BATCH_REQUESTS:
+        if not groups or size + request.bytes_max > bytes_max or len(groups[-1]) >= BATCH_REQUESTS:
             groups.append([])
             size = 0
         groups[-1].append(request)

@@ -1,12 +1,11 @@
-"""Blocks of one content from an edge near by, and what it has not got from wherever they come from otherwise.
+"""Reads an object's blocks from a nearby edge, falling back to the ordinary sources.
 
-Decides when the ordinary path begins: for what the edge says it has not, at once; for all, when nothing has come from the edge
-for as long as protocol/edge_choice.py waits for it. Whoever is first wins. A read that the edge answers whole asks nobody else,
-not even for a manifest. Every block is checked against its CID; an edge that sends others is named as a culprit and not asked
-again.
+The fallback starts at once for blocks that the edge reports missing, and for all blocks when the edge stalls for the time set
+in protocol/edge_choice.py. The first response wins. A read that the edge serves completely contacts no other node, not even for
+a manifest. Every block is checked against its CID; an edge that sends corrupt data is reported and not used again.
 
-The root of a DAG is asked for at GET /v1/blocks/{cid}, which fetches nothing on a miss: a request for the root alone at
-/v1/edge/read would have the edge fetch all of the content for what may be a read of one byte.
+The root block is requested with GET /v1/blocks/{cid}, which fetches nothing on a miss. Requesting it at /v1/edge/read would
+make the edge fetch the whole object for what may be a one-byte read.
 
 Source: docs/spec/reading.md, "Reading through an edge".
 """
@@ -127,7 +126,7 @@ class Edges:
                 )
                 frames = decode_frames(raw, max_frame_bytes=BLOCK_BYTES_MAX)
                 if len(frames) != len(cids):
-                    raise PeerProtocolError("an edge's answer does not fit the question", peer=id_text(node))
+                    raise PeerProtocolError("an edge's response does not match the request", peer=id_text(node))
             except asyncio.CancelledError:
                 if (
                     self._network.purse is not None and transfer.admitted.is_set()
@@ -147,7 +146,7 @@ class Edges:
             self._network.edge_choice.lied(node)
             self._network.lied(node)
             if all(culprit.node != node for culprit in self._culprits):
-                self._culprits.append(Culprit(node, f"as an edge, sent other bytes than block {cid_text(wrong)}"))
+                self._culprits.append(Culprit(node, f"as an edge, sent corrupt data for block {cid_text(wrong)}"))
             log.warning("edge %s sent wrong bytes", id_text(node))
         return right
 
@@ -156,7 +155,7 @@ class Edges:
         self._network.edge_choice.answered(node, self.heard_at - began, asked=asked, hits=hits)
 
     def _failed(self, node: NodeID, error: DDSError) -> None:
-        log.info("edge %s gives nothing: %s", id_text(node), error.message)
+        log.info("edge %s returned no data: %s", id_text(node), error.message)
         self._network.edge_choice.failed(node, self._now())
 
     @staticmethod
@@ -180,7 +179,7 @@ class Upcoming:
             self._found = asyncio.create_task(_next(self._sources))
         source = await asyncio.shield(self._found)
         if source is None:
-            raise NotFoundError("nobody has what the edge has not")
+            raise NotFoundError("blocks that the edge lacks have no other source")
         root = source.root
         known = [root._replace(bytes_max=r.bytes_max) if r.cid == root.cid and r.tsize is None else r for r in refs]
         return await source.fetch(known)

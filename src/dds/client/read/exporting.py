@@ -1,6 +1,6 @@
-"""Writing a content to a CAR file: all of it under the file's name, or nothing; to a stream, as it comes.
+"""Exports content as a CAR: atomically to a file, or incrementally to a stream.
 
-Which blocks, in which order, is dag_export.py's.
+dag_export.py chooses the blocks and their order.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
-from dds.client.read.dag_export import export_dag
+from dds.client.read.completeness import StoredBlocks
+from dds.client.read.dag_export import Skip, Wanted, export_dag
 from dds.client.read.held import HeldContent
 from dds.client.read.paths import find_path, split_path
 from dds.client.read.write_behind import WriteBehind, Writer
@@ -21,8 +22,9 @@ from dds.client.results import Progress
 from dds.content.block import Ref
 from dds.content.events import CLOSE, Data, OpenFile
 from dds.primitives.cid import CID
+from dds.primitives.errors import NotFoundError
 from dds.runtime.tasks import finished
-from dds.storage.sink import StreamWriter, TreeWriter
+from dds.storage.trees.sink import StreamWriter, TreeWriter
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +33,7 @@ class ExportResult:
     blocks: int
     car_bytes: int
     seconds: float
+    absent: int = 0  # linked blocks that were never stored, and are not in the file
 
 
 async def export_car(
@@ -41,31 +44,47 @@ async def export_car(
     progress: Callable[[Progress], None],
     *,
     overwrite: bool,
+    stored: StoredBlocks | None = None,
+    partial: bool = False,
 ) -> ExportResult:
-    """
+    """A block that `stored` lacks is left out if its link is optional, or with `partial`. Any other gap is an error.
+
     Raises:
         InputError: no such path, or something is in the way. Whatever reading and writing raise.
     """
-    began = time.monotonic()
+    began, absent = time.monotonic(), set[bytes]()
+
+    async def skip(link: Wanted) -> bool:
+        if stored is not None and (partial or link.is_optional) and await stored.lacks(link):
+            absent.add(link.cid)
+            return True
+        return False
+
     root = await find_path(held.root, split_path(path), held.fetch)
-    if isinstance(out, Path):
-        with TreeWriter(out, name=out.name, overwrite=overwrite) as writer:
-            blocks, size = await _write(held, root, b"" if path else spelled, writer, progress)
-            await finished(asyncio.to_thread(writer.commit))
-    else:
-        blocks, size = await _write(held, root, b"" if path else spelled, StreamWriter(out), progress)
-    return ExportResult(root.cid, blocks, size, time.monotonic() - began)
+    spelled = b"" if path else spelled
+    try:
+        if isinstance(out, Path):
+            with TreeWriter(out, name=out.name, overwrite=overwrite) as writer:
+                blocks, size = await _write(held, root, spelled, skip, writer, progress)
+                await finished(asyncio.to_thread(writer.commit))
+        else:
+            blocks, size = await _write(held, root, spelled, skip, StreamWriter(out), progress)
+    except NotFoundError as error:
+        if not partial:
+            error.hint = "; ".join(filter(None, [error.hint, "--partial exports content that was imported with gaps"]))
+        raise
+    return ExportResult(root.cid, blocks, size, time.monotonic() - began, len(absent))
 
 
 async def _write(
-    held: HeldContent, root: Ref, spelled: bytes, writer: Writer, progress: Callable[[Progress], None]
+    held: HeldContent, root: Ref, spelled: bytes, skip: Skip, writer: Writer, progress: Callable[[Progress], None]
 ) -> tuple[int, int]:
     """
     Returns:
         blocks, and bytes of the file.
     """
     pieces = size = 0
-    async with WriteBehind(writer) as behind, contextlib.aclosing(export_dag(root, held.fetch, spelled)) as car:
+    async with WriteBehind(writer) as behind, contextlib.aclosing(export_dag(root, held.fetch, spelled, skip)) as car:
         await behind.write(OpenFile(b"", 0, root))
         async for piece in car:
             await behind.write(Data(piece))

@@ -1,9 +1,8 @@
-"""Reads blocks out of segments: plans and decodes stripe reads, checks every block against its CID, names who lied.
+"""Reads blocks from segments: plans and decodes stripe reads, checks each block's CID, and traces corrupt data to a node.
 
-The order of trust (docs/spec/reading.md): a block that matches its CID is right, whoever sent it. A block that does not is
-traced: each node that gave bytes for it is asked for the leaves and paths of what it sent. Leaves that do not match the
-segment's record, or that differ from what was sent before, convict the node; if all hold, the encoding record is wrong and no
-node is to blame.
+A block that matches its CID is correct, whoever sent it (docs/spec/reading.md). Otherwise each node that contributed is asked
+for the leaves and Merkle paths of what it sent. A node is at fault if its leaves do not match the segment's record or differ
+from what it sent before. If all proofs are valid, the encoding record is wrong and no node is blamed.
 """
 
 from __future__ import annotations
@@ -22,11 +21,12 @@ from dds.client.find.questions import are_proven, leaves_of
 from dds.client.find.segments import Segment
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
+from dds.client.transfer.ranges import read_together
 from dds.client.transfer.stripe import Piece, StripeDownload
 from dds.erasure.compression import decompress
 from dds.erasure.layout import Layout, SlotRange
 from dds.erasure.reed_solomon import decode
-from dds.primitives.cid import cid_text, matches
+from dds.primitives.cid import cid_text, cids_of, digest_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import LEAF_BYTES
@@ -43,6 +43,7 @@ REREADS_MAX: Final = 8  # a read is tried again after each conviction; a segment
 INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
+VERIFY_IN_THREAD_BYTES: Final = 2 << 20
 
 
 @dataclass(slots=True)
@@ -126,12 +127,15 @@ class Fetcher:
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
         for _ in range(REREADS_MAX):
             stripes, stored = await self._stored(segment, [(entry.offset, entry.stored_bytes) for entry in entries])
-            blocks = [unpack(entry, data) for entry, data in zip(entries, stored, strict=True)]
+            if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:
+                blocks = await asyncio.to_thread(unpack_all, entries, stored)
+            else:
+                blocks = unpack_all(entries, stored)
             wrong = [entry for entry, block in zip(entries, blocks, strict=True) if block is None]
             if not wrong:
                 return [(block, raw) for block, raw in zip(blocks, stored, strict=True) if block is not None]
             await self._convict(segment, stripes, f"block {cid_text(wrong[0].cid)}")
-        raise IntegrityError(f"segment {id_text(segment.segment_id)} gave wrong bytes {REREADS_MAX} times")
+        raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {REREADS_MAX} times")
 
     async def index(self, segment: Segment) -> bytes:
         """The segment's index bytes, checked against the segment id by the caller's `Segment.load_index`."""
@@ -145,7 +149,7 @@ class Fetcher:
                     self.pieces.keep(segment.encoding, min(stripes), stripes[min(stripes)].pieces)
                 return bytes(raw[lead:])
             await self._convict(segment, stripes, "the segment index")
-        raise IntegrityError(f"segment {id_text(segment.segment_id)} gave a wrong index {REREADS_MAX} times")
+        raise IntegrityError(f"segment {id_text(segment.segment_id)} returned a corrupt index {REREADS_MAX} times")
 
     # -- stripes ----------------------------------------------------------------------------------------------------------
 
@@ -160,26 +164,35 @@ class Fetcher:
             for part in plan:
                 lo, hi = wanted.setdefault(part.stripe, {}).get(part.slot, (part.lo, part.hi))
                 wanted[part.stripe][part.slot] = (min(lo, part.lo), max(hi, part.hi))
-        numbers = list(wanted)
-        reads = [
-            self._stripe(segment, number, [Wanted(slot, lo, hi) for slot, (lo, hi) in sorted(wanted[number].items())])
-            for number in numbers
-        ]
-        stripes = dict(zip(numbers, await gather_all(reads), strict=True))
+        wants = {number: [Wanted(slot, lo, hi) for slot, (lo, hi) in sorted(slots.items())] for number, slots in wanted.items()}
+        ahead = await self._ahead(segment, wants) if len(wants) > 1 and self.downloader.is_bulk() else {}
+        reads = [self._stripe(segment, number, slots, ahead.get(number, ())) for number, slots in wants.items()]
+        stripes = dict(zip(wants, await gather_all(reads), strict=True))
         return stripes, [_assemble(stripes, plan) for plan in plans]
 
-    async def _stripe(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeBytes:
-        """Columns of a stripe. Where k fragments would be there if silent nodes answered, these are waited for."""
-        return await self.patience.bear(lambda: self._any_stripe(segment, number, wanted), _silence)
+    async def _ahead(self, segment: Segment, wants: dict[int, list[Wanted]]) -> dict[int, list[Piece]]:
+        """Pieces of several stripes, with one request to each node. Not of a part of a stripe that must be decoded: reads
+        of its other parts need the same pieces, so they take turns."""
+        plans = {}
+        for number, wanted in wants.items():
+            plan = self._plan(segment, number, wanted)
+            is_direct = plan.doubtful.isdisjoint(want.slot for want in wanted)
+            if plan.k > 1 and (is_direct or len(wanted) == plan.k) and not self._at_hand(segment, number):
+                plans[number] = plan
+        return await read_together(self.downloader, segment.record, plans)
 
-    async def _any_stripe(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeBytes:
+    async def _stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
+        """Columns of a stripe. Where k fragments would be there if silent nodes answered, these are waited for."""
+        return await self.patience.bear(lambda: self._any_stripe(segment, number, wanted, ahead), _silence)
+
+    async def _any_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         """From the holders we know of or, when those are too few, from whoever else has fragments."""
         try:
-            return await self._known_stripe(segment, number, wanted)
+            return await self._known_stripe(segment, number, wanted, ahead)
         except NotEnoughFragments:
             if not await self._search(segment):
                 raise
-            return await self._known_stripe(segment, number, wanted)
+            return await self._known_stripe(segment, number, wanted, ahead)
 
     async def _search(self, segment: Segment) -> bool:
         """Whether more holders are known now; they are looked for once."""
@@ -187,28 +200,33 @@ class Fetcher:
             segment.search = asyncio.create_task(search_holders(self.network, segment))
         return await asyncio.shield(segment.search)
 
-    async def _known_stripe(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeBytes:
+    async def _known_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         machine = self._plan(segment, number, wanted)
         if machine.doubtful.isdisjoint(want.slot for want in wanted):
-            return await self._read(segment, number, machine)
+            return await self._read(segment, number, machine, ahead)
         turn = self.pieces.turn(segment.encoding, number)
         waits = turn.locked()
         async with turn:  # the one before may have fetched what this one needs, and found out who hangs
-            return await self._read(segment, number, self._plan(segment, number, wanted) if waits else machine)
+            return await self._read(segment, number, self._plan(segment, number, wanted) if waits else machine, ahead)
 
     def _plan(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeRead:
         """By what is known of the holders now."""
         shape = segment.record.stripes[number]
         ranking, now = self.network.ranking, asyncio.get_running_loop().time()
         width = shape.k + shape.m
-        holders = {i: sorted(segment.holders_of(i), key=lambda node: ranking.avoided(node, now)) for i in range(width)}
+        holders = {i: segment.holders_of(i) for i in range(width)}
+        for nodes in holders.values():
+            if len(nodes) > 1:
+                nodes.sort(key=lambda node: ranking.avoided(node, now))
         doubtful = frozenset(i for i, nodes in holders.items() if not nodes or ranking.avoided(nodes[0], now))
-        speed = {i: ranking.expected_s(nodes[0]) if nodes else 0.0 for i, nodes in holders.items()}
-        preference = sorted(range(shape.k, width), key=speed.__getitem__) if shape.k > 1 else self._copies(width, speed)
+        ranked = range(shape.k if shape.k > 1 else 0, width)
+        speed = {i: ranking.expected_s(holders[i][0]) if holders[i] else 0.0 for i in ranked}
+        preference = sorted(ranked, key=speed.__getitem__) if shape.k > 1 else self._copies(width, speed)
         return StripeRead(shape.k, shape.m, wanted, holders, doubtful, preference)
 
-    async def _read(self, segment: Segment, number: int, machine: StripeRead) -> StripeBytes:
-        download = StripeDownload(self.downloader, segment.record.records[number], machine, self._at_hand(segment, number))
+    async def _read(self, segment: Segment, number: int, machine: StripeRead, ahead: Sequence[Piece]) -> StripeBytes:
+        at_hand = self._at_hand(segment, number, ahead)
+        download = StripeDownload(self.downloader, segment.record.records[number], machine, at_hand)
         outcome = await download.run()
         if isinstance(outcome, Stuck):
             silent = {index for (index, _), error in download.failures.items() if may_pass(error)}
@@ -247,18 +265,18 @@ class Fetcher:
                 where.append(f"{index} at " + (", ".join(seen) or "no known node"))
         short = stuck.need - stuck.have
         return NotEnoughFragments(
-            f"segment {id_text(segment.segment_id)[:16]}, stripe {number}: of the {stuck.need} fragments needed "
-            f"{stuck.have} could be had, {short} too few. Not had: " + "; ".join(where),
-            hint="bring some of these nodes back, or wait for them, and run the same command again",
+            f"segment {id_text(segment.segment_id)[:16]}, stripe {number}: only {stuck.have} of the {stuck.need} required "
+            f"fragments are available, {short} too few. Missing: " + "; ".join(where),
+            hint="restart some of these nodes or wait for them, then run the same command again",
             have=stuck.have,
             need=stuck.need,
             missing=short,
             silent=silent,
         )
 
-    def _at_hand(self, segment: Segment, number: int) -> list[Piece]:
-        """Pieces that earlier reads of the stripe fetched for decoding, and small fragments that came with the manifest."""
-        pieces = list(self.pieces.of(segment.encoding, number))
+    def _at_hand(self, segment: Segment, number: int, ahead: Sequence[Piece] = ()) -> list[Piece]:
+        """`ahead`, what earlier reads of the stripe fetched for decoding, and small fragments that came with the manifest."""
+        pieces = [*ahead, *self.pieces.of(segment.encoding, number)]
         for record in segment.record.records[number] if segment.inline else ():
             if record.root in segment.inline:
                 pieces.append(Piece(record.index, segment.inline[record.root][0], 0, segment.inline[record.root][1]))
@@ -294,7 +312,8 @@ class Fetcher:
             segment.shun(piece.node)
         if not unproven:
             raise IntegrityError(
-                f"{what} is not what segment {id_text(segment.segment_id)} promises; its encoder is to blame, not the nodes"
+                f"{what} does not match the record of segment {id_text(segment.segment_id)}: the segment was encoded "
+                "incorrectly, the nodes are not at fault"
             )
 
     async def _check(self, segment: Segment, number: int, piece: Piece) -> str | None:
@@ -305,14 +324,14 @@ class Fetcher:
         try:
             reply = await leaves_of(client, piece.node, record.root, first, count, timeout_s=LEAVES_TIMEOUT_S)
         except FormatError:
-            return "its proof does not parse"
+            return "sent a malformed proof"
         except DDSError:
             return ""
         if not are_proven(reply, record, first, count):
             return f"leaves of fragment {record.root.hex()[:16]} do not match its root"
         offset = piece.lo - first * LEAF_BYTES
         if b"".join(reply.leaves)[offset : offset + len(piece.data)] != piece.data:
-            return f"sent other bytes of fragment {record.root.hex()[:16]} than it can prove"
+            return f"sent data for fragment {record.root.hex()[:16]} that does not match its proof"
         return None
 
 
@@ -321,7 +340,7 @@ def _silence(error: UnavailableError) -> str | None:
     silent, missing = error.fields.get("silent"), error.fields.get("missing")
     if not isinstance(silent, int) or not isinstance(missing, int) or silent < missing:
         return None
-    return f"{silent} nodes that do not answer"
+    return f"{silent} unreachable nodes"
 
 
 def neighbours(entries: Sequence[IndexEntry], slot_bytes: int) -> list[list[int]]:
@@ -342,11 +361,24 @@ def neighbours(entries: Sequence[IndexEntry], slot_bytes: int) -> list[list[int]
 
 def unpack(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
     """The block, or None where the stored bytes do not give the block that the CID names."""
+    return unpack_all([entry], [stored])[0]
+
+
+def unpack_all(entries: Sequence[IndexEntry], stored: Sequence[bytes | memoryview]) -> list[bytes | None]:
+    """`unpack` of each. Blocks of equal length are hashed side by side, without the GIL."""
+    blocks = [_decompressed(entry, data) for entry, data in zip(entries, stored, strict=True)]
+    cids = cids_of([block or b"" for block in blocks])
+    return [
+        block if digest_of(cid) == digest_of(entry.cid) else None
+        for entry, block, cid in zip(entries, blocks, cids, strict=True)
+    ]
+
+
+def _decompressed(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
     try:
-        block = decompress(entry.codec, stored, entry.raw_bytes)
+        return bytes(decompress(entry.codec, stored, entry.raw_bytes))
     except FormatError:
         return None
-    return bytes(block) if matches(entry.cid, block) else None
 
 
 def _assemble(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> bytes | memoryview:

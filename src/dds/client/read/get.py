@@ -1,9 +1,8 @@
-"""Reading content off the network: whole trees and files to disk, byte ranges, listings, and what is known of a content.
+"""Downloads content: trees and files to disk, byte ranges, listings and metadata.
 
-Several manifests of a content may be around, made by anybody. Each is tried in turn: one whose blocks do not fit is left for
-the next, and only when none works is the last error shown. While the network has not got a content, its origin serves it: it is
-read when the DHT names one and no manifest comes, or none gives the blocks. No read ever returns a byte that its ContentID does
-not vouch for.
+Anyone can publish a manifest, so an object may have several. They are tried in turn, and the last error is shown only if none
+works. Until the network has an object, its origin serves it: an origin found in the DHT is used when no manifest arrives or
+none yields the blocks. Every byte returned is verified against the ContentID.
 """
 
 from __future__ import annotations
@@ -16,19 +15,19 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
 from dds.client.find.network import Network
 from dds.client.find.patience import SILENCE_BORNE_S, Patience
 from dds.client.find.resolver import Found, Resolver
-from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
-from dds.client.read.content_stat import ContentStatistics, KnownIndex, Payers, Usage, no_index, usage_of
 from dds.client.read.dag_host import READ_WINDOW, drive
+from dds.client.read.disk_cache import CachedSource, DiskCache
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.listing import list_entries, missing
 from dds.client.read.lone_block import as_file
+from dds.client.read.own_parts import OwnParts
 from dds.client.read.paths import check_kept, check_readable, find_path, split_path
 from dds.client.read.private import Key, plain_source
 from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard, UnsignedSizeError
@@ -45,10 +44,13 @@ from dds.primitives.foreign_cid import inline_block
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import finished
-from dds.storage.download_journal import DownloadJournal
-from dds.storage.named_path import open_output, takes_stream
-from dds.storage.sink import StreamWriter, TreeWriter
+from dds.storage.client_state.download_journal import DownloadJournal
+from dds.storage.trees.named_path import open_output, takes_stream
+from dds.storage.trees.sink import StreamWriter, TreeWriter
 from dds.wire.manifest import SegmentRow
+
+if TYPE_CHECKING:
+    from dds.client.read.content_stat import KnownIndex, Payers, Usage
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -67,6 +69,8 @@ class Reading:
     size_max: int | None = None  # bytes of files; more is refused before any is written
     key: Key = field(default=b"", repr=False)  # of a private content
     journals: Path | None = None  # the directory that lets an interrupted get resume
+    own: OwnParts | None = None  # finds parts of this home's content by their own CIDs
+    disk: DiskCache | None = None
     fetcher: Fetcher = field(init=False)
     resolver: Resolver = field(init=False)
     _started: float = field(default_factory=time.monotonic)
@@ -76,6 +80,7 @@ class Reading:
     _file_bytes: int = 0  # of the file that was read last, whole
     _left_out: list[LeftOut] = field(default_factory=list)
     _kind: str = ""
+    _cached: CachedSource | None = None
     _sources: Sources = field(init=False)
 
     def __post_init__(self) -> None:
@@ -165,18 +170,22 @@ class Reading:
         await self._each_source(path, attempt)
         return found
 
-    async def stat(self, known: KnownIndex = no_index, payers: Payers | None = None) -> ContentStat:
+    async def stat(self, known: KnownIndex | None = None, payers: Payers | None = None) -> ContentStat:
         """Sizes and savings as the segments' indexes have them, and how many fragments of each segment are live now.
 
         `known` gives the indexes that need not be fetched, `payers` what a ledger has of segments.
         """
+        from dds.client.read.content_stat import ContentStatistics, no_index
+
         stat, is_partial = await self._best_manifest(
-            lambda blocks: ContentStatistics(self.network, blocks, known, payers).run()
+            lambda blocks: ContentStatistics(self.network, blocks, known or no_index, payers).run()
         )
         return replace(stat, partial=is_partial)
 
     async def usage(self) -> Usage:
         """Which rows of which segments the content uses."""
+        from dds.client.read.content_stat import usage_of
+
         return (await self._best_manifest(usage_of))[0]
 
     async def segments(self) -> tuple[Found, list[SegmentRow]]:
@@ -194,8 +203,10 @@ class Reading:
         Raises:
             InputError: the ContentID has its block in itself, and nobody stores it.
         """
+        from dds.client.read.completeness import by_best_manifest
+
         if inline_block(self.content) is not None:
-            raise InputError(f"{cid_text(self.content)} has all its bytes in itself: no node keeps any of it")
+            raise InputError(f"{cid_text(self.content)} is inline: the ContentID contains the data, and no node stores it")
         try:
             return await by_best_manifest(self.resolver.manifests(self.content, self.hints), self.resolver, self.fetcher, use)
         finally:
@@ -227,14 +238,15 @@ class Reading:
         names = split_path(path)
         last: DDSError | None = None
         try:
-            async with contextlib.aclosing(self._sources.all()) as sources:
+            async with contextlib.aclosing(self._sources.all(self.own)) as sources:
                 async for source in sources:
+                    self._cached = None if self.disk is None else CachedSource(self.disk, self.content, source)
                     try:
-                        blocks = await plain_source(source, self.key)
+                        blocks = await plain_source(self._cached or source, self.key)
                         self._kind = ""  # of what is read, which need not be the whole: its first event tells
                         await attempt(blocks, await find_path(blocks.root, names, blocks.fetch))
                     except (FormatError, NotFoundError, NotEnoughFragments, UnsignedSizeError) as error:
-                        log.warning("a source of %s does not work: %s", cid_text(self.content), error.message)
+                        log.warning("a source of %s failed: %s", cid_text(self.content), error.message)
                         last = last if isinstance(last, NotEnoughFragments) else error
                     else:
                         return
@@ -267,7 +279,7 @@ class Reading:
             downloader.journal.output_bytes = total or 0
         where: list[bytes] = []  # names of the open files and directories
         async with WriteBehind(writer) as out:
-            async for event in drive(reader, blocks.fetch):
+            async for event in drive(reader, blocks.fetch, downloader.is_bulk):
                 self._kind = self._kind or _kind_of(event)
                 guard.see(event)
                 if isinstance(event, Unreadable):
@@ -303,6 +315,7 @@ class Reading:
             culprits=list(self.fetcher.culprits),
             edge_bytes=self._sources.edge_bytes,
             resumed_bytes=self.fetcher.downloader.resumed_bytes,
+            cached_bytes=0 if self._cached is None else self._cached.cached_bytes,
             left_out=list(self._left_out),
         )
 

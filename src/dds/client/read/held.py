@@ -1,8 +1,8 @@
-"""Contents that are read again and again: what was found out about where their blocks are is kept between reads.
+"""Caches block locations between reads of content that is read repeatedly.
 
-Each block comes from the source that served last, and from the others when that one fails: every block is checked, so it does
-not matter which gives it. Decides when a content's sources are looked for anew, and how much of what was found out is kept:
-whatever is dropped is found out again by the next who reads. Does not decide in which order sources come (sources.py).
+Each block comes from the source that served last, with the others as fallbacks; every block is verified, so any source will do.
+Decides when to search for sources again and how much to cache; evicted entries are rediscovered by the next read. sources.py
+orders the sources.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Final
 
 from dds.client.find.network import Network
@@ -17,6 +18,8 @@ from dds.client.find.patience import SILENCE_BORNE_S, Patience
 from dds.client.find.resolver import Resolver
 from dds.client.read.beside import as_named_by
 from dds.client.read.content_blocks import Kept
+from dds.client.read.dag_host import Fetch
+from dds.client.read.disk_cache import DiskCache
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.fetcher import Fetcher, PieceCache
 from dds.client.read.own_parts import OwnParts
@@ -36,7 +39,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
-from dds.storage.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog
 
 log = logging.getLogger(__name__)
 
@@ -53,6 +56,7 @@ class HeldContents:
         self.own = None if catalog is None else OwnParts(catalog)
         self.network, self.hints = network, hints
         self.shelf, self.pieces = Shelf(), PieceCache()
+        self.disk: DiskCache | None = None  # behind the shelf
         self.kept = KEPT._replace(ahead=ReadAhead(self.shelf))
         self.under_way: set[asyncio.Task[None]] = set()  # what is fetched ahead, for streams that nobody may ever read on
         self.is_closed = False
@@ -71,13 +75,15 @@ class HeldContents:
         held, self._held = self._held, {}
         for each in held.values():
             await each.close()
+        if self.disk is not None:
+            await self.disk.close()
 
 
 class HeldContent:
     """One content. Its `fetch` is what every read of it stands on."""
 
     def __init__(self, held: HeldContents, content: CID) -> None:
-        self.root, self.shelf = Ref(content, 0), held.shelf
+        self.root, self.shelf, self.own = Ref(content, 0), held.shelf, held.own
         self._held = held
         self._search: _Search | None = None
         self._resting: set[asyncio.Task[None]] = set()
@@ -91,7 +97,7 @@ class HeldContent:
             FormatError: no manifest gives what the ContentID says.
         """
         self._check_open()
-        return await self.shelf.fetch(refs, self._from_sources)
+        return await self.shelf.fetch(refs, partial(self._cached, self._from_sources))
 
     async def block(self, cid: CID) -> bytes:
         """A block of this content that only its CID is known of.
@@ -100,11 +106,11 @@ class HeldContent:
             NotFoundError: the manifest that the content is read by does not name it.
         """
         self._check_open()
-        return (await self.shelf.fetch([Ref(cid, None)], self._from_one))[0]
+        return (await self.shelf.fetch([Ref(cid, None)], partial(self._cached, self._from_one)))[0]
 
     def _check_open(self) -> None:
         if self._held.is_closed:
-            raise InputError("the client that this was opened by is closed")
+            raise InputError("the client that opened this content is closed")
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run what ends with the client at the latest."""
@@ -126,6 +132,10 @@ class HeldContent:
     async def close(self) -> None:
         self.rest()
         await asyncio.gather(*self._resting)
+
+    async def _cached(self, fetch: Fetch, refs: Sequence[Ref]) -> list[bytes]:
+        disk = self._held.disk
+        return await fetch(refs) if disk is None else (await disk.fetch(self.root.cid, refs, fetch))[0]
 
     async def _from_sources(self, refs: Sequence[Ref]) -> list[bytes]:
         return await self._searching(lambda search: search.fetch(refs))
@@ -191,7 +201,7 @@ class _Search:
             except LongBlockError:
                 raise
             except (FormatError, NotFoundError, NotEnoughFragments) as error:
-                log.info("a source of %s does not work: %s", cid_text(self._content), error.message)
+                log.info("a source of %s failed: %s", cid_text(self._content), error.message)
                 last = last if isinstance(last, NotEnoughFragments) else error
                 tried += 1
             else:

@@ -1,7 +1,8 @@
-"""What everything that was put from a home takes together: a block of several contents counts once.
+"""Measures the total storage usage of a home's content, counting shared blocks once.
 
-Goes over the catalog's contents, asks the network for each manifest, and then over the segments that they use, each once. A
-content that cannot be measured now is left out and named. Source: docs/spec/deduplication.md, "Statistics".
+Fetches the manifest of each object in the catalog, then visits each segment once. Objects that cannot be measured now are
+skipped and reported.
+Source: docs/spec/deduplication.md, "Statistics".
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.tasks import gather_all
-from dds.storage.catalog import Catalog, ContentNote
-from dds.storage.distinct import DistinctBlocks
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.disk.distinct import DistinctBlocks
 from dds.wire.manifest import SegmentRow
 
 AT_ONCE: Final = 8  # contents, then segments

@@ -1,8 +1,7 @@
-"""What is in a directory of the network: kind and size of every entry, also where one of them can't be had.
+"""Lists a stored directory with the kind and size of every entry, even if some entries are unavailable.
 
-An entry's own root block tells what it is, so a listing needs one block an entry, and none for a file that is a single block.
-One that is missing, or that is something else than a file or directory, is listed as that: nobody should lose sight of the
-others for it. Decides nothing about where blocks come from (get.py).
+An entry's root block gives its kind, so a listing needs one block per entry, and none for a single-block file. A missing or
+unsupported entry is listed as such and does not hide the others. get.py supplies the blocks.
 """
 
 from __future__ import annotations

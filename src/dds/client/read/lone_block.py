@@ -1,6 +1,6 @@
-"""The root of a content that is data with links (dag-cbor, dag-json), not a file or directory: read as a file of its own bytes.
+"""Reads a dag-cbor or dag-json root, which is neither a file nor a directory, as a file of its own bytes.
 
-What it links to is read by `dds export`, or block by block.
+The blocks that it links to are read with `dds export` or one by one.
 """
 
 from __future__ import annotations

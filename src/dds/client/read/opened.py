@@ -1,12 +1,11 @@
-"""A file or directory of the network that is open: read in any order, a piece at a time, as fast as the reader takes it.
+"""An open file or directory on the network, with random access at the reader's pace.
 
-Memory: an open file has one block in hand (1 MiB; of some foreign content 2 MiB), whatever its size. What is read ahead lies on
-the client's shelf (shelf.py), which all readers share: it is thrown away where somebody else needs the room, and fetched again
-when its reader comes to it. So a reader that is slow holds no connection and no more than that block, and many at the same
-place hold one together.
+Memory: an open file holds one block (1 MiB; 2 MiB for some imported content), whatever its size. Read-ahead goes into the
+client's shared block cache (shelf.py), where it may be evicted and fetched again. A slow reader therefore holds no connection
+and only that block, and readers at the same position share it.
 
-Decides how far to read ahead: what the reader is sure to want, then ever more while it goes on taking it, up to AHEAD_BYTES_MAX
-and its share of the shelf; nothing for a while when something was thrown away before its turn, nor before something is missing.
+Read-ahead starts with the blocks that the reader is certain to need, and grows while they are consumed, up to AHEAD_BYTES_MAX
+and the reader's share of the cache. It starts only after a cache miss, and pauses when a block was evicted before use.
 """
 
 from __future__ import annotations
@@ -104,12 +103,14 @@ class OpenedContent:
     def _checked(self, start: int, stop: int | None) -> tuple[int, int]:
         """The range with both ends inside the file."""
         if self.kind != "file":
-            raise InputError(f"{self.path or 'this'} is a {self.kind}, not a file", hint="dds ls shows what a directory has")
+            raise InputError(
+                f"{self.path or 'this'} is a {self.kind}, not a file", hint="list a directory's entries with: dds ls"
+            )
         if start < 0 and stop is None:
             start = max(0, self.size + start)
         stop = self.size if stop is None else min(stop, self.size)
         if start < 0 or stop < 0:
-            raise InputError(f"not a range of bytes: {start} to {stop}", hint="(-500, None) are the last 500 bytes")
+            raise InputError(f"invalid byte range: {start} to {stop}", hint="(-500, None) selects the last 500 bytes")
         return min(start, stop), stop
 
 
@@ -176,7 +177,7 @@ class _Ahead:
                 async for _ in events:
                     pass
         except DDSError as error:
-            log.debug("not read ahead: %s", error.message)  # the stream will see for itself
+            log.debug("read-ahead failed: %s", error.message)  # the stream will see for itself
         finally:
             self._held.shelf.streams -= 1
 
@@ -210,4 +211,4 @@ async def open_ref(held: Held, ref: Ref, path: str) -> OpenedContent:
                     return OpenedContent(held, ref, path, "directory", below_bytes)
                 case _:
                     break
-    raise FormatError("a block without any meaning")
+    raise FormatError("the block cannot be interpreted")

@@ -1,8 +1,9 @@
-"""Blocks of one content from its origins, while the network has not got them: GET /v1/blocks/{cid}, checked against the CID.
+"""Reads blocks from an object's origins until the network has them: GET /v1/blocks/{cid}, verified against the CID.
 
-Decides whom to ask next: one origin at a time, another as soon as one does not answer within PATIENCE_S; the one that answered
-last is asked first. One that sends wrong bytes is named as a culprit and not asked again, nor is one that has gone: a put's
-origin does not come back. Does not decide when an origin is read at all (get.py, beside.py). Source: docs/spec/origin.md.
+Origins are tried one at a time, starting with the last that responded, and another is added when one does not respond within
+PATIENCE_S. An origin that sends corrupt data is reported and not used again. Neither is one that has gone, because a put's
+origin does not return. get.py and beside.py decide when to use an origin.
+Source: docs/spec/origin.md.
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ class OriginBlocks:
             finally:
                 await cancel_all(running)
         raise NotFoundError(
-            f"no origin gives block {cid_text(ref.cid)}",
-            hint="the content is not on the network yet, and its origin is away: try again later",
+            f"no origin serves block {cid_text(ref.cid)}",
+            hint="the content is not on the network yet and its origin is offline; try again later",
         )
 
     async def _ask(self, node: NodeID, ref: Ref) -> bytes | None:
@@ -86,12 +87,12 @@ class OriginBlocks:
         except LinkDown:
             raise
         except DDSError as error:
-            log.info("origin %s gives no block: %s", id_text(node), error.message)
+            log.info("origin %s returned no block: %s", id_text(node), error.message)
             if not isinstance(error, PeerRefused):
                 self._leave(node)
             return None
         if not matches(ref.cid, block):
-            self._culprits.append(Culprit(node, f"as an origin, sent other bytes than block {cid_text(ref.cid)}"))
+            self._culprits.append(Culprit(node, f"as an origin, sent corrupt data for block {cid_text(ref.cid)}"))
             self._leave(node)
             return None
         self._prefer(node)

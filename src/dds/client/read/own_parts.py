@@ -1,7 +1,7 @@
-"""Parts of what this home has put or imported, by their own CIDs: a file of a directory, one block of a file.
+"""Reads parts of this home's own content by their CIDs, such as one file of a directory or one block of a file.
 
-No manifest is published of a part, so the network cannot find one. The home's catalog knows each block's segment, and that
-segment's record, index and holders. Decides what counts as such a part, and how many indexes stay in memory.
+A part has no published manifest, so the network cannot find it. The home's catalog records each block's segment, and that
+segment's record, index and holders. Decides what counts as a part and how many indexes stay in memory.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, LongBlockError, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.storage.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog
 from dds.wire.segment import IndexEntry
 
 SEGMENTS_KEPT_MAX: Final = 8  # with their indexes, for all parts together
@@ -32,6 +32,10 @@ class OwnParts:
     async def has(self, cid: CID) -> bool:
         """Whether the home has stored this block, and not as a content by itself."""
         return await asyncio.to_thread(lambda: self._catalog.content(cid) is None and bool(self._catalog.lookup([cid])))
+
+    async def stored(self, cids: Sequence[CID]) -> list[CID]:
+        """Those that the home has stored, as content or as a part."""
+        return list(await asyncio.to_thread(self._catalog.lookup, cids))
 
     async def fetch(self, refs: Sequence[Ref], fetcher: Fetcher) -> list[bytes]:
         """Verified bytes of the blocks, in order.
@@ -96,4 +100,7 @@ def _entry(segment: Segment, cid: CID) -> IndexEntry:
 
 
 def _unknown(cid: CID) -> NotFoundError:
-    return NotFoundError(f"this home does not know where block {cid_text(cid)} is", hint="ask for it by its content and path")
+    return NotFoundError(
+        f"this home has no location for block {cid_text(cid)}",
+        hint="request it by the ContentID and path of the content that contains it",
+    )

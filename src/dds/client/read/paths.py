@@ -61,5 +61,5 @@ def split_path(path: str) -> list[bytes]:
         return []
     parts = path.strip("/").split("/")
     if any(part in ("", ".", "..") for part in parts):
-        raise InputError(f"not a path inside content: {path!r}")
+        raise InputError(f"invalid path inside content: {path!r}")
     return [os.fsencode(part) for part in parts]

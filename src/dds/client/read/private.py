@@ -18,7 +18,7 @@ from dds.client.read.opened import Held
 from dds.client.read.shelf import Shelf
 from dds.content.block import Ref
 from dds.content.events import Data
-from dds.content.private import TAIL, Envelope, Table, envelope_of, table_bytes
+from dds.content.private import FOOTER_BYTES, Envelope, Table, envelope_of, table_bytes_in
 from dds.content.reader import EMPTY_BLOCK, read_file
 from dds.primitives.cid import CID, DAG_PB, codec_of
 from dds.primitives.errors import PrivateError
@@ -51,7 +51,8 @@ def _key_for(envelope: Envelope, key: Key) -> bytes:
     if not found:
         raise PrivateError(
             "this content is private, and its key is missing or cut off",
-            hint=f"give the whole link, with # and the {ID_TEXT_CHARS} characters behind it; its owner has it: dds key link",
+            hint=f"use the full link, including # and the {ID_TEXT_CHARS} characters after it; the owner can print it with: "
+            "dds key link",
         )
     return found
 
@@ -61,9 +62,10 @@ async def _read(file: Ref, fetch: Fetch, start: int, stop: int | None = None) ->
         return b"".join([event.data async for event in events if isinstance(event, Data)])
 
 
-async def _read_table(file: Ref, fetch: Fetch, key: bytes) -> Table:
-    size = table_bytes(await _read(file, fetch, -TAIL.size))
-    piece = (await _read(file, fetch, -TAIL.size - size))[: -TAIL.size]
+async def _read_table(envelope: Envelope, fetch: Fetch, key: bytes) -> Table:
+    footer_bytes = FOOTER_BYTES[envelope.version]
+    size = table_bytes_in(await _read(envelope.file, fetch, -footer_bytes), envelope.version, key)
+    piece = (await _read(envelope.file, fetch, -footer_bytes - size))[:-footer_bytes]
     return await asyncio.to_thread(Table, key, piece)
 
 
@@ -125,7 +127,7 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     async def fetch(refs: Sequence[Ref]) -> list[bytes]:
         return await shelf.fetch(refs, source.fetch)
 
-    return PlainBlocks(await _read_table(envelope.file, fetch, _key_for(envelope, key)), envelope.file, fetch)
+    return PlainBlocks(await _read_table(envelope, fetch, _key_for(envelope, key)), envelope.file, fetch)
 
 
 class _PlainHeld:
@@ -153,7 +155,7 @@ class PlainContents:
         if envelope is None:
             return held
         name = held.root.cid, _key_for(envelope, key)
-        known = self._open.pop(name, None) or (await _read_table(envelope.file, held.fetch, name[1]), Shelf(PLAIN_SHELF_BYTES))
+        known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), Shelf(PLAIN_SHELF_BYTES))
         table, shelf = self._open[name] = known
         while len(self._open) > OPEN_MAX:
             del self._open[next(iter(self._open))]

@@ -1,8 +1,7 @@
-"""Verified blocks in memory, for all reads of a client together: readers of the same place share them, and what is read ahead
-lies here instead of with who reads.
+"""An in-memory cache of verified blocks, shared by all reads of a client and used for read-ahead.
 
-A block that several want is fetched once. The one that was longest not asked for goes first when there is no room; whoever
-still wants it fetches it again, so a reader that is slow for hours holds nothing. Does not decide where blocks come from.
+Concurrent requests for a block share one fetch. The least recently used block is evicted first and fetched again if needed, so
+a slow reader pins nothing. Callers supply the block source.
 """
 
 from __future__ import annotations

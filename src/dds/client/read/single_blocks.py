@@ -1,7 +1,7 @@
-"""Blocks that are asked for one by one, by their CIDs alone, as programs that speak of blocks do.
+"""Serves requests for single blocks by CID alone, as block-level IPFS tools make them.
 
-Nodes know where the blocks of a content lie, and not of which content a block is. Whoever walks through a content asks for a
-block after the one that links to it: so the links of what was given are remembered, and the content need not be named again.
+Nodes can locate the blocks of an object, but not the object of a block. A DAG walk requests each block after its parent, so
+this module remembers the links of the blocks that it served, and the caller need not name the object again.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Final
 
 from dds.client.read.held import HeldContents
 from dds.content.block import Ref, child_refs
-from dds.content.dag_links import block_links
 from dds.content.dagpb import decode_node
 from dds.primitives.cid import CID, DAG_PB, codec_of
 from dds.primitives.errors import FormatError
@@ -59,4 +58,6 @@ class SingleBlocks:
 def _children(ref: Ref, block: bytes) -> Iterable[Ref]:
     if codec_of(ref.cid) == DAG_PB:
         return child_refs(ref.start, decode_node(block).links)
+    from dds.content.dag_links import block_links
+
     return (Ref(kept, None) for link in block_links(ref.cid, block) if (kept := kept_cid(link)) is not None)

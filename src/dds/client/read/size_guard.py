@@ -1,9 +1,8 @@
-"""Whether a content may be written here, decided before any of it is.
+"""Checks that content fits its destination before it is written.
 
-A megabyte of blocks can spell a file of many terabytes, or a tree of millions of names, by saying the same again and again; an
-honest sparse file does. So it is not the blocks that are judged but what they say they add up to, against the room that there
-is, the limit that a person gave, and the size that the publisher signed. Every file counts when it begins, before its bytes:
-what is too much is refused at the first event that shows it. Sizes in bytes.
+By repeating blocks, a megabyte of them can describe a file of terabytes or a tree of millions of entries; an ordinary sparse
+file does this. So the declared sizes are checked, against the free space, the user's limit and the size that the publisher
+signed. Each file is counted when it starts, so an excess is refused at the first event that reveals it. Sizes are in bytes.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from dataclasses import dataclass
 from dds.content.events import Event, OpenDirectory, OpenFile, Symlink
 from dds.primitives.errors import DiskFullError, FormatError, InputError, LimitError
 from dds.primitives.units import human_bytes
-from dds.storage.sink import Room
+from dds.storage.trees.sink import Room
 
 NO_ROOM_NEEDED = Room(None, None)  # of a stream: whoever reads it has to know
 
@@ -60,8 +59,9 @@ class SizeGuard:
                 return
         if self.room.free_entries is not None and self._entries > self.room.free_entries:
             raise DiskFullError(
-                f"this content has more than {self.room.free_entries:,} files and directories, and there is room for no more",
-                hint="choose a place on another file system with -o, or read a part of it with --path",
+                f"this content has more than {self.room.free_entries:,} files and directories, the most that the destination "
+                "has room for",
+                hint="choose a destination on another file system with -o, or read part of it with --path",
             )
 
     def _wanted(self, size: int) -> int:
@@ -72,8 +72,8 @@ class SizeGuard:
             return min(size, -first)
         if first >= size:
             raise InputError(
-                f"the range begins at byte {first:,}, and the file has {size:,}",
-                hint="bytes are counted from 0; -500 means the last 500",
+                f"the range starts at byte {first:,}, but the file has only {size:,} bytes",
+                hint="offsets start at 0; -500 selects the last 500 bytes",
             )
         return max(0, (size if stop is None else min(stop, size)) - first)
 
@@ -94,8 +94,8 @@ class SizeGuard:
         free = self.room.free_bytes
         if free is not None and size > free:
             raise DiskFullError(
-                "this content has {}, and there is room for {}".format(*_told_apart(size, free)),
-                hint="make room, choose another place with -o, or read a part of it with --range or --path",
+                "not enough disk space: this content needs {}, but only {} is free".format(*_told_apart(size, free)),
+                hint="free some space, choose another destination with -o, or read part of it with --range or --path",
                 needed_bytes=size,
                 free_bytes=free,
             )
@@ -103,8 +103,8 @@ class SizeGuard:
     def _check_limit(self, size: int) -> None:
         if self.size_max is not None and size > self.size_max:
             raise LimitError(
-                "this content has {}, and no more than {} are wanted".format(*_told_apart(size, self.size_max)),
-                hint="allow more with --max-size, or read a part of it with --range or --path",
+                "this content is {}, over the size limit of {}".format(*_told_apart(size, self.size_max)),
+                hint="raise --max-size, or read part of it with --range or --path",
                 needed_bytes=size,
                 size_max=self.size_max,
             )
@@ -113,8 +113,8 @@ class SizeGuard:
         if self.signed_bytes is not None and size > self.signed_bytes:
             spelled, said = _told_apart(size, self.signed_bytes)
             raise FormatError(
-                f"the manifest says that this content has {said}, and its blocks spell {spelled}",
-                hint="its publisher made it wrongly; nothing of it was written",
+                f"the manifest declares a size of {said}, but the blocks add up to {spelled}",
+                hint="the publisher's manifest is invalid; nothing was written",
             )
 
 

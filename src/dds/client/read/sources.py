@@ -1,9 +1,9 @@
-"""Where the blocks of one content may come from, best first: an edge near by, manifests as they come, an origin.
+"""The sources of an object's blocks, best first: a nearby edge, manifests as they arrive, then an origin.
 
-Several manifests of a content may be around, made by anybody: none needs be right, so whoever reads goes on to the next source
-when one does not give what the ContentID says. While the network has not got a content, its origin serves it: it is a source
-when the DHT names one and no manifest comes, or none gives the blocks. Does not decide when a source is given up: get.py does
-for a whole read, held.py for each block. Source: docs/spec/reading.md.
+Anyone can publish a manifest and any may be wrong, so a reader moves to the next source when one does not match the ContentID.
+Until the network has an object, its origin serves it: an origin found in the DHT is used when no manifest arrives or none
+yields the blocks. get.py decides when to abandon a source for a whole read, and held.py for a single block.
+Source: docs/spec/reading.md.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.read.origin_blocks import OriginBlocks
 from dds.client.read.own_parts import OwnPart, OwnParts
 from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.ids import NodeID
 from dds.runtime.tasks import cancel_all
@@ -83,7 +83,8 @@ class Sources:
                 yield source
 
     async def _ordinary(self) -> AsyncGenerator[BlockSource, None]:
-        """Manifests as they come, and an origin when the DHT names one before any has come, or when none works.
+        """Manifests as they come, and an origin when the DHT names one before any has come, or when none works. Without
+        either, it may be a part of indexed content.
 
         Raises:
             NotFoundError, UnavailableError: nobody has a manifest, or nobody could be asked, and the DHT names no origin.
@@ -108,10 +109,16 @@ class Sources:
                     self._origin_if_any,
                     self._network.received_bytes,
                 )
-        except UnavailableError:
-            if upcoming is None or self._origin_tried or not (await self._resolver.providers(self._content)).origins:
+        except UnavailableError as error:
+            if upcoming is not None and not self._origin_tried and (await self._resolver.providers(self._content)).origins:
+                yield await self._origin_first(upcoming)
+                return
+            from dds.client.find.pointers import is_indexed  # most reads never get here
+            from dds.client.read.indexed_part import IndexedPart
+
+            if not isinstance(error, NotFoundError) or not await is_indexed(self._network, self._content):
                 raise
-            yield await self._origin_first(upcoming)
+            yield IndexedPart(self._content, self._resolver, self._fetcher)
         finally:
             await cancel_all([] if upcoming is None else [upcoming])
             await manifests.aclose()

@@ -1,11 +1,11 @@
-"""Repairs whole contents: every segment that they lie in, their manifests, and what the DHT says of them.
+"""Repairs whole objects: their segments, manifests and DHT announcements.
 
-The segments of a content of this home are known from its catalog, so they are repaired though its manifest is gone; of any
-other content its manifest names them. All are looked at first, and those that lack something are repaired in the order of their
-danger. Then the manifest is given to as many nodes as must keep it, and who holds it is announced again, with the hooks that
-lead to the segments; the home notes the new holders.
+The segments of this home's content come from its catalog, so they can be repaired without a manifest; other content needs its
+manifest. All segments are checked first, then the degraded ones are repaired, most urgent first. Finally the manifest is
+restored to the required number of nodes, its holders and the deduplication fingerprints are announced again, and the home
+records the new holders.
 
-Decides what belongs to a content, and what its owner is told. Does not decide how one segment is repaired (segment.py).
+Decides which segments belong to an object and what to report. segment.py repairs each segment.
 Source: docs/spec/repair.md, "Repairing a segment".
 """
 
@@ -21,8 +21,10 @@ from typing import Final
 from dds.client.find.hooks import Hooks, NewHook
 from dds.client.find.network import Network
 from dds.client.find.resolver import Resolver, own_manifest
+from dds.client.find.upkeep import upkeep
 from dds.client.pay.home_terms import needs_of_home
 from dds.client.read.get import Reading
+from dds.client.read.logged import check_packed
 from dds.client.repair.explain import explain
 from dds.client.repair.results import ExplainedSegment, NewHolder, RepairedContent, RepairResult
 from dds.client.repair.segment import SegmentReport, check_segment, repair_segment, stripe_room
@@ -36,15 +38,15 @@ from dds.protocol.repair.policy import Urgency
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
-from dds.storage.care_notes import Look
-from dds.storage.catalog import CachedSegment, Catalog, ContentNote
+from dds.storage.client_state.care_notes import Look
+from dds.storage.client_state.catalog import CachedSegment, Catalog, ContentNote
 from dds.wire.manifest import open_manifest
 from dds.wire.segment import decode_index
 
 LOOKS_AT_ONCE: Final = 8  # segments
 MENDED_AT_ONCE: Final = 4  # segments; together they have no more stripes in memory than one
 MANIFESTS_KEPT_MAX: Final = 256  # in memory, while their segments are repaired: 16 MiB at most
-RETURN_HINT: Final = f"it is tried again when holders return; {PUT_AGAIN}"
+RETURN_HINT: Final = f"the repair will be retried when holders return; {PUT_AGAIN}"
 
 
 @dataclass(slots=True)
@@ -97,6 +99,7 @@ class Repair:
     _read_bytes: int = 0
     _hooks: list[NewHook] = field(default_factory=list)
 
+    @upkeep
     async def run(self, contents: Sequence[CID]) -> RepairResult:
         """
         Raises:
@@ -168,6 +171,7 @@ class Repair:
         hints = () if subject.note is None else subject.note.holders
         try:
             found, rows = await Reading(self.network, subject.cid, hints).segments()
+            check_packed(found.manifest)
         except DDSError as error:
             subject.problem = error
         else:

@@ -1,7 +1,7 @@
-"""Why a segment is repaired now, or not yet: what is left of it, and on a ledger whose turn it is.
+"""Explains why a segment is or is not being repaired: the fragments that remain and, with a ledger, the scheduled repairer.
 
-Decides nothing: it asks what a repair would ask (segment.py), decides by what nodes decide by (protocol/repair/health.py), and
-says that in words. Source: docs/spec/repair.md.
+Uses the same queries as a repair (segment.py) and the same rules as the nodes (protocol/repair/health.py).
+Source: docs/spec/repair.md.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dds.protocol.repair.policy import Urgency, is_worth_it, levels
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.node_entries import node_entries
 
-BY_HOME: Final = "nobody is paid for it: the daemon of the home that put it repairs it, and so does dds repair"
+BY_HOME: Final = "its storage is unpaid, so only the publisher's daemon or 'dds repair' repairs it"
 
 
 async def explain(
@@ -68,14 +68,16 @@ def _why(found: SegmentReport, lack: Lack) -> str:
     if found.there == found.width:
         return "nothing is missing"
     if found.is_hopeless:
-        return f"{found.k} fragments are needed and {found.there} answer: it is repaired when holders return"
+        return f"{found.k} fragments are needed but only {found.there} are available: it will be repaired when holders return"
     if lack.there == lack.width:
-        return "the ledger still counts on all its holders: others may take the place of one that stays away"
+        return "the ledger still lists all its holders; one that stays offline can be replaced"
     if lack.urgency == Urgency.HOPELESS:
-        return f"only {lack.there} of its holders pass their audits, so nodes leave it alone: dds repair does it"
+        return f"only {lack.there} of its holders pass their audits, so nodes will not repair it: run dds repair"
     if not is_worth_it(lack.urgency, 0):
         due = levels(lack.k, lack.width - lack.k).due
-        return f"moving data costs more than waiting: nodes repair it when {due} are left, unless they are set to begin sooner"
+        return (
+            f"repair is deferred to save traffic: nodes start when {due} fragments are left, unless configured to start sooner"
+        )
     if lack.repairer is None:
-        return "every holder that is left is of an operator that lost fragments of it: dds repair does it"
-    return "it is to be repaired now, by one holder after the other until it is whole"
+        return "every remaining holder belongs to an operator that lost fragments of it: run dds repair"
+    return "repair is due now; its holders take turns until it is healthy"

@@ -1,10 +1,11 @@
-"""Who really holds which fragments of a segment now: by the holders' own answers, not by what a manifest says.
+"""Determines which nodes currently hold a segment's fragments, by asking the nodes instead of trusting a manifest.
 
-Asks whoever was named first, and only where that leaves a fragment missing whom the DHT names and every node that is known. A
-segment may lie on the network in several encodings (it moved to another class where nobody pays, or two publishers encoded it
-apart): one of them is looked after, the one that the ledger pays for, else the one that is best off.
+The listed holders are asked first. Only if a fragment is still missing are the DHT's providers and all known nodes asked. In a
+small network the lookup, which takes a second once a node is dead, is left out if the answers explain the loss.
+A segment may exist in several encodings (after a move on an unpaid network, or when two publishers encoded it separately). The
+one that the ledger pays for is chosen, otherwise the healthiest.
 
-Decides whom to ask, which encoding is meant, and who counts as a holder. Does not decide what is done about what is missing.
+The caller decides what to do about missing fragments.
 """
 
 from __future__ import annotations
@@ -77,7 +78,9 @@ class Holdings:
 
     def lack_of(self, node: NodeID) -> str:
         """In words, why a node does not count as a holder."""
-        return "does not answer" if node in self.silent else "proves no leaf of it" if node in self.unproven else "has it not"
+        return (
+            "does not answer" if node in self.silent else "failed to prove it" if node in self.unproven else "does not have it"
+        )
 
     def drop(self, index: int, node: NodeID) -> None:
         """It has not got the fragment after all."""
@@ -197,16 +200,31 @@ async def look_at(
     preferred = (answers.opened(known) if known else None) or b""
     await answers.ask(named)
     found = await _best(answers, encoding_hash, preferred)
-    if wide and (found is None or len(found.there) < found.record.width):
+    if wide and network.is_small and not _is_complete(found):
+        await answers.ask(network.known_nodes()[:NODES_ASKED_MAX])
+        found = await _best(answers, encoding_hash, preferred)
+        wide = not _is_explained(found)
+    if wide and not _is_complete(found):
         announced = await network.segment_holders(segment_id)
         await answers.ask([*(node for _, node in announced), *network.known_nodes()[:NODES_ASKED_MAX]])
         found = await _best(answers, encoding_hash, preferred)
     if found is None:
         raise NotFoundError(
-            f"none of {len(answers.asked)} nodes has the encoding record of segment {id_text(segment_id)}",
-            hint="its holders may be down; try again when they are back",
+            f"none of the {len(answers.asked)} nodes queried has the encoding record of segment {id_text(segment_id)}",
+            hint="its holders may be offline; try again later",
         )
     return found
+
+
+def _is_complete(found: Holdings | None) -> bool:
+    return found is not None and len(found.there) == found.record.width
+
+
+def _is_explained(found: Holdings | None) -> bool:
+    """Whether the segment is readable, and unreachable nodes account for all that is missing."""
+    if found is None or worst_stripe(found.record, found.there).urgency == Urgency.HOPELESS:
+        return False
+    return len(found.there) + len(found.silent) >= found.record.width
 
 
 async def _best(answers: _Answers, encoding_hash: bytes | None, preferred: bytes) -> Holdings | None:

@@ -1,12 +1,13 @@
-"""One index of a segment on its way to its new holder: shown the ticket, staged fragment by fragment, committed.
+"""Uploads one repaired share to its new holder: presents the ticket, stages each fragment, and commits.
 
-What an interrupted repair left there is found under the same upload and not sent again: the upload's id follows from who
-repairs and what. A request that fails ends the share; the repairer finds another holder.
+The upload ID is derived from the repairer and the share, so fragments staged by an interrupted repair are not sent again. A
+failed request abandons the share, and the repairer finds another holder.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from dds.client.find.network import Network
@@ -28,7 +29,7 @@ def upload_of(network: Network, root: SegmentRoot) -> UploadID:
 
 @dataclass(slots=True)
 class NewShare:
-    """Use: `begin`, `add` for each stripe, `commit`."""
+    """Use: `begin`, `add` until it has every stripe, `commit`."""
 
     network: Network
     place: Place
@@ -69,19 +70,20 @@ class NewShare:
         has_one = self.place.index < len(row)
         return has_one and not (self.is_there or self.problem or row[self.place.index].root in self._staged)
 
-    async def add(self, stripe: int, fragment: bytes) -> None:
-        """Send it; a failure is noted."""
+    async def add(self, fragments: Mapping[int, bytes]) -> None:
+        """Send fragments, by stripe, in one request: up to FRAME_BODY_BYTES_MAX. A failure is noted."""
         if self.problem:
             return
         if self._is_small:
-            self._inline[stripe] = fragment
+            self._inline |= fragments
             return
+        roots = [self.record.records[stripe][self.place.index].root for stripe in fragments]
         try:
-            await self._upload.stage(self.record.records[stripe][self.place.index].root, fragment)
+            await self._upload.stage_many(roots, list(fragments.values()))
         except DDSError as error:
             self._fail(error)
         else:
-            self.sent_bytes += len(fragment)
+            self.sent_bytes += sum(map(len, fragments.values()))
 
     async def commit(self, manifest: bytes | None, ticket: bytes) -> bool:
         """Whether the node holds it for good now. `ticket`: a young one, however long it took."""
@@ -101,5 +103,5 @@ class NewShare:
     def _fail(self, error: DDSError) -> None:
         if isinstance(error, LinkDown):
             raise error
-        log.info("fragment %d not taken by %s: %s", self.place.index, id_text(self.place.node), error.message)
+        log.info("fragment %d not accepted by %s: %s", self.place.index, id_text(self.place.node), error.message)
         self.problem = error.message

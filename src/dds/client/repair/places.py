@@ -74,7 +74,7 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID) -> Assigned:
         [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b"")]
     )
     if entry is None or chain is None or params is None or not entry.sponsors:
-        raise UnavailableError("nobody pays for it any more", hint="whoever has the files stores them anew: dds put")
+        raise UnavailableError("it is no longer paid for", hint="if you have the files, store them again: dds put")
     nodes = await node_entries(ledger, named_by(entry, chain.epoch))
     return assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes)
 
@@ -102,8 +102,8 @@ async def paid_places(
             continue
         places.found.append(Place(index, node, known.contract(index), ticket, index in known.pending))
     if waiting:
-        soon = f", for {duration_text(max(waiting))} more at least" if min(waiting) > 0 else ""
-        places.why = f"the ledger still counts on {len(waiting)} holders that do not serve it{soon}"
+        soon = f", for at least another {duration_text(max(waiting))}" if min(waiting) > 0 else ""
+        places.why = f"the ledger still lists {len(waiting)} holders that do not serve it{soon}"
     return places
 
 
@@ -122,12 +122,12 @@ async def _redraw(network: Network, ledger: LedgerClient, segment_id: SegmentID,
                 return ""
             if refusal.refusal == NO_ACCOUNT:
                 raise UnavailableError(
-                    "this home has no account on the ledger, and the ledger draws the new nodes",
-                    hint="any payment to it opens one: dds wallet show",
+                    "this home has no ledger account, which is needed to have new nodes selected",
+                    hint="any payment to it opens the account; see: dds wallet show",
                 ) from None
             if refusal.refusal != NO_NODES:
                 raise
             wanted.pop()
         else:
-            return "" if len(wanted) == len(indices) else "too few other nodes can take a fragment"
-    return "no other node can take a fragment"
+            return "" if len(wanted) == len(indices) else "too few other nodes can accept a fragment"
+    return "no other node can accept a fragment"

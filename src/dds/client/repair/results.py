@@ -1,4 +1,4 @@
-"""What a repair comes to: plain data that the command line prints and programs read."""
+"""Repair results: plain data for the command line and for programs."""
 
 from __future__ import annotations
 

@@ -1,13 +1,13 @@
-"""Makes one segment whole: looks who holds what, has new holders found for what is missing, and moves just that to them.
+"""Repairs one segment: checks its holders, finds new ones for the missing fragments, and uploads only those fragments.
 
     look -> what is missing -> places for it -> per stripe: read k good fragments, rebuild the missing ones, stage them
          -> commit -> receipts to the ledger, where it pays -> look at what is still missing, a few times
 
-Anybody may do this who can read the segment, for every byte proves itself: what is sent is checked against its fragment's root;
-where that fails, what was read. Where a missing fragment still lies with somebody who is not counted on for it, it is copied
-and not computed. Cut off at any moment and begun again it goes on: what was committed is seen, what was staged is found.
+Anyone who can read the segment can repair it, because all data is verifiable (rebuilder.py). An interrupted repair resumes,
+reusing committed and staged fragments.
 
-Memory: STRIPES_AT_ONCE stripes. Does not decide whether it is worth it (protocol/repair/policy.py), nor when.
+Memory: STRIPES_AT_ONCE stripes or, on a fast link, as many runs of stripes.
+protocol/repair/policy.py decides whether a repair is worthwhile; the caller decides when.
 Source: docs/spec/repair.md, "Repairing a segment".
 """
 
@@ -15,38 +15,34 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.find.network import Network
-from dds.client.find.patience import may_pass
 from dds.client.repair.holdings import Holdings, Worst, keep_proven, look_at, worst_stripe
 from dds.client.repair.new_share import NewShare, upload_of
 from dds.client.repair.places import Assigned, Place, assigned, draw_places, paid_places
-from dds.client.transfer.fragment import Downloader
+from dds.client.repair.rebuilder import RUN_BYTES_MAX, Rebuilder
+from dds.client.repair.rebuilder import AtHand as AtHand
 from dds.client.transfer.share import ShareUpload
-from dds.client.transfer.stripe import Piece, StripeDownload
-from dds.erasure.fragment_tree import matches_record
-from dds.erasure.reed_solomon import decode
 from dds.ledger.records import SEGMENTS
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import MIB
-from dds.protocol.download import StripeRead, Stuck, Wanted
 from dds.protocol.repair.policy import Urgency
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
+from dds.transport.heap import keeping_freed
 from dds.wire.ledger import AddReceipts, HandOver
-from dds.wire.segment import FragmentRecord, StripeShape
+from dds.wire.segment import EncodingRecord, FragmentRecord
 
 STRIPES_AT_ONCE: Final = 2  # of 10+6: some 20 MiB each while they are rebuilt
 ROUNDS_MAX: Final = 3  # after a round some of the new holders have failed, or old ones turned out to have nothing
 RESUMED_BYTES_MIN: Final = MIB  # a smaller share is sent again sooner than looked for
 
 log = logging.getLogger(__name__)
-
-AtHand = Callable[[FragmentRecord], Awaitable[bytes | None]]  # what the repairer holds itself
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +135,23 @@ async def check_segment(
     return one.result()
 
 
+@dataclass(frozen=True, slots=True)
+class StoredSegment:
+    """A segment in the encoding that the ledger pays for, to be read as a repair reads."""
+
+    record: EncodingRecord
+    stripe_data: Callable[[int], Awaitable[bytes]]  # verified; raises NotEnoughFragments, IntegrityError
+
+
+async def open_stored(
+    network: Network, ledger: LedgerClient, segment_id: SegmentID, at_hand: AtHand | None = None
+) -> StoredSegment:
+    """Raises as `repair_segment` does."""
+    one = _SegmentRepair(network, ledger, segment_id, (), b"", None, at_hand, lambda sent: None, stripe_room())
+    await one.look()
+    return one.stored()
+
+
 @dataclass(slots=True)
 class _SegmentRepair:
     network: Network
@@ -155,10 +168,10 @@ class _SegmentRepair:
     _found: Worst = field(init=False)  # how it was when it was looked at first
     _before: int = 0
     _made: dict[int, NodeID] = field(default_factory=dict)
-    _avoid: set[NodeID] = field(default_factory=set)  # lied, or did not take what it was given
-    _read_bytes: int = 0
+    _avoid: set[NodeID] = field(default_factory=set)  # sent wrong bytes, or did not take what it was given
     _written: dict[NodeID, int] = field(default_factory=dict)
     _problem: str = ""
+    _rebuilder: Rebuilder = field(init=False)
 
     async def repair(self) -> SegmentReport:
         """What `look` has found missing."""
@@ -175,6 +188,7 @@ class _SegmentRepair:
                 self._problem = error.message
                 self._found = worst_stripe(self._holdings.record, self._holdings.there)
                 break
+            self._avoid |= self._rebuilder.liars
             if not await self._commit(shares):
                 self._problem = "; ".join(sorted({share.problem for share in shares if share.problem})) or self._problem
         return self.result()
@@ -188,12 +202,23 @@ class _SegmentRepair:
         self._holdings = await look_at(
             self.network, self.segment_id, named, encoding_hash=payload, known=self.encoding, wide=True
         )
+        self._rebuilder = Rebuilder(self.network, self._holdings, self.at_hand)
         if damaged is not None:
             self._holdings.drop(damaged, NodeID(self.network.key.public))
         if self._assigned is not None:  # who proves nothing to the witnesses is not believed without a proof here
             await keep_proven(self.network, self._holdings, self._assigned.away)
         self._found = worst_stripe(self._holdings.record, self._holdings.there)
         self._before = self._holdings.record.width - len(self._missing())
+
+    def stored(self) -> StoredSegment:
+        record = self._holdings.record
+
+        async def stripe_data(number: int) -> bytes:
+            shape = record.stripes[number]
+            slots = (await self._rebuilder.rebuild({number: range(shape.k)}))[number]
+            return b"".join(slots[index] for index in range(shape.k))[: shape.data_bytes]
+
+        return StoredSegment(record, stripe_data)
 
     def _missing(self) -> list[int]:
         """Indices that nobody holds who is counted on for it."""
@@ -205,7 +230,7 @@ class _SegmentRepair:
         record, missing = self._holdings.record, self._missing()
         problem = self._problem
         if self._found.urgency == Urgency.HOPELESS:
-            problem = f"{self._found.k} fragments are needed and {self._found.there} answer"
+            problem = f"{self._found.k} fragments are needed but only {self._found.there} are available"
         return SegmentReport(
             segment_id=self.segment_id,
             urgency=self._found.urgency,
@@ -216,7 +241,7 @@ class _SegmentRepair:
             before=self._before,
             there=record.width - len(missing),
             made=self._made,
-            read_bytes=self._read_bytes,
+            read_bytes=self._rebuilder.read_bytes,
             written_bytes=sum(self._written.values()),
             written_to=self._written,
             holders=tuple(self._holder(index) for index in range(record.width)),
@@ -252,7 +277,7 @@ class _SegmentRepair:
             try:
                 await ledger.submit(self.network.key, HandOver(self.segment_id, wanted))
             except LedgerRefused as refusal:
-                log.info("silent holders of %s stay: %s", id_text(self.segment_id), refusal.message)
+                log.info("unreachable holders of %s were not replaced: %s", id_text(self.segment_id), refusal.message)
                 return False
             self._assigned = await assigned(ledger, self.segment_id)
         return True
@@ -269,7 +294,7 @@ class _SegmentRepair:
         answers = await gather_all([share.begin() for share in shares])
         self._avoid.update(share.place.node for share, takes in zip(shares, answers, strict=True) if not takes)
         if not all(answers):
-            self._problem = "some of the nodes that the ledger drew do not answer"
+            self._problem = "some of the nodes that the ledger selected are unreachable"
         return [share for share, takes in zip(shares, answers, strict=True) if takes]
 
     async def _open_drawn(self, missing: Sequence[int]) -> list[NewShare]:
@@ -279,7 +304,7 @@ class _SegmentRepair:
         drawn = draw_places(self.network, self._holdings, len(left), {*self._avoid, *begun.values()})
         spares = list(drawn.spares)
         if len(drawn.chosen) < len(left):
-            self._problem = "too few other nodes can take a fragment"
+            self._problem = "too few other nodes can accept a fragment"
 
         async def open_one(index: int, node: NodeID) -> NewShare | None:
             share = self._share(Place(index, node))
@@ -321,85 +346,27 @@ class _SegmentRepair:
     # -- moving it --------------------------------------------------------------------------------------------------------
 
     async def _fill(self, shares: Sequence[NewShare]) -> None:
-        """Stripe by stripe, what each new holder lacks.
+        """Send each new holder what it lacks. Raises as `Rebuilder.rebuild` does."""
 
-        Raises:
-            NotEnoughFragments: of some stripe too few are good.
-            IntegrityError: the stripe was encoded wrongly.
-        """
+        def lacking(number: int) -> list[int]:
+            return [share.place.index for share in shares if share.needs(number)]
 
-        async def move(number: int) -> None:
+        waiting = deque(filter(lacking, range(len(self._holdings.record.stripes))))
+
+        async def move() -> None:
             async with self.stripes:
-                takers = [share for share in shares if share.needs(number)]
-                if takers:
-                    fragments = await self._rebuilt(number, [share.place.index for share in takers])
-                    await gather_all([share.add(number, fragments[share.place.index]) for share in takers])
-                    self.count(sum(len(fragments[share.place.index]) for share in takers))
+                if waiting:
+                    run = [waiting.popleft() for _ in range(self._rebuilder.next_run(len(waiting), len(shares)))]
+                    made = await self._rebuilder.rebuild({number: wanted for number in run if (wanted := lacking(number))})
+                    await gather_all([send(share, made) for share in shares])
 
-        await gather_all([move(number) for number in range(len(self._holdings.record.stripes))])
+        async def send(share: NewShare, made: dict[int, dict[int, bytes]]) -> None:
+            if fragments := {number: made[number][share.place.index] for number in made if share.needs(number)}:
+                await share.add(fragments)
+                self.count(sum(map(len, fragments.values())))
 
-    async def _rebuilt(self, number: int, wanted: Sequence[int]) -> dict[int, bytes]:
-        """One wrong source spoils all that is made of it: so the k sources are hashed only where the result is wrong."""
-        shape, rows = self._holdings.record.stripes[number], self._holdings.record.records[number]
-        have: dict[int, bytes] = {}
-        if self.at_hand is not None:
-            own = await gather_all([self._own(row) for row in rows])
-            have = {index: data for index, data in enumerate(own) if data is not None}
-        unchecked: dict[int, NodeID] = {}  # who sent them
-        while True:
-            for piece in await self._download(shape, rows, wanted, have):
-                unchecked[piece.index], have[piece.index] = piece.node, piece.data
-            try:
-                return await asyncio.to_thread(_rebuild, shape, rows, wanted, have)
-            except IntegrityError:
-                wrong = await asyncio.to_thread(lambda: [i for i in unchecked if not matches_record(rows[i], have[i])])
-                if not wrong:
-                    raise
-            for index in wrong:
-                self._lied(unchecked[index], rows[index])
-                del have[index]
-            unchecked.clear()
-
-    def _lied(self, node: NodeID, row: FragmentRecord) -> None:
-        log.warning("node %s sent wrong bytes of fragment %s", id_text(node), row.root.hex()[:16])
-        self.network.lied(node)
-        self._avoid.add(node)
-        self._holdings.drop(row.index, node)
-
-    async def _own(self, row: FragmentRecord) -> bytes | None:
-        data = None if self.at_hand is None else await self.at_hand(row)
-        return data if data is not None and await asyncio.to_thread(matches_record, row, data) else None
-
-    async def _download(
-        self, shape: StripeShape, rows: Sequence[FragmentRecord], wanted: Sequence[int], have: dict[int, bytes]
-    ) -> list[Piece]:
-        """What is needed besides `have` to rebuild `wanted`. A failed download counts as a missing fragment.
-
-        Raises:
-            NotEnoughFragments, LinkDown
-        """
-        at_hand = [Piece(index, NodeID(self.network.key.public), 0, data) for index, data in have.items()]
-        download = StripeDownload(Downloader(self.network, for_repair=True), rows, self._plan(shape, wanted, have), at_hand)
-        outcome = await download.run()
-        for (index, node), error in download.failures.items():
-            log.info("fragment %d not received from %s: %s", index, id_text(node), error.message)
-            self._holdings.drop(index, node)
-            if may_pass(error):
-                self._holdings.silent.add(node)
-        pieces = [piece for piece in download.pieces.values() if piece.index not in have]
-        self._read_bytes += sum(len(piece.data) for piece in pieces)
-        if isinstance(outcome, Stuck):
-            raise NotEnoughFragments(f"{outcome.need} fragments are needed and {outcome.have} could be had")
-        return pieces
-
-    def _plan(self, shape: StripeShape, wanted: Sequence[int], have: Collection[int]) -> StripeRead:
-        """Copy wanted fragments that still exist, unless decoding needs fewer downloads; prefer the fastest holders."""
-        expected_s = self.network.ranking.expected_s
-        holders = {index: sorted(nodes, key=expected_s) for index, nodes in self._holdings.holders.items() if nodes}
-        lacking = frozenset(wanted).difference(have)
-        decoded = lacking if len(lacking) > shape.k - len(have) else frozenset()
-        order = sorted(holders, key=lambda index: (expected_s(holders[index][0]), index))
-        return StripeRead(shape.k, shape.m, [Wanted(i, 0, shape.slot_bytes) for i in sorted(lacking)], holders, decoded, order)
+        with keeping_freed((STRIPES_AT_ONCE + 1) * RUN_BYTES_MAX):  # fresh pages for each run cost a tenth of the CPU
+            await gather_all([move() for _ in range(len(waiting))])
 
     # -- keeping it -------------------------------------------------------------------------------------------------------
 
@@ -441,17 +408,3 @@ class _SegmentRepair:
 
 def _has_some(fragments: Sequence[tuple[int, FragmentRecord]], roots: Collection[bytes]) -> bool:
     return any(fragment.root in roots for _, fragment in fragments)
-
-
-def _rebuild(
-    shape: StripeShape, rows: Sequence[FragmentRecord], wanted: Sequence[int], have: dict[int, bytes]
-) -> dict[int, bytes]:
-    """
-    Raises:
-        IntegrityError: the fragments give one that is not what the record says.
-    """
-    made = decode(shape.k, shape.m, have, wanted)
-    wrong = [index for index in made if not matches_record(rows[index], made[index])]
-    if wrong:
-        raise IntegrityError(f"fragment {wrong[0]} cannot be rebuilt: its encoder is to blame, not the nodes", index=wrong[0])
-    return made

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.find.network import Network
+from dds.client.find.upkeep import marked
 from dds.primitives.ids import FragmentRoot, NodeID
-from dds.primitives.units import KIB
+from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import cancel_all, finished
-from dds.storage.download_journal import DownloadJournal
+from dds.storage.client_state.download_journal import DownloadJournal
 from dds.transport.client import NEARBY_ROUND_TRIP_S
 from dds.transport.flow import Flow
 from dds.transport.link import Operation, Transfer
@@ -21,6 +22,9 @@ RANGE_S: Final = 0.1  # one range request is for what the whole link carries in 
 RANGE_BYTES_MIN: Final = 256 * KIB  # each range costs its connection a round trip
 LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB  # socket buffers take a range at the link's full speed, whatever the rate limit
 JOURNAL_AFTER_S: Final = 0.5  # a range that arrives sooner, queue included, costs less to download again than to write twice
+REPAIR_HEDGE_S_MIN: Final = 5.0  # nodes hold repair reads back while they serve readers, and no reader waits for a repair
+BULK_BYTES_MIN: Final = 16 * MIB  # downloaded by the operation
+BULK_BYTES_PER_S_MIN: Final = 32 * MIB  # below it CPU does not matter, and an interrupted large request would cost seconds
 
 
 @dataclass(slots=True)
@@ -32,6 +36,17 @@ class Downloader:
     journal: DownloadJournal | None = None
     for_repair: bool = False  # nodes serve these reads free of charge, after other readers
     resumed_bytes: int = 0  # taken from the journal
+    asked_singly: set[NodeID] = field(default_factory=set)  # refused or garbled a request for several fragments
+
+    def is_bulk(self) -> bool:
+        """Whether so much is arriving so fast that fragments are requested several at a time (ranges.py)."""
+        client = self.network.client
+        is_fast = client.link.down.bytes_per_s >= BULK_BYTES_PER_S_MIN and not client.bytes_per_s_max
+        return is_fast and (self.for_repair or self.operation.moved_bytes >= BULK_BYTES_MIN)
+
+    def hedge_s(self) -> float:
+        """How long a request may lag before others are asked."""
+        return max(self.network.ranking.hedge_s(), REPAIR_HEDGE_S_MIN * self.for_repair)
 
     def transfer(self, node: NodeID, size_bytes: int) -> Transfer:
         """A handle for `read`, which shows whether the node is lagging."""
@@ -63,7 +78,8 @@ class Downloader:
     async def _download(self, transfer: Transfer, root: FragmentRoot, lo: int, parts: list[bytes]) -> None:
         """Appends to `parts`, also what arrived before a failure."""
         client, request, node = self.network.client, transfer.request, transfer.request.node
-        path = f"/v1/fragments/{root.hex()}{FOR_REPAIR if self.for_repair else ''}"
+        path = f"/v1/fragments/{root.hex()}"
+        path = path + FOR_REPAIR if self.for_repair else marked(path)
         tails: list[tuple[asyncio.Task[None], list[bytes]]] = []  # in the fragment's order
 
         def start_tail(tail: Transfer) -> None:

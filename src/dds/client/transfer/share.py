@@ -5,7 +5,7 @@ Does not decide which node gets the share, nor what follows from a failure.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
@@ -16,7 +16,18 @@ from dds.primitives.ids import FragmentRoot, NodeID, SegmentRoot, UploadID
 from dds.primitives.units import KIB
 from dds.transport.flow import Flow
 from dds.transport.link import Operation, Transfer
-from dds.wire.api import FULL_ANSWER, CommitAnswer, CommitRequest, PaidCommitRequest, StagedReply, TicketReply, TicketRequest
+from dds.transport.payload import Parts
+from dds.wire.api import (
+    FULL_ANSWER,
+    CommitAnswer,
+    CommitRequest,
+    PaidCommitRequest,
+    StagedReply,
+    StageManyReply,
+    TicketReply,
+    TicketRequest,
+    frames_head,
+)
 from dds.wire.codec import Message, decode
 from dds.wire.receipts import open_receipt
 from dds.wire.segment import EncodingRecord
@@ -61,6 +72,20 @@ class ShareUpload:
     async def stage(self, root: FragmentRoot, fragment: bytes) -> None:
         put, path = self.network.client.put, f"/v1/uploads/{self.upload.hex()}/{root.hex()}"
         await self._run(len(fragment), lambda flow: put(self.node, path, fragment, timeout_s=WRITE_TIMEOUT_S, flow=flow))
+
+    async def stage_many(self, roots: Sequence[FragmentRoot], fragments: Sequence[bytes]) -> None:
+        """Stage up to FRAME_BODY_BYTES_MAX in one request, all or none."""
+        if len(fragments) == 1:
+            await self.stage(roots[0], fragments[0])
+            return
+        post, path = self.network.client.post, f"/v1/uploads/{self.upload.hex()}"
+        body = Parts(frames_head(fragments), *fragments)
+        reply = await self._run(
+            sum(map(len, fragments)),
+            lambda flow: post(self.node, path, body, max_bytes=REPLY_BYTES_MAX, timeout_s=WRITE_TIMEOUT_S, flow=flow),
+        )
+        if decode(reply, StageManyReply, max_bytes=REPLY_BYTES_MAX).roots != list(roots):
+            raise IntegrityError("the node staged other fragments than were sent")
 
     async def commit(self, request: CommitRequest, ticket: bytes, record: EncodingRecord, root: SegmentRoot) -> CommitAnswer:
         """The node's answer, with a verified receipt. `ticket` proves payment, and is empty where nobody pays."""
@@ -107,6 +132,6 @@ def _check_receipt(
         *(sum(each.size for each in held), sum(each.leaf_count for each in held)),
     )
     if claim != due:
-        raise IntegrityError("a receipt for something else than was sent", expected=str(due), actual=str(claim))
+        raise IntegrityError("the receipt does not match the data that was sent", expected=str(due), actual=str(claim))
     if receipt.contract != request.contract or 0 < receipt.expires_ms <= network.now_ms():
-        raise IntegrityError("a receipt for another contract than the upload's, or that is over already")
+        raise IntegrityError("the receipt has expired or is for a different contract")

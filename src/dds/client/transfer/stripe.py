@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from dds.client.transfer.fragment import Downloader
 from dds.primitives.errors import DDSError, LinkDown
@@ -15,8 +14,6 @@ from dds.runtime.tasks import cancel_all
 from dds.transport.link import TICK_S, Transfer
 from dds.wire.segment import FragmentRecord
 
-REPAIR_HEDGE_S_MIN: Final = 5.0  # nodes hold repair reads back while they serve readers, and no reader waits for a repair
-
 
 @dataclass(slots=True)
 class Piece:
@@ -25,7 +22,7 @@ class Piece:
     index: int
     node: NodeID
     lo: int
-    data: bytes
+    data: bytes | memoryview
 
 
 class StripeDownload:
@@ -39,6 +36,7 @@ class StripeDownload:
         self._downloader, self._rows, self._machine, self._ranking = downloader, rows, machine, downloader.network.ranking
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._transfers: dict[int, Transfer] = {}
+        self._ticker: asyncio.Task[None] | None = None
         self._now = asyncio.get_running_loop().time
         self._done: asyncio.Future[Ready | Stuck] = asyncio.get_running_loop().create_future()
 
@@ -47,12 +45,14 @@ class StripeDownload:
         Raises:
             LinkDown
         """
-        ticker = self._spawn(self._tick())
+        timer = asyncio.get_running_loop().call_later(TICK_S, self._start_ticker)  # most small reads end before
         try:
             self._perform(self._machine.start(self._now()))
             return await self._done
         finally:
-            ticker.cancel()
+            timer.cancel()
+            if self._ticker is not None:
+                self._ticker.cancel()
             await cancel_all(task for task in self._tasks.values() if not task.done())  # each journals what it has received
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
@@ -77,16 +77,19 @@ class StripeDownload:
                 case Ready() | Stuck():
                     self._done.set_result(effect)
 
+    def _start_ticker(self) -> None:
+        self._ticker = self._spawn(self._tick())
+
     async def _tick(self) -> None:
         while not self._machine.over:
-            await asyncio.sleep(TICK_S)
-            hedge_s = max(self._ranking.hedge_s(), REPAIR_HEDGE_S_MIN * self._downloader.for_repair)
+            hedge_s = self._downloader.hedge_s()
             before = self._machine.slow_nodes()
             on_time = {ticket for ticket, transfer in self._transfers.items() if not transfer.is_lagging}
             effects = self._machine.tick(self._now(), hedge_s, on_time)
             for node in self._machine.slow_nodes() - before:
                 self._ranking.struck(node, self._now(), max(hedge_s, self._waited_s(node)))
             self._perform(effects)
+            await asyncio.sleep(TICK_S)
 
     def _waited_s(self, node: NodeID) -> float:
         started = [each.request for each in self._transfers.values() if each.admitted.is_set()]

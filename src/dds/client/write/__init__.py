@@ -1,1 +1,1 @@
-"""Content onto the network: blocks to segments, segments to nodes, the manifest, its announcement."""
+"""Uploads: packing blocks into segments, sending them to nodes, and publishing the manifest."""

@@ -1,4 +1,4 @@
-"""Has one node keep a manifest that does not travel with a commit."""
+"""Stores a manifest on one node, separately from any commit."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def takes_manifest(network: Network, node: NodeID, raw: bytes, silent: set
     except LinkDown:
         raise
     except DDSError as error:
-        log.info("manifest not taken by %s: %s", id_text(node), error)
+        log.info("manifest not accepted by %s: %s", id_text(node), error)
         if silent is not None and (may_pass(error) or not isinstance(error, PeerRefused)):
             silent.add(node)
         return False

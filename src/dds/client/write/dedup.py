@@ -1,12 +1,13 @@
-"""What a put need not send: blocks that lie in segments which are on the network already, and may be relied on.
+"""Deduplication: finds blocks that a put can reuse from segments already on the network.
 
-Decides, batch by batch and ahead of the packer, where a block already lies: first in the segments that this home's catalog
-knows, then in those that hooks lead to. A segment counts when it is coded at least as well as asked for and whole
-(client/write/stored_segments.py). What another publisher encoded is read back first, every block, and checked against its
-CID. Does not ask the DHT (client/find/hooks.py), does not buffer blocks (client/write/lookahead.py).
+Looks blocks up in batches ahead of the packer, first in the home's catalog and then through deduplication fingerprints (hooks).
+A segment is reused only if it is healthy and at least as redundant as requested (client/write/stored_segments.py). Blocks
+encoded by another publisher are first read back and checked against their CIDs. client/find/hooks.py queries the DHT,
+client/find/pointers.py the provider index, and client/write/lookahead.py buffers the blocks.
 
-Everything a hook says may be a lie, so what it can cost is bounded: waiting in vain, segments tried in vain, time to learn and
-to read back each. When a bound is reached the blocks are simply sent. Source: docs/spec/deduplication.md.
+Fingerprints are untrusted, so their cost is bounded: fruitless waiting, fruitless segments, and the time to load and read back
+each segment. When a bound is reached, the blocks are simply uploaded.
+Source: docs/spec/deduplication.md.
 """
 
 from __future__ import annotations
@@ -19,22 +20,29 @@ from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dds.client.find.hooks import Hooks
+from dds.client.find.hooks import SEGMENTS_PER_BLOCK_MAX, Hooks
 from dds.client.find.network import Network
-from dds.client.find.resolver import Resolver
+from dds.client.find.pointers import Pointer, PointerSearch, pointed_segment
+from dds.client.find.resolver import Resolver, own_manifest
 from dds.client.find.segments import Segment, open_segment
+from dds.client.find.upkeep import upkeep
+from dds.client.pay.following import follow_move
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
+from dds.client.read.logged import check_packed
+from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.erasure.geometry import Geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
 from dds.runtime.tasks import gather_all
-from dds.storage.catalog import Catalog, Location
+from dds.storage.client_state.catalog import Catalog, ContentNote, Location
 from dds.transport.flow import stall_timeout
-from dds.wire.discovery import SegmentHook
+from dds.wire.annotations import Purpose
 from dds.wire.manifest import SegmentRow
 from dds.wire.segment import EncodingRecord, decode_index, encode_index
 
@@ -46,12 +54,15 @@ OFF: Final = "off"
 MODES: Final = (NETWORK, HOME, OFF)
 
 LEARN_TIMEOUT_S: Final = 5.0  # a segment's record, who holds it, its index
+VERSION_TIMEOUT_S: Final = 10.0  # the manifest of the previous version
 READ_BACK_TIMEOUT_S: Final = 15.0  # without progress
 FIND_PATIENCE_S: Final = 0.06  # a put is held up so long by questions that nobody answers, all together,
 FIND_PATIENCE_SHARE: Final = 0.02  # and by this share of its duration
 VET_PATIENCE_S: Final = 2.0  # and so long by answers that come to nothing
 SEGMENTS_IN_VAIN_MAX: Final = 16  # segments tried and not used; then this put asks no more
 SEGMENTS_OPEN_MAX: Final = 16  # learned segments whose indexes are in memory
+SEGMENTS_AHEAD_MAX: Final = 48  # checked before the put has come to them
+SEGMENTS_LEARNED_AT_ONCE: Final = 4  # of the previous version
 EDGES_PER_BATCH_MAX: Final = 2
 
 
@@ -94,7 +105,7 @@ class Reuse:
         self, network: Network, catalog: Catalog, geometry: Geometry, mode: str, notes: list[str], stored: StoredSegments
     ) -> None:
         if mode not in MODES:
-            raise InputError(f"no such way of deduplication: {mode[:20]!r}", hint="it is one of " + ", ".join(MODES))
+            raise InputError(f"unknown deduplication mode: {mode[:20]!r}", hint="choose one of " + ", ".join(MODES))
         self.mode = mode
         self.rows: dict[SegmentID, SegmentRow] = {}  # of the segments that are reused
         self.from_others: set[SegmentID] = set()
@@ -123,13 +134,36 @@ class Reuse:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.remember()
         for culprit in self._fetcher.culprits:
-            self._notes.append(f"node {self._network.describe(culprit.node)} was caught while reading back: {culprit.reason}")
+            self._notes.append(
+                f"node {self._network.describe(culprit.node)} failed verification on read-back: {culprit.reason}"
+            )
 
     async def remember(self) -> None:
         """Bring what has been learned into the catalog."""
         for known in list(self._open.values()):
             with contextlib.suppress(DDSError):  # a memory only
                 await self._remember(known)
+
+    @upkeep
+    async def learn_version(self, previous: ContentNote) -> None:
+        """Learn the segments of an earlier version that another home of this identity stored. They are checked like those
+        that a hook names."""
+        usage = Usage()
+        try:
+            async with asyncio.timeout(self._network.connections.wait_s(VERSION_TIMEOUT_S)):
+                found = await own_manifest(self._network, self._resolver, previous)
+                check_packed(found.manifest)
+                async for body in ContentBlocks(found, self._resolver, self._fetcher).bodies():
+                    usage.add(body)
+        except (DDSError, TimeoutError) as error:
+            log.info("the manifest of the previous version is unavailable: %s", error)
+            return
+        known = await asyncio.to_thread(self._catalog.holders, list(usage.rows))
+        new = [Pointer(row, PublisherID(found.manifest.publisher)) for each, row in usage.rows.items() if each not in known]
+        for at in range(0, len(new), SEGMENTS_LEARNED_AT_ONCE):
+            if self._asks():
+                await gather_all([self._learn(each) for each in new[at : at + SEGMENTS_LEARNED_AT_ONCE]])
+        await self.remember()
 
     # -- batches ----------------------------------------------------------------------------------------------------------
 
@@ -154,6 +188,8 @@ class Reuse:
 
     async def _from_home(self, batch: Batch) -> dict[CID, BlockPlace]:
         wanted = list(dict.fromkeys(location.segment_id for location in batch.home.values()))
+        if new := [each for each in wanted if each not in self._at_home and not self._stored.has_answer(each)]:
+            await self._stored.look_ahead(await asyncio.to_thread(self._likely, new))
         found = await gather_all([self._segment_at_home(segment_id) for segment_id in wanted])
         usable = {segment_id: known for segment_id, known in zip(wanted, found, strict=True) if known is not None}
         for known in usable.values():
@@ -163,6 +199,13 @@ class Reuse:
             for block, location in batch.home.items()
             if location.segment_id in usable and location.entry < usable[location.segment_id].entry_count
         }
+
+    def _likely(self, new: Sequence[SegmentID]) -> dict[SegmentID, tuple[NodeID, ...]]:
+        """These segments and their holders, and those that the put will probably come to: a version needs most of what the one
+        before it needed."""
+        beside = [each for each in self._catalog.terms.segments_beside(new[0]) if each not in self._at_home]
+        unasked = [each for each in beside if not self._stored.has_answer(each)]
+        return self._catalog.holders(list(dict.fromkeys([*new, *unasked[:SEGMENTS_AHEAD_MAX]])))
 
     async def _explore(self, batch: Batch, places: dict[CID, BlockPlace]) -> None:
         """Wait for hooks that may lead to these blocks. Where one segment ends, another may begin."""
@@ -259,7 +302,7 @@ class Reuse:
             self._give_up(known, f"cannot be read back: {error}")
             return False
         if not segment.shunned.isdisjoint(known.holders):
-            self._give_up(known, "one of its holders lies")
+            self._give_up(known, "one of its holders sent corrupt data")
             return False
         known.verified.update(blocks)
         known.changed = True
@@ -280,9 +323,12 @@ class Reuse:
         return self.mode == NETWORK and self._in_vain < SEGMENTS_IN_VAIN_MAX
 
     def _look_up(self, block: CID) -> None:
-        if block not in self._asked:
-            self._asked.add(block)
-            task = self._spawn(self._pursue(block))
+        if block in self._asked:
+            return
+        is_first = not self._asked
+        self._asked.add(block)
+        for pursuit in (self._pursue_hooks(block), self._pursue_pointers(block, is_first=is_first)):
+            task = self._spawn(pursuit)
             self._lookups.add(task)
             task.add_done_callback(self._looked_up)
 
@@ -290,27 +336,48 @@ class Reuse:
         self._lookups.discard(task)
         self._news.set()
 
-    async def _pursue(self, block: CID) -> None:
+    async def _pursue_hooks(self, block: CID) -> None:
         for hook in await self._hooks.find(block):
-            if not self._asks():
+            row = SegmentRow(SegmentID(hook.segment_id), tuple(NodeID(holder) for holder in hook.holders))
+            if await self._follow(block, Pointer(row, PublisherID(hook.publisher))):
                 return
-            known = None if hook.publisher in self._liars else await self._learn(hook)
-            if known is not None and block in known.segment.by_cid:
-                return
-            if known is not None:
-                self._liars.add(hook.publisher)
-                self._in_vain += 1
 
-    async def _learn(self, hook: SegmentHook) -> _Known | None:
+    async def _pursue_pointers(self, block: CID, *, is_first: bool) -> None:
+        """An index node says no as fast as yes, so a put can afford to wait for its first lookup."""
+        search, tried = PointerSearch(self._network, Purpose.HOOKS, block), 0
+        if not is_first and not await search.has_holder():
+            return
+        self._vetting += 1
+        self._news.set()
+        try:
+            async with contextlib.aclosing(search.pointers()) as pointers:
+                async for pointer in pointers:
+                    if await self._follow(block, pointer) or (tried := tried + 1) == SEGMENTS_PER_BLOCK_MAX:
+                        return
+        finally:
+            self._vetting -= 1
+
+    async def _follow(self, block: CID, hook: Pointer) -> bool:
+        """Whether the search for the block is over."""
+        if not self._asks() or self._in_open(block) is not None:
+            return True
+        known = None if hook.publisher in self._liars else await self._learn(hook)
+        if known is not None and block not in known.segment.by_cid:
+            self._liars.add(hook.publisher)
+            self._in_vain += 1
+            return False
+        return known is not None
+
+    async def _learn(self, hook: Pointer) -> _Known | None:
         """The segment that a hook names; tried once, however many hooks of its publisher lead to it."""
-        segment_id = SegmentID(hook.segment_id)
+        segment_id = hook.row.segment_id
         key = segment_id, hook.publisher
         task = self._learning.get(key)
         if task is None:
             task = self._learning[key] = self._spawn(self._learn_once(segment_id, hook))
         return await asyncio.shield(task)
 
-    async def _learn_once(self, segment_id: SegmentID, hook: SegmentHook) -> _Known | None:
+    async def _learn_once(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
         self._vetting += 1
         self._news.set()
         known = None
@@ -318,7 +385,7 @@ class Reuse:
             async with asyncio.timeout(LEARN_TIMEOUT_S):
                 known = await self._vet(segment_id, hook)
         except (DDSError, TimeoutError) as error:
-            log.info("a hook to segment %s leads nowhere: %s", id_text(segment_id), error)
+            log.info("a deduplication fingerprint points to unusable segment %s: %s", id_text(segment_id), error)
         finally:
             self._vetting -= 1
         if known is None:
@@ -331,9 +398,8 @@ class Reuse:
             await self._remember(self._open.pop(next(iter(self._open))))
         return known
 
-    async def _vet(self, segment_id: SegmentID, hook: SegmentHook) -> _Known | None:
-        row = SegmentRow(segment_id, tuple(NodeID(holder) for holder in hook.holders))
-        segment = await self._resolver.segment(row, encoder=hook.publisher)
+    async def _vet(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
+        segment = await pointed_segment(self._network, self._resolver, hook)
         if not self._is_strong(segment.record):
             return None
         if any(not segment.holders_of(index) for index in range(segment.record.width)):
@@ -343,6 +409,8 @@ class Reuse:
         if not stored.is_whole or not _is_present_encoding(stored, segment.record):
             return None
         await self._fetcher.index(segment)
+        if not await claim_if_borrowed(self._stored, self._catalog, segment_id, stored.holders):
+            return None
         is_ours = segment.publisher == self._network.key.public
         sizes = array("I", (entry.stored_bytes for entry in segment.entries or ()))
         return _Known(segment, stored.holders, is_ours, sizes, announcer=hook.publisher, changed=is_ours)
@@ -372,6 +440,8 @@ class Reuse:
         if cached is None or segment is None:
             return None
         stored = await self._stored.look(segment_id, cached.holders)
+        if await self._follow_move(segment_id, stored):
+            return await self._recall(segment_id)
         is_fit = self._is_strong(segment.record) and _is_present_encoding(stored, segment.record)
         if is_fit and not stored.is_whole and not stored.unpaid and (made := await self._stored.repair(segment.record)):
             self._notes.append(f"an earlier segment had lost holders: {made} of its {stored.width} fragments were rebuilt")
@@ -381,20 +451,28 @@ class Reuse:
             ended = await look_for_ended(self._network, segment.record, cached.holders)
         if ended is not None and ended.places:
             self.ended.append(ended)
-            self._notes.append("the term of an earlier segment is over: its blocks are stored and paid for anew")
+            self._notes.append("the term of an earlier segment has ended: its blocks are stored and paid for again")
         elif not stored.is_whole:
-            self._notes.append(f"an earlier segment {stored.problem}: its blocks are sent anew")
+            self._notes.append(f"an earlier segment {stored.problem}: its blocks are sent again")
         elif not self._is_strong(segment.record) or not _is_present_encoding(stored, segment.record):
-            self._notes.append(f"an earlier segment survives fewer losses than {self._geometry}: its blocks are sent anew")
+            self._notes.append(f"an earlier segment survives fewer losses than {self._geometry}: its blocks are sent again")
         else:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
             return _Known(segment, stored.holders, segment.publisher == self._network.key.public, sizes)
         desk = self._stored.desk
         if desk is not None and not desk.sealed and stored.entry is not None and stored.entry.seals:
-            self._notes.append("that segment was sealed, and this put does not ask for it: put it again with --sealed")
+            self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
         await asyncio.to_thread(self._catalog.forget_segment, segment_id)
         return None
+
+    async def _follow_move(self, segment_id: SegmentID, stored: Stored) -> bool:
+        """Whether its holders have moved a segment that this put's contract pays for, and the catalog has learned of it."""
+        desk, entry = self._stored.desk, stored.entry
+        if desk is None or entry is None or entry.former is None:
+            return False
+        is_paid = any(each.contract == desk.terms.contract for each in entry.sponsors)
+        return is_paid and await follow_move(self._network, self._catalog, desk.ledger, segment_id, entry)
 
     def _is_strong(self, record: EncodingRecord) -> bool:
         """Survives as many losses as what is asked for, and as large a share of its holders."""

@@ -1,8 +1,8 @@
-"""Segments that the ledger has ended and nodes still have: putting the same files again need not send what is there.
+"""Reuses fragments of ended segments that nodes still hold, when the same files are put again.
 
-The ledger never takes an ended segment back, so it is registered anew, with a draw and receipts of its own. A node that is
-drawn again and has its fragments yet makes them permanent without getting them (docs/spec/wire.md, "Storing"). Decides which
-of the drawn nodes keeps the index that it has. What such a node turns out to lack is sent (segment_sender.py).
+The ledger never revives an ended segment, so it is registered again with a new node selection and new receipts. A node that is
+selected again commits its existing fragments without an upload (docs/spec/wire.md, "Storing"). Decides which selected nodes
+keep their index; segment_sender.py uploads whatever they turn out to lack.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""What was put with `--ack local` and is on this machine only so far: finding it, having it sent, giving it up.
+"""Finds, uploads or discards content that was put with `--ack local` and so far exists only on this machine.
 
-Reads the daemon's queue on the disk, so that it is known without a daemon too. Does not decide when it is sent
-(node/origin/packs.py). Source: docs/spec/origin.md, "Small puts go together".
+Reads the daemon's queue from disk, so it works without a running daemon. node/origin/packs.py schedules the upload.
+Source: docs/spec/origin.md, "Small puts go together".
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from dds.client.results import Progress
 from dds.client.write.origin_client import POLL_S, OriginClient, own_daemon
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
-from dds.storage.catalog import ContentNote
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import Home
-from dds.storage.origin_jobs import HeldPut, JobDirectory, held_puts
+from dds.storage.client_state.catalog import ContentNote
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import Home
+from dds.storage.node_state.origin_jobs import HeldPut, JobDirectory, held_puts
 from dds.wire.origin import DONE, FAILED, WAITING
 
-SEND_HINT: Final = "it is on this machine only so far: dds daemon send"
+SEND_HINT: Final = "so far it is only on this machine; upload it with: dds daemon send"
 LOST_HINT: Final = "it was damaged on this machine's disk before it was sent: put it again"
 
 
@@ -94,7 +94,7 @@ async def _send(origin: OriginClient, progress: Callable[[Progress], None]) -> l
         progress(Progress("sending", sum(sizes.values()) - sum(sizes[name] for name in pending), sum(sizes.values())))
         stuck = next((jobs[name] for name in jobs if jobs[name].state in (WAITING, FAILED)), None)
         if stuck is not None:
-            goes_on = "the daemon keeps it, serves it and goes on trying: dds daemon status"
+            goes_on = "the daemon keeps it, serves it and keeps retrying: dds daemon status"
             raise UnavailableError(f"{stuck.name}: {stuck.error}", hint=goes_on if stuck.state == WAITING else stuck.hint)
         if pending:
             await asyncio.sleep(POLL_S)

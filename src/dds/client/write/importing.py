@@ -1,20 +1,21 @@
-"""The DAGs of a CAR file as sources of puts: what a put needs to know of each before it begins.
+"""Turns the DAGs of a CAR file into sources for puts.
 
-Decides that a file is read to its end, and every root's DAG found whole, before the first is stored. How a CAR is read is
-storage/car_file.py's; storing is put.py's, which cannot tell these blocks from those that it makes itself.
+The whole file is read, and every root's DAG checked for completeness, before the first is stored. storage/trees/car_file.py
+parses the CAR; put.py stores these blocks like any others.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.put import KeptSource
+from dds.client.write.resume_key import dag_key
 from dds.client.write.stoppable_input import StoppableInput
 from dds.erasure.geometry import class_geometry
 from dds.placement.content_type import UNKNOWN
@@ -22,17 +23,20 @@ from dds.placement.policy import Facts
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.foreign_cid import cid_in_text, kept_cid, split_cid
-from dds.primitives.hashing import tagged_hash
 from dds.protocol.quote import packed_bytes_max
-from dds.storage.car_file import CarDag, CarFile
+from dds.storage.trees.car_file import CarDag, CarFile
+
+CarSources = Path | BinaryIO | Sequence[Path | BinaryIO]
 
 
 @dataclass(frozen=True, slots=True)
 class ImportedRoot:
-    """`root`: the CID as the file has it."""
+    """`root`: the CID as the file has it. `source`: the index of the first file that names it."""
 
     root: bytes
     result: PutResult
+    source: int = 0
+    blocks: int = 0  # distinct ones in its DAG
 
     @property
     def root_text(self) -> str:
@@ -47,15 +51,17 @@ class ImportedRoot:
 
 @asynccontextmanager
 async def read_car(
-    source: Path | BinaryIO, spool_dir: Path, progress: Callable[[Progress], None], *, partial: bool = False
+    source: CarSources, spool_dir: Path, progress: Callable[[Progress], None], *, partial: bool = False
 ) -> AsyncIterator[list[CarDag]]:
-    """The DAGs below the roots of a CAR file, in their order.
+    """The DAGs below the roots of one or more CAR files, in their order. A DAG may be split across the files.
 
     Raises:
         InputError, FormatError, LimitError, StorageError: see CarFile.
     """
     stopped = False
-    total_bytes = source.stat().st_size or None if isinstance(source, Path) and source.is_file() else None
+    sources = list(source) if isinstance(source, Sequence) else [source]
+    sizes = [each.stat().st_size if isinstance(each, Path) and each.is_file() else 0 for each in sources]
+    total_bytes = sum(sizes) if all(sizes) else None
 
     def report(read_bytes: int) -> None:
         if stopped:
@@ -63,8 +69,8 @@ async def read_car(
         progress(Progress("reading", read_bytes, total_bytes))
 
     def read() -> tuple[CarFile, list[CarDag]]:
-        stream = source if isinstance(source, Path) else StoppableInput(source, lambda: stopped)
-        car = CarFile(stream, spool_dir, report)
+        inputs = [each if isinstance(each, Path) else StoppableInput(each, lambda: stopped) for each in sources]
+        car = CarFile(inputs, spool_dir, report)
         try:
             return car, [car.dag(root, partial=partial) for root in {kept_cid(root): root for root in car.roots}.values()]
         except BaseException:
@@ -79,6 +85,16 @@ async def read_car(
         stopped = True
 
 
+def notes_of(dag: CarDag, *, is_last: bool) -> list[str]:
+    """What an import does not store. Blocks outside every DAG are reported once, with the last root."""
+    counts = (
+        (dag.missing, "the content is partial; missing blocks"),
+        (dag.external, "linked blobs or earlier commits that the repository's CAR file does not include"),
+        (dag.car.unreached if is_last else 0, "blocks that were skipped because no root leads to them"),
+    )
+    return [f"{what}: {count:,}" for count, what in counts if count]
+
+
 def facts_of_dag(dag: CarDag) -> Facts:
     """For the class policy: the file's name says nothing of what is in it."""
     kind = "directory" if dag.kind == "directory" else "file"
@@ -87,6 +103,5 @@ def facts_of_dag(dag: CarDag) -> Facts:
 
 def kept_source(dag: CarDag, options: PutOptions, publisher: bytes) -> KeptSource:
     """As a put takes it. The same DAG with the same options goes on where a put of it stopped, whichever file it comes from."""
-    described = repr(replace(options, archive_after_days=None)).encode()
     packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), dag.unique_bytes, dag.blocks)
-    return KeptSource(dag, dag.name, tagged_hash(b"dds/put-dag/v1", publisher, dag.content, described), packed, dag.missing > 0)
+    return KeptSource(dag, dag.name, dag_key(publisher, dag.content, options), packed, dag.missing > 0)

@@ -1,7 +1,7 @@
-"""Keeps a few batches of blocks between the reader and the packer, so that it can be found out which of them need not be sent.
+"""Buffers a few batches of blocks between the reader and the packer, so that deduplication can look them up first.
 
-Runs in the worker thread of a put. Decides how far ahead of the packer blocks are looked for; where they lie is decided on the
-event loop (client/write/dedup.py). Memory: at most AHEAD_BATCHES + 1 batches of BATCH_BYTES_MAX.
+Runs in a put's worker thread and sets the lookahead distance; the lookups run on the event loop (client/write/dedup.py).
+Memory: at most AHEAD_BATCHES + 1 batches of BATCH_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dds.content.block import Block
 from dds.primitives.cid import CID
 from dds.primitives.units import MIB
 from dds.protocol.hooks import Lookups
-from dds.storage.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog
 
 BATCH_BYTES_MAX: Final = 8 * MIB
 BATCH_BLOCKS_MAX: Final = 256

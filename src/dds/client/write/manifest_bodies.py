@@ -1,6 +1,6 @@
-"""From what a packer placed to what a manifest says: runs with numbered segments, cut into sections that fit their bound.
+"""Converts the packer's output to manifest bodies: runs with numbered segments, split into sections of bounded size.
 
-Pure. Where a segment's row comes from (sent, reused, about to be sent) is the put's business.
+Pure. The put supplies each segment's row, whether uploaded, reused or pending.
 """
 
 from __future__ import annotations

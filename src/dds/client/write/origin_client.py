@@ -1,7 +1,8 @@
-"""Handing a put over to the home's own origin daemon, and waiting: with `dds put --ack fast` until it is safe to go, with
-`--ack local` only until the daemon has a durable copy.
+"""Hands a put to the home's origin daemon and waits: with `--ack fast` until the content is safe on the network, with `--ack
+local` only until the daemon has a durable copy.
 
-Decides how the daemon is found (state.json) and what its reports mean to a caller. Source: docs/spec/origin.md.
+Finds the daemon through state.json and interprets its reports.
+Source: docs/spec/origin.md.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.ids import NodeID, id_text, parse_id
-from dds.storage.home import Home, parse_host_port
+from dds.storage.homes.home import Home, parse_host_port
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.discovery import READY_PATH
@@ -135,8 +136,8 @@ class OriginClient:
             if error.status != NOT_FOUND_STATUS:
                 raise
             raise InputError(
-                "this home's daemon is of an older release, and keeps nothing for --ack local",
-                hint="start it again: dds daemon stop; dds daemon start",
+                "this home's daemon runs an older release that does not support --ack local",
+                hint="restart it: dds daemon stop; dds daemon start",
             ) from None
         while kept.job.result is None and kept.job.state != FAILED:
             self._tell(kept.job, progress)
@@ -200,7 +201,8 @@ class OriginClient:
             return await self._client.get(self._node, path, max_bytes=ORIGIN_JOB_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S)
         except PeerUnreachable:
             raise UnavailableError(
-                "the origin daemon went away", hint="when it runs again it goes on by itself: dds node run, dds node status"
+                "lost the connection to the origin daemon",
+                hint="it resumes the put when restarted: dds service start, dds node status",
             ) from None
 
     def _tell(self, job: OriginJob, progress: Callable[[Progress], None]) -> None:
@@ -228,21 +230,21 @@ class OriginClient:
             raise kind(job.error, hint=job.hint or None)
         if job.state == WAITING:
             raise NotEnoughNodes(
-                job.error, hint="the origin daemon has its copy, serves it and goes on trying: dds node status", job=job.job
+                job.error, hint="the origin daemon has a copy, serves it and keeps retrying: dds node status", job=job.job
             )
 
 
 def _no_daemon() -> InputError:
     return InputError(
-        "this needs a running origin daemon in this home, and none is running",
-        hint="start one: dds daemon start (or dds node init --role origin, dds node run); dds put --ack all needs none",
+        "this needs an origin daemon, but none is running in this home",
+        hint="start one: dds daemon start (or dds node init --role origin, dds service start); dds put --ack all needs none",
     )
 
 
 def _put_result(job: OriginJob) -> PutResult:
     assert job.result is not None
     values = {name: getattr(job.result, name) for name in job.result.__struct_fields__}
-    rest = "all receipts are there" if job.state == DONE else "the origin daemon finishes the rest"
+    rest = "all receipts have arrived" if job.state == DONE else "the origin daemon finishes the rest"
     note = f"every segment survives the loss of any {job.result.losses_survived} of its nodes now; {rest}"
     return PutResult(**{**values, "content": CID(job.result.content), "notes": [note, *job.result.notes]})
 

@@ -102,7 +102,7 @@ class Packer:
             self.starts[self._number] = position
             self._builder = SegmentBuilder(self.geometry.k, self.geometry.m, self.class_name)
         self._note(self._number, len(self._builder), position)
-        for stripe in self._builder.add_stored(stored):
+        for stripe in self._builder.add_stored(stored, block.reread):
             self.outlet.stripe(self._number, stripe, last=False)
 
     def has(self, cid: CID) -> bool:

@@ -17,8 +17,8 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.results import PutResult
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, UnavailableError
-from dds.storage.car_file import CarDag
-from dds.storage.catalog import Catalog, ContentNote
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.trees.car_file import CarDag
 from dds.wire.manifest import Manifest
 
 
@@ -39,8 +39,9 @@ async def stored_already(network: Network, catalog: Catalog, dag: CarDag) -> Put
             if note is None:
                 return None
             raise UnavailableError(
-                f"this home stored {name} before, and a part must not replace it while it cannot be read: {error.message}",
-                hint=f"dds repair {name}; if it is gone for good, dds rm {name} and import again",
+                f"this home already stores {name}, which cannot be read now; a partial import must not replace it: "
+                f"{error.message}",
+                hint=f"run 'dds repair {name}'; if it is permanently lost, run 'dds rm {name}' and import again",
             ) from error
     if not has_more:
         return None
@@ -48,7 +49,7 @@ async def stored_already(network: Network, catalog: Catalog, dag: CarDag) -> Put
         return _unchanged(dag, found.manifest)
     raise InputError(
         f"this identity has stored blocks of {name} that {dag.car.name} lacks: importing it would make them unreadable",
-        hint="import a CAR file that has those blocks too, or import this one from another home",
+        hint=f"save them with 'dds export --partial {name} -o stored.car', then import all the CAR files in one command",
     )
 
 

@@ -1,8 +1,8 @@
-"""Placing one segment: which nodes it goes to, what sends it there, and what this home remembers of it.
+"""Places one segment: selects its nodes, creates its sender, and records it in the catalog.
 
-Decides who is asked: the ledger's draw where the network is paid, else a draw of our own, in both cases the nodes of a broken
-run of the same thing before others. Serves new segments (client/write/put_segments.py) and those that move to another class
-(client/move/tiering.py). Does not decide what is in a segment, nor when it counts as stored.
+The ledger selects the nodes on a paid network, and the client does otherwise; both prefer the nodes of an interrupted run. Used
+for new segments (client/write/put_segments.py) and for moves (client/move/tiering.py). The caller decides what a segment
+contains and when it counts as stored.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from dds.placement.roles import too_few
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, UploadID
-from dds.storage.catalog import Catalog, UploadNote
+from dds.storage.client_state.catalog import Catalog, UploadNote
 from dds.wire.segment import ENCODING_TAG, EncodingRecord
 from dds.wire.signed import sign
 
@@ -146,7 +146,7 @@ def without(order: Draw, taken: Collection[NodeID]) -> Draw:
         if node in taken:
             if not spares:
                 raise UnavailableError(
-                    "too many of the nodes that were drawn hold the segment already", hint="run the move again for another draw"
+                    "too many of the selected nodes already hold the segment", hint="run the move again to select other nodes"
                 )
             node = spares.pop(0)
         chosen.append(node)

@@ -18,14 +18,14 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import LimitError
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB
-from dds.storage.source import SourceOptions, build_dag
+from dds.storage.trees.source import SourceOptions, build_dag
 
 SMALL_PUT_BYTES_MAX: Final = 256 * KIB  # up to here round trips matter more than bytes
 
 
-def is_small_file(source: object) -> bool:
+def is_small_file(source: object, bytes_max: int = SMALL_PUT_BYTES_MAX) -> bool:
     try:
-        return isinstance(source, Path) and source.is_file() and source.stat().st_size <= SMALL_PUT_BYTES_MAX
+        return isinstance(source, Path) and source.is_file() and source.stat().st_size <= bytes_max
     except OSError:  # reading it will say why
         return False
 

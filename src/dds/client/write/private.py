@@ -19,6 +19,7 @@ from typing import BinaryIO, Final
 
 from dds.client.results import Progress, PutOptions
 from dds.client.write.put import KeptSource
+from dds.client.write.resume_key import private_key
 from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block
 from dds.content.builder import FileBuilder, PostOrder, Sink, build_directory
@@ -26,11 +27,10 @@ from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN, make_chunker
 from dds.content.private import ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
 from dds.erasure.geometry import class_geometry
 from dds.primitives.errors import SourceChangedError, UnavailableError
-from dds.primitives.hashing import tagged_hash
 from dds.protocol.quote import packed_bytes_max
-from dds.storage.fileops import disk_errors
-from dds.storage.scratch import make_scratch
-from dds.storage.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.scratch import make_scratch
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what a chunk adds to the nodes above it
 
@@ -87,8 +87,8 @@ class PrivateSource:
                 await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
     def _on_its_way(self, what: bytes) -> KeptSource:
-        options = replace(self.options, archive_after_days=None)
-        key = tagged_hash(b"dds/put-private/v1", self.salt, self._keys.salt_for(what), repr(options).encode())
+        options = self.options
+        key = private_key(self.salt, self._keys.salt_for(what), options)
         size, blocks = encrypted_dag_max(self.plain.root.tsize, self._blocks, self._name)
         packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), size, blocks)
         return KeptSource(self, self._name, key, packed)

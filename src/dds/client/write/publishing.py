@@ -1,8 +1,8 @@
-"""The manifest of a put: what it says of the content's segments, and which nodes keep it.
+"""Builds a put's manifest and stores it on nodes.
 
-The last segment is committed together with the manifest, because only then is the ContentID known; where nothing new is stored,
-the manifest goes to holders of what is reused. One that is too large for its root is stored in sections, in segments of their
-own. Does not decide what is in a segment (client/write/packer.py) nor who keeps it (client/write/placing.py).
+The manifest is committed with the last segment, because only then is the ContentID known. If nothing new is stored, it goes to
+holders of the reused segments. A manifest too large for its root is stored in sections, in separate segments.
+client/write/packer.py fills the segments, and client/write/placing.py selects their holders.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dds.erasure.segment_builder import ClosedSegment
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
-from dds.storage.source import BuiltTree
+from dds.storage.trees.source import BuiltTree
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Section, SegmentRow, encode_body, section_cid
 
 
@@ -154,11 +154,12 @@ class Publishing:
                 took.append(node)
         if len(took) < self._keepers_needed:
             raise NotEnoughNodes(
-                f"only {len(took)} of {wanted} nodes keep the manifest: the content could not be found by its ContentID",
-                hint="run the same put again; if this clock was ahead before, in a later hour",
+                f"only {len(took)} of {wanted} nodes accepted the manifest, too few for the content to be found by its "
+                "ContentID",
+                hint="run the same put again; if this machine's clock was ahead earlier, wait for a later hour",
             )
         if len(took) < wanted:
-            self.notes.append(f"the manifest is held by only {len(took)} of {wanted} nodes: others do not answer")
+            self.notes.append(f"the manifest is held by only {len(took)} of {wanted} nodes: the others are unreachable")
         self.on_enough(manifest, took)
         return manifest, took
 

@@ -12,11 +12,12 @@ While the put runs it serves its own content (put_origin.py), unless somebody el
 from __future__ import annotations
 
 import asyncio
+import glob
 import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, TypeVar
 
@@ -24,6 +25,7 @@ from dds.client.find.hooks import Hooks
 from dds.client.find.network import Network
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.home_terms import note_put
+from dds.client.pay.segment_lock import using_segments
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.lookahead import LookAhead
@@ -32,6 +34,7 @@ from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.put_segments import NewSegments
+from dds.client.write.resume_key import path_key
 from dds.client.write.reuse_paid import pay_for_reused
 from dds.client.write.stoppable_input import StoppableInput
 from dds.client.write.stored_segments import Mend, StoredSegments
@@ -44,11 +47,12 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.text import valid_name
 from dds.runtime.dates import date_text
 from dds.runtime.ledger_outage import surviving_outages
-from dds.storage.block_file import BlockFile
-from dds.storage.catalog import Catalog, ContentNote, TierNote
-from dds.storage.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.storage.fragments.manifest_order import parse_stored
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 from dds.transport.link import Operation
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest, SegmentRow
 from dds.wire.segment import EncodingRecord
@@ -57,7 +61,7 @@ T = TypeVar("T")
 
 
 class Blocks(Protocol):
-    """A DAG that was built before, by us (storage/block_file.py) or by others (storage/car_file.py)."""
+    """A DAG that was built before, by us (storage/node_state/block_file.py) or by others (storage/trees/car_file.py)."""
 
     def replay(self, sink: Sink) -> BuiltTree:
         """Hand every block with its position to `sink`, children first."""
@@ -78,7 +82,7 @@ class KeptSource:
 class KeptPack:
     """Several small contents of that kind, whose blocks are to lie in the same segments. `key` names the pack."""
 
-    blocks: Sequence[BlockFile]
+    blocks: Sequence[Blocks]
     key: bytes
 
 
@@ -133,12 +137,13 @@ class Put:
             InputError, SourceChangedError: about the source.
             NotEnoughNodes: fewer nodes than the geometry needs took their fragments; running it again resumes.
         """
-        with surviving_outages():
-            manifest = await self._store(source, total_bytes, block_bytes, self._publish)
+        async with using_segments(self.catalog):
+            with surviving_outages():
+                manifest = await self._store(source, total_bytes, block_bytes, self._publish)
+            await asyncio.to_thread(self._remember, source, manifest)
         # Holders announce it within seconds, and readers of a small network ask them directly: not worth round trips there.
         if not (self.network.is_small and self.network.connections.is_distant):
             await self.network.announce(manifest.content, self.manifest_holders)
-        await asyncio.to_thread(self._remember, source, manifest)
         await self._announce_hooks()
         return self._result(manifest)
 
@@ -149,10 +154,18 @@ class Put:
         Raises:
             CorruptError: a copy is damaged. Else as `run`.
         """
-        with surviving_outages():
-            packed = await self._store(pack, None, block_bytes, self._finish_pack)
+        async with using_segments(self.catalog):
+            with surviving_outages():
+                packed = await self._store(pack, None, block_bytes, self._finish_pack)
         await self._announce_hooks()
         return packed
+
+    async def run_packed(self, source: KeptSource, packed: Packed) -> PutResult:
+        """Put a content whose blocks `run_pack` has just stored: its manifest is sent, and nothing is paid for."""
+        self.packed = packed
+        if self.desk is not None:
+            self.desk.segments = []  # the quote: whoever has no money left can still have what is paid
+        return await self.run(source, None, source.packed_bytes)
 
     async def _store(
         self,
@@ -180,6 +193,8 @@ class Put:
         if self.serve:
             self._segments.origin = self._origin = PutOrigin(self.network, self.catalog, packer.has)
         try:
+            if isinstance(source, Path) and (previous := await asyncio.to_thread(self._unknown_version, source)):
+                await reuse.learn_version(previous)
             built = await self._in_thread(lambda: self._read(source, packer, ahead, total_bytes))
             await reuse.remember()
             return await finish(built)
@@ -196,6 +211,24 @@ class Put:
                 self.desk.end()
             await reuse.close()
 
+    def _unknown_version(self, source: Path) -> ContentNote | None:
+        """The version that this put follows, if this home does not know its segments."""
+        cid, catalog = self.options.previous, self.catalog
+        if self.options.dedup != NETWORK:
+            return None
+        if cid is None:
+            note = next(iter(catalog.named(glob.escape(valid_name(source.name)))), None)
+        else:
+            note = catalog.content(cid) or ContentNote(cid, "", 0, "", "", 0)
+        if note is None:
+            return None
+        if (manifest := parse_stored(catalog.care.manifest(note.cid))) is not None:  # a repair notes others' manifests too
+            segments = {row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments}
+            if catalog.holders(list(segments)).keys() == segments:
+                return None
+        end = catalog.terms.end(note.cid)
+        return None if end is not None and end.ends_ms <= self.network.now_ms() else note
+
     async def _prepare_small(self, source: Source | KeptPack, block_bytes: int | None) -> SegmentID | None:
         """For a small put over a distant link: connect to the nodes while the ledger selects them, and predict the segment."""
         connections = self.network.connections
@@ -206,7 +239,7 @@ class Put:
 
     async def _publish(self, built: BuiltTree) -> Manifest:
         if self._origin is not None:
-            self._origin.start_soon(built.root.cid)
+            self._origin.start_soon(built.root.cid, built.content_bytes)
         self._built = built
         self._report("sending" if self._segments.sent_bytes else "reading", built.content_bytes, built.content_bytes)
         self._report("committing", built.content_bytes, built.content_bytes)
@@ -350,7 +383,7 @@ class Put:
     # -- the end ----------------------------------------------------------------------------------------------------------
 
     def _remember(self, source: Source, manifest: Manifest) -> None:
-        name = source.name if isinstance(source, Path | KeptSource) else "-"
+        name = valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
         if isinstance(source, KeptSource) and source.is_partial:
             self.catalog.care.note_partial(manifest.content, manifest.created_ms)
         self.catalog.add_content(
@@ -380,8 +413,8 @@ class Put:
         if not payment.segments and not payment.sponsored:
             return before.ends_ms if is_packed else until_ms
         self._notes.append(
-            f"this was paid for until {date_text(before.ends_ms)}, and what is stored anew is until {date_text(until_ms)}: "
-            "dds renew pays for it longer"
+            f"this content was paid for until {date_text(before.ends_ms)}, but the newly stored data only until "
+            f"{date_text(until_ms)}: extend it with 'dds renew'"
         )
         return until_ms
 
@@ -421,6 +454,7 @@ class Put:
             payment=self.desk.payment() if self.desk is not None else None,
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
+            parity=self._geometry().m,
         )
 
 
@@ -430,6 +464,4 @@ def _source_key(source: Source | KeptPack, options: PutOptions, publisher: bytes
         return source.key
     if not isinstance(source, Path):
         return tagged_hash(b"dds/put-source/v1", os.urandom(32))
-    described = repr((str(source.resolve()), replace(options, archive_after_days=None)))  # of no matter to the nodes
-    described += repr(tuple(options.exclude)) if options.exclude else ""  # without patterns as older releases have it
-    return tagged_hash(b"dds/put-source/v1", publisher, described.encode())
+    return path_key(publisher, source.resolve(), options)

@@ -1,11 +1,10 @@
-"""A put as the origin of its own content: while the network has not got all of it, blocks are served from this process.
+"""Serves a put's blocks from this process until the network has all of them.
 
-Decides when serving begins and where blocks are taken from: the open segments' spools and what is held back for their commits;
-blocks that the network has already (reused, or in segments that were finished before the whole was known) are read from there
-and passed on. Does not decide how the put goes on, and cannot make it fail: an origin that cannot be bound or announced is a
-log line.
+Blocks come from the open segments' spools and from data held for their commits. Blocks already on the network (reused, or in
+finished segments) are fetched and relayed. Serving never makes the put fail: a failure to bind or announce is only logged.
 
-A put that ends within SERVE_AFTER_S of knowing its ContentID starts nothing. Source: docs/spec/origin.md.
+Nothing is started for a put that ends within SERVE_AFTER_S of learning its ContentID.
+Source: docs/spec/origin.md.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ from dds.erasure.segment_builder import ClosedSegment
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import ConfigError, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.primitives.units import BLOCK_BYTES_MAX, MIB
-from dds.storage.catalog import Catalog
+from dds.primitives.units import BLOCK_BYTES_MAX, KIB, MIB
+from dds.storage.client_state.catalog import Catalog
 from dds.transport.limits import ServerLimits
 from dds.transport.routes import Request, Response, Route
 from dds.wire.discovery import format_address
@@ -36,6 +35,9 @@ from dds.wire.segment import IndexEntry
 log = logging.getLogger(__name__)
 
 SERVE_AFTER_S: Final = 1.0  # from knowing the ContentID; a put that is done by then needs no origin
+# Announcing costs more than sending a post. If every slow post did it, a busy client would slow itself down further.
+SMALL_BYTES_MAX: Final = 256 * KIB
+SERVE_SMALL_AFTER_S: Final = 30.0
 RENEW_S: Final = 300.0  # a third of an origin record's life
 STOP_GRACE_S: Final = 2.0  # for requests under way when the put ends
 MEMORY_BYTES_MAX: Final = 16 * MIB  # blocks on their way to readers
@@ -88,8 +90,9 @@ class PutOrigin:
     def drop(self, number: int) -> None:
         self._segments.pop(number, None)
 
-    def start_soon(self, content: CID) -> None:
-        self._task = asyncio.create_task(self._serve(content))
+    def start_soon(self, content: CID, content_bytes: int) -> None:
+        after_s = SERVE_AFTER_S if content_bytes > SMALL_BYTES_MAX else SERVE_SMALL_AFTER_S
+        self._task = asyncio.create_task(self._serve(content, after_s))
 
     async def stop(self) -> None:
         """Serve no more, then free the spools."""
@@ -100,13 +103,13 @@ class PutOrigin:
             spooled.sender.close_spool()
         self._segments.clear()
 
-    async def _serve(self, content: CID) -> None:
-        await asyncio.sleep(SERVE_AFTER_S)
+    async def _serve(self, content: CID, after_s: float) -> None:
+        await asyncio.sleep(after_s)
         host = self.network.origin_host
         if host is None:
-            log.info("this put is not served while it runs: set `host` in config.toml to an address that others can dial")
+            log.info("this put is not served while it runs: set `host` in config.toml to an address that others can reach")
             return
-        from dds.transport.server import PeerServer  # aiohttp takes longer to load than most puts do
+        from dds.transport.server import PeerServer  # most puts serve nothing
 
         routes = [Route("GET", "/v1/blocks/{cid}", self._get_block, max_reply_bytes=BLOCK_BYTES_MAX)]
         limits = ServerLimits(bodies_bytes_max=MEMORY_BYTES_MAX)

@@ -1,7 +1,7 @@
-"""The new segments of a put, from the first stripe until the network holds them: drawn, sent, committed, registered.
+"""Takes a put's new segments through node selection, upload, commit and registration.
 
-Decides how many are under way at once and when a segment counts as stored. Does not decide who is asked for one
-(client/write/placing.py), what is in it (client/write/packer.py) nor what the manifest says of it (client/write/put.py).
+Decides how many are in flight and when one counts as stored. client/write/placing.py selects the nodes, client/write/packer.py
+fills the segments, and client/write/put.py lists them in the manifest.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dds.client.find.network import Network
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.offers import Reserved
 from dds.client.results import PutOptions
+from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.packer import Twin
 from dds.client.write.placing import Placing, Wanted
@@ -32,7 +33,7 @@ from dds.primitives.units import MIB
 from dds.protocol.hooks import hooks_of
 from dds.protocol.quote import fragment_bytes_max, taken_bytes
 from dds.runtime.tasks import cancel_all
-from dds.storage.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog
 from dds.transport.link import Operation
 from dds.wire.manifest import SegmentRow
 from dds.wire.segment import EncodingRecord
@@ -98,7 +99,7 @@ class NewSegments:
         width, m = len(stripe.fragments), stripe.shape.m
         wanted = Wanted(self.options.class_name, width, m, self._fragment_bytes_max(stripe, last))
         ended = next((each for each in self.ended if each.begins_with(stripe)), None)
-        sender, reserved = await self._placing.open(self.source_key, start, wanted, ended=ended)
+        sender, reserved = await self._placing.open(self.source_key, start, wanted, self.options.avoid, ended)
         sender.operation = self.operation
         if reserved is not None:
             self._reserved[segment] = reserved
@@ -158,6 +159,8 @@ class NewSegments:
     async def twin(self, record: EncodingRecord) -> Twin:
         """What the network has under this id already. Without a ledger nodes are drawn anew, and hold it all the same."""
         found, holders = await self.stored.twin(record)
+        if found is Twin.WHOLE and not await claim_if_borrowed(self.stored, self.catalog, record.segment_id, holders):
+            return Twin.UNFIT
         if found is Twin.WHOLE:
             self._twins[record.segment_id] = holders
         return found
@@ -214,7 +217,7 @@ class NewSegments:
         """
         if await self.twin(closed.record) is not Twin.WHOLE:
             raise UnavailableError(
-                "the same was being stored by somebody else, who has not finished it", hint="run the same put again"
+                "another client started storing the same data and has not finished", hint="run the same put again"
             )
         del self._reserved[segment]  # cancelled already
         row = await self.use_twin(segment, closed)

@@ -1,6 +1,6 @@
-"""Which stripes a put relies on that were stored before, and so must help to pay for.
+"""Finds the previously stored stripes that a put reuses and must therefore help pay for.
 
-Decides that from the runs of the manifest and the segments' indexes in the catalog; how they are paid is the desk's matter.
+Uses the manifest's runs and the segment indexes in the catalog; contract_desk.py pays.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ from collections.abc import Sequence
 
 from dds.client.find.segments import Segment, open_segment, stripes_of
 from dds.client.pay.contract_desk import ContractDesk
+from dds.client.pay.stored_share import Reused
 from dds.client.write.packer import PlacedRun
 from dds.primitives.ids import SegmentID
-from dds.storage.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.ledger import BATCH_MAX
 from dds.wire.segment import decode_index
 
 
@@ -26,11 +28,16 @@ async def pay_for_reused(desk: ContractDesk, catalog: Catalog, network: str, run
     for run in runs:
         if isinstance(run.segment, bytes):
             entries.setdefault(run.segment, set()).update(range(run.first, run.first + run.count))
-    for segment_id, wanted in entries.items():
-        segment = await asyncio.to_thread(_segment, catalog, network, segment_id)
-        if segment is None:
-            continue  # forgotten meanwhile: a catalog is a memory, and the next put of this content sees to it
-        await desk.reuse(segment_id, segment.record, stripes_of(segment, wanted))
+    wanted = list(entries.items())
+
+    def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
+        """Without those that were forgotten meanwhile: the next put of this content sees to them."""
+        segments = ((_segment(catalog, network, segment_id), rows) for segment_id, rows in part)
+        return [(segment.record, stripes_of(segment, rows)) for segment, rows in segments if segment is not None]
+
+    for at in range(0, len(wanted), BATCH_MAX):
+        if reused := await asyncio.to_thread(needs, wanted[at : at + BATCH_MAX]):
+            await desk.reuse_all(reused)
 
 
 def _segment(catalog: Catalog, network: str, segment_id: SegmentID) -> Segment | None:

@@ -1,8 +1,8 @@
 """Performs one segment's upload: SegmentUpload's effects as requests, its events as their outcomes.
 
-Keeps at most `WINDOW_STRIPES` stripes' fragments in memory; the producer waits in `add` while they are on their way. The data
-space is spooled to disk meanwhile, so that a spare that comes in late can be given stripes that have left memory, and so that
-nothing depends on the source staying as it was. The spool is deleted when the segment is done, whatever came of it.
+Keeps the fragments of `WINDOW_STRIPES` stripes in memory, or of two batches on a fast link; the producer waits in `add` while
+they are on their way. The data space is spooled meanwhile, so that a spare that comes in late can be given stripes that have
+left memory. The spool is deleted when the segment is done, whatever came of it.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, SegmentRoot, UploadID, id_text
 from dds.protocol.upload import (
+    BATCH_S_MAX,
     Abandon,
     Commit,
     Effect,
@@ -45,6 +46,7 @@ from dds.protocol.upload import (
     Send,
     Settled,
     enough_receipts,
+    stripes_per_batch,
 )
 from dds.transport.link import Operation
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES
@@ -59,7 +61,7 @@ WINDOW_STRIPES: Final = 3  # stripes whose fragments are kept in memory: 16 MiB 
 TICK_S: Final = 0.1
 LACKS_STATUS: Final = 404  # at a commit: it has not all of the fragments
 BUSY_STATUS: Final = 503  # it has more to do than it can hold just now: come back later
-NODES_HINT: Final = "look at the nodes' state and logs; run the same put again to resume, or use --class custom -k K -m M"
+NODES_HINT: Final = "check the nodes' status and logs; run the same put again to resume, or use --class custom -k K -m M"
 
 
 @dataclass(slots=True)
@@ -101,6 +103,9 @@ class SegmentSender:
     _machine: SegmentUpload = field(init=False)
     _spool: Spool = field(init=False)
     _stripes: dict[int, EncodedStripe] = field(default_factory=dict)  # whose fragments are in memory
+    _batches: dict[int, list[int]] = field(default_factory=dict)  # stripes that the machine knows, by the first
+    _filling: list[int] = field(default_factory=list)  # the next batch
+    _filling_since_s: float = 0.0
     _shapes: dict[int, StripeShape] = field(default_factory=dict)
     _roots: dict[int, list[FragmentRoot]] = field(default_factory=dict)
     _tasks: dict[tuple[int, NodeID], set[asyncio.Task[None]]] = field(default_factory=dict)
@@ -137,6 +142,8 @@ class SegmentSender:
         await self._raise_if_ended()
         if last and self._fits_commit(stripe):
             self._held_back[stripe.number] = stripe
+            self._send_batch()
+            await self._wait_for_room(WINDOW_STRIPES)
             return
         self._start_ticker()
         await asyncio.to_thread(self._spool.append, stripe)  # a disk under load must not hold up what is being sent
@@ -144,8 +151,25 @@ class SegmentSender:
         self._stripes[stripe.number] = stripe
         self._shapes[stripe.number] = stripe.shape
         self._roots[stripe.number] = [record.root for record in stripe.records]
-        self._perform(self._machine.stripe_ready(stripe.number, len(stripe.fragments), self._now()))
-        while len(self._stripes) >= WINDOW_STRIPES and not self._outcome.done():
+        rate = self.network.client.link.up.bytes_per_s
+        batch_stripes = 1 if last else stripes_per_batch(len(stripe.fragments), stripe.shape.slot_bytes, rate)
+        if self._filling and len(self._roots[self._filling[0]]) != len(stripe.fragments):
+            self._send_batch()
+        if not self._filling:
+            self._filling_since_s = self._now()
+        self._filling.append(stripe.number)
+        if len(self._filling) >= batch_stripes:
+            self._send_batch()
+        await self._wait_for_room(max(WINDOW_STRIPES, 2 * batch_stripes))  # behind the last, the next segment needs the memory
+
+    def _send_batch(self) -> None:
+        if self._filling:
+            first = self._filling[0]
+            self._batches[first], self._filling = self._filling, []
+            self._perform(self._machine.stripe_ready(first, len(self._roots[first]), self._now()))
+
+    async def _wait_for_room(self, window_stripes: int) -> None:
+        while len(self._stripes) >= window_stripes and not self._outcome.done():
             self._news.clear()
             await self._news.wait()
         await self._raise_if_ended()
@@ -165,6 +189,7 @@ class SegmentSender:
         inline_from = min(self._held_back, default=len(record.stripes))
         self._closing = _Closing(record, encoding, record.root(), manifest, inline_from)
         self._start_ticker()
+        self._send_batch()
         self._perform(self._machine.all_ready(self._now()))
         holders = await asyncio.shield(self._outcome)  # who is cancelled here must not cancel what `cancel` still settles
         keepers = tuple(node for node in holders if node not in self._without_manifest)
@@ -247,8 +272,9 @@ class SegmentSender:
                     self._spawn(index, node, self._commit(index, node))
                 case Abandon(index, node, why):
                     self._abandon(index, node, why)
-                case Settled(stripe):
-                    self._stripes.pop(stripe, None)
+                case Settled(first):
+                    for stripe in self._batches[first]:
+                        self._stripes.pop(stripe, None)
                     self._news.set()
                 case Enough():
                     self.enough.set()
@@ -278,7 +304,7 @@ class SegmentSender:
             self._fail_locally(error)
 
     def _abandon(self, index: int, node: NodeID, why: Failure) -> None:
-        log.info("segment upload: node %s given up for index %d: %s", id_text(node), index, why.value)
+        log.info("segment upload: gave up on node %s for index %d: %s", id_text(node), index, why.value)
         self.network.ranking.struck(node, self._now())
         if (beginning := self._already.pop(node, None)) is not None:
             beginning.cancel()
@@ -290,6 +316,8 @@ class SegmentSender:
     async def _tick(self) -> None:
         while not self._machine.over:
             await asyncio.sleep(TICK_S)
+            if self._now() - self._filling_since_s >= BATCH_S_MAX:  # the source is slow
+                self._send_batch()
             on_time = {index for index, node in enumerate(self.holders) if not self._share(node).is_lagging}
             self._perform(self._machine.tick(self._now(), on_time))
 
@@ -300,23 +328,27 @@ class SegmentSender:
             self._shares[node] = ShareUpload(self.network, node, self.upload_id, self.operation)
         return self._shares[node]
 
-    async def _send(self, index: int, node: NodeID, stripe: int) -> None:
+    async def _send(self, index: int, node: NodeID, first: int) -> None:
+        lacking = []
         try:
-            if await self._has_already(node, self._roots[stripe][index]):
-                self._left_out.setdefault(node, set()).add(stripe)
-                self._found_bytes += self._shapes[stripe].slot_bytes
-                self.operation.moved(self._shapes[stripe].slot_bytes)
-            else:
-                await self._stage(index, node, stripe)
+            for stripe in self._batches[first]:
+                if await self._has_already(node, self._roots[stripe][index]):
+                    self._left_out.setdefault(node, set()).add(stripe)
+                    self._found_bytes += self._shapes[stripe].slot_bytes
+                    self.operation.moved(self._shapes[stripe].slot_bytes)
+                else:
+                    lacking.append(stripe)
+            if lacking:
+                await self._stage(index, node, lacking)
         except DDSError as error:
             self._fail(index, node, error)
         else:
-            self._perform(self._machine.staged(index, node, stripe, self._now()))
+            self._perform(self._machine.staged(index, node, first, self._now()))
 
-    async def _stage(self, index: int, node: NodeID, stripe: int) -> None:
-        fragment = await self._fragment(stripe, index)
-        await self._share(node).stage(self._roots[stripe][index], fragment)
-        self._count(len(fragment))
+    async def _stage(self, index: int, node: NodeID, stripes: Sequence[int]) -> None:
+        fragments = [await self._fragment(stripe, index) for stripe in stripes]
+        await self._share(node).stage_many([self._roots[stripe][index] for stripe in stripes], fragments)
+        self._count(sum(map(len, fragments)))
 
     async def _has_already(self, node: NodeID, root: FragmentRoot) -> bool:
         if root in self.there.get(node, ()):
@@ -362,7 +394,7 @@ class SegmentSender:
                 if error.status != LACKS_STATUS or not (self.there.pop(node, None) or node in self._left_out):
                     raise
                 for stripe in sorted(self._left_out.pop(node, ())):  # it has let go since, or this is another segment after all
-                    await self._stage(index, node, stripe)
+                    await self._stage(index, node, [stripe])
                 reply = await self._commit_once(index, node)
         except DDSError as error:
             self._fail(index, node, error)
@@ -408,7 +440,7 @@ class SegmentSender:
         reasons = ", ".join(f"{id_text(node)[:12]} {why}" for node, why in sorted(said.items()))
         need, tried = len(self.draw.chosen), len(self.draw.chosen) + len(self.draw.spares)
         return NotEnoughNodes(
-            f"{need} nodes are needed, and of the {tried} that were drawn {len(failed.reasons)} did not take their fragments "
+            f"{need} nodes are needed, but {len(failed.reasons)} of the {tried} selected did not accept their fragments "
             f"({reasons})",
             hint=OPEN_FILES_HINT if self._was_out_of_files else NODES_HINT,
             needed=need,

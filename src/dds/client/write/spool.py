@@ -1,8 +1,7 @@
-"""An open segment's data space on disk: written as stripes are made, read back when a late spare needs an old stripe, or
-when a reader is served from here before the network has the content.
+"""Spools an open segment's data to disk, for late spare nodes and for readers served before the network has the content.
 
-Calls may come from any thread; after `close` nothing is found or written any more, rather than in what another file has under
-the same descriptor.
+Blocks that can be read again from their source are not written: they are holes in the file.
+Thread-safe. After `close` nothing is read or written, so a reused file descriptor is never touched.
 """
 
 from __future__ import annotations
@@ -11,15 +10,18 @@ import errno
 import os
 import threading
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dds.erasure.stripes import EncodedStripe
+from dds.erasure.stripes import EncodedStripe, Rereadable
 from dds.primitives.errors import DiskFullError, StorageError
 from dds.wire.segment import StripeShape
 
 STRAY_S: Final = 3600  # a spool has a name for a moment only: one that has it for so long is of a put that was killed then
+
+_Spooled = tuple[int, StripeShape, Sequence[Rereadable]]  # a stripe, by its offset in the file
 
 
 def _sweep(directory: Path) -> None:
@@ -29,8 +31,27 @@ def _sweep(directory: Path) -> None:
                 os.unlink(entry)
 
 
+def _runs(rereadable: Sequence[Rereadable], lo: int, hi: int) -> Iterator[tuple[int, int, Rereadable | None]]:
+    """Bytes [lo, hi) of a stripe's data as ranges, each with its source; None for the spool's own file."""
+    for source in rereadable:
+        start, stop = max(lo, source.offset), min(hi, source.offset + source.size_bytes)
+        if start < stop:
+            if lo < start:
+                yield lo, start, None
+            yield start, stop, source
+            lo = stop
+    if lo < hi:
+        yield lo, hi, None
+
+
+def _data_of(stripe: EncodedStripe, lo: int, hi: int) -> list[memoryview]:
+    size = stripe.shape.slot_bytes
+    slots = range(lo // size, -(-hi // size))
+    return [memoryview(stripe.fragments[slot])[max(0, lo - slot * size) : hi - slot * size] for slot in slots]
+
+
 class Spool:
-    """Data fragments of the stripes of one segment. Deleted on `close`; opened only when the first stripe comes."""
+    """Data fragments of the stripes of one segment. Deleted on `close`; opened only when something is written."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -38,7 +59,7 @@ class Spool:
         self._closed = False
         self._end = 0
         self._lock = threading.Lock()
-        self._where: dict[int, tuple[int, StripeShape]] = {}
+        self._where: dict[int, _Spooled] = {}
 
     def append(self, stripe: EncodedStripe) -> None:
         """Keep a stripe's k data fragments.
@@ -46,22 +67,27 @@ class Spool:
         Raises:
             DiskFullError, StorageError: naming the spool's path.
         """
-        data = stripe.fragments[: stripe.shape.k]
+        shape = stripe.shape
         with self._lock:
             if self._closed:
                 raise StorageError(f"the spool {self._path} is closed")
-            try:
-                self._fd = self._open() if self._fd is None else self._fd
-                written = os.pwritev(self._fd, data, self._end)
-            except OSError as error:
-                kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageError
-                raise kind(
-                    f"cannot spool to {self._path}: {error.strerror}", hint="free some space or set DDS_HOME elsewhere"
-                ) from None
-            if written != sum(map(len, data)):
-                raise DiskFullError(f"cannot spool to {self._path}: short write", hint="free some space")
-            self._where[stripe.number] = (self._end, stripe.shape)
-            self._end += written
+            for lo, hi, source in _runs(stripe.rereadable, 0, shape.k * shape.slot_bytes):
+                if source is None:
+                    self._write(_data_of(stripe, lo, hi), self._end + lo)
+            self._where[stripe.number] = (self._end, shape, stripe.rereadable)
+            self._end += shape.k * shape.slot_bytes
+
+    def _write(self, parts: list[memoryview], offset: int) -> None:
+        try:
+            self._fd = self._open() if self._fd is None else self._fd
+            written = os.pwritev(self._fd, parts, offset)
+        except OSError as error:
+            kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageError
+            raise kind(
+                f"cannot spool to {self._path}: {error.strerror}", hint="free some space or set DDS_HOME elsewhere"
+            ) from None
+        if written != sum(map(len, parts)):
+            raise DiskFullError(f"cannot spool to {self._path}: short write", hint="free some space")
 
     def _open(self) -> int:
         """A file without a name: another put of the same thing, with the same upload id, must not meet it."""
@@ -74,13 +100,29 @@ class Spool:
 
     def read(self, number: int) -> tuple[StripeShape, bytes]:
         """The stripe's shape and its k slots end to end, padding included."""
-        offset, shape = self._where[number]
-        return shape, self._pread(offset, shape.k * shape.slot_bytes)
+        shape = self._stripe(number)[1]
+        return shape, self.read_slot(number, 0, 0, shape.k * shape.slot_bytes)
 
     def read_slot(self, number: int, slot: int, lo: int, hi: int) -> bytes:
-        """Bytes [lo, hi) of one data slot of a stripe."""
-        offset, shape = self._where[number]
-        return self._pread(offset + slot * shape.slot_bytes + lo, hi - lo)
+        """Bytes [lo, hi) of a stripe's data, counted from the start of a slot.
+
+        Raises:
+            StorageError, SourceChangedError
+        """
+        offset, shape, rereadable = self._stripe(number)
+        parts = [
+            self._pread(offset + start, stop - start)
+            if source is None
+            else source.read()[start - source.offset : stop - source.offset]
+            for start, stop, source in _runs(rereadable, slot * shape.slot_bytes + lo, slot * shape.slot_bytes + hi)
+        ]
+        return b"".join(parts)
+
+    def _stripe(self, number: int) -> _Spooled:
+        with self._lock:
+            if self._closed:
+                raise StorageError(f"the spool {self._path} is closed")
+            return self._where[number]
 
     def _pread(self, offset: int, size: int) -> bytes:
         with self._lock:
@@ -94,6 +136,7 @@ class Spool:
     def close(self) -> None:
         with self._lock:
             self._closed = True
+            self._where.clear()  # which closes the source files
             if self._fd is not None:
                 os.close(self._fd)
                 self._fd = None

@@ -1,19 +1,21 @@
-"""Reading a stream that may have nothing to say for long, in a thread that must end soon when it is asked to.
+"""Reads a possibly idle stream in a thread that must stop promptly on request.
 
-A read of a pipe or terminal blocks until its other end writes or goes away; nobody can wake the thread that waits in it. So
-it is waited for in short steps, and read only when there is something. Does not decide what becomes of the bytes.
+A read from a pipe or terminal blocks until the other end writes or closes, and cannot be interrupted. So the stream is polled
+at short intervals and read only when data is ready.
 
 Source: poll(2).
 """
 
 from __future__ import annotations
 
+import asyncio
 import io
 import select
+import threading
 from collections.abc import Callable
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, cast
 
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import InputError, UnavailableError
 
 STEP_MS: Final = 200
 
@@ -44,4 +46,45 @@ class StoppableInput:
                 raise UnavailableError("stopped while waiting for input")
         read1 = getattr(self._stream, "read1", self._stream.read)  # `read` of a buffered stream would wait for all of `size`
         data: bytes = read1(size)
+        return data
+
+
+async def read_ahead(stream: BinaryIO, size: int) -> tuple[bytes | None, BinaryIO]:
+    """All of a stream if it has at most `size` bytes, and a stream to use in its place from now on.
+
+    Raises:
+        InputError: it cannot be read.
+    """
+    stopped = threading.Event()
+
+    def read() -> bytes:
+        source, head = StoppableInput(stream, stopped.is_set), bytearray()
+        try:
+            while len(head) <= size and (data := source.read(size + 1 - len(head))):
+                head += data
+        except OSError as error:
+            raise InputError(f"cannot read the input: {error.strerror or error}") from None
+        return bytes(head)
+
+    try:
+        head = await asyncio.to_thread(read)
+    finally:
+        stopped.set()
+    return (head, io.BytesIO(head)) if len(head) <= size else (None, cast(BinaryIO, _Rejoined(head, stream)))
+
+
+class _Rejoined:
+    """A stream with what was read from it put back in front."""
+
+    def __init__(self, head: bytes, rest: BinaryIO) -> None:
+        self._head, self._rest = head, rest
+
+    def fileno(self) -> int:
+        return self._rest.fileno()
+
+    def read(self, size: int) -> bytes:
+        """The first call fills up to `size`, so that later ones stay aligned with the chunks."""
+        data, self._head = self._head[:size], self._head[size:]
+        if len(data) < size:
+            data += getattr(self._rest, "read1", self._rest.read)(size - len(data))
         return data

@@ -1,31 +1,33 @@
-"""Whether a segment that is on the network already may be relied on by a put.
+"""Decides whether a put may reuse a segment that is already on the network.
 
-A put that says "done" promises that every fragment lies with a live holder, whatever was there before. So a stored segment
-counts only when n nodes say now that they hold its n fragments; where the network is paid, these are the nodes that the ledger
-has receipts of, and this put can join in paying for them. What falls short is repaired, or else stored anew.
+A successful put guarantees that every fragment has a live holder, including reused ones. So a segment is reused only if n nodes
+confirm now that they hold its n fragments. On a paid network these must be the nodes whose receipts the ledger has, and this
+put must be able to sponsor the segment. A segment that falls short is repaired or stored again.
 
-Decides that from the ledger's entry and the nodes' answers. Does not decide which segments a put looks at (dedup.py, put.py),
-nor pays (contract_desk.py). Source: docs/spec/deduplication.md, "What is relied on".
+dedup.py and put.py choose the candidate segments; contract_desk.py pays.
+Source: docs/spec/deduplication.md, "What is relied on".
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.find.holders import indices_held
 from dds.client.find.network import Network
+from dds.client.find.questions import held_by
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.write.packer import Twin
-from dds.ledger.params import Params
+from dds.ledger.facts import Key
 from dds.ledger.records import (
     CHAIN,
     CONTRACTS,
     NODES,
     PARAMS,
     SEGMENTS,
+    UPGRADE,
     Chain,
     Contract,
     Holding,
@@ -44,6 +46,7 @@ ASKED_TIMES_MAX: Final = 2  # a node that does not answer at once may be busy: s
 MENDED_BYTES_FREE: Final = 16 * MIB  # that any put reads to repair a segment,
 MENDED_TIMES_MAX: Final = 2  # and so many times its own size: a small put does not wait for a large segment
 
+Holders = Mapping[SegmentID, Sequence[NodeID]]  # by fragment index
 Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/repair)
 
 log = logging.getLogger(__name__)
@@ -80,7 +83,16 @@ class StoredSegments:
     fresh: Collection[SegmentID] = ()
     mend: Mend | None = None
     put_bytes: int = 0  # as far as that is known
-    _node_ids: dict[int, NodeID] = field(default_factory=dict)
+    _node_ids: dict[int, NodeID] = field(default_factory=dict)  # without those that were caught
+    _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
+
+    def has_answer(self, segment_id: SegmentID) -> bool:
+        """Whether the next `look` at it asks nobody."""
+        return segment_id in self.fresh or segment_id in self._ahead
+
+    async def look_ahead(self, holders: Holders) -> None:
+        """Look at several segments with one request to each node. The next `look` at each takes its answer. Raises as that."""
+        self._ahead |= await self._look_at(holders)
 
     async def look(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> Stored:
         """`holders`: who was said to hold it, by fragment index. On a paid network the ledger knows better.
@@ -90,10 +102,7 @@ class StoredSegments:
         """
         if segment_id in self.fresh:
             return Stored(tuple(holders), len(holders), len(holders))
-        if self.desk is None:
-            return Stored(tuple(holders), len(holders), await self._live(segment_id, holders))
-        gone = Stored((), len(holders), 0, "is not on the ledger: nobody is paid for it", is_ended=True)
-        return await self.on_ledger(segment_id) or gone
+        return self._ahead.pop(segment_id, None) or (await self._look_at({segment_id: holders}))[segment_id]
 
     async def on_ledger(self, segment_id: SegmentID) -> Stored | None:
         """The same by the ledger alone; None where it has no such segment, or nobody pays here.
@@ -101,18 +110,41 @@ class StoredSegments:
         Raises:
             RemoteError: the ledger does not answer.
         """
+        stored = None if self.desk is None else (await self._look_at({segment_id: ()}))[segment_id]
+        return None if stored is None or stored.is_ended else stored
+
+    async def _look_at(self, holders: Holders) -> dict[SegmentID, Stored]:
+        """All count as live at first; the holders of those that could be reused are then asked."""
         if self.desk is None:
-            return None
-        entry, chain, params = await self.desk.ledger.find_many([(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b"")])
-        if entry is None:
-            return None
-        width = len(entry.assignments)
-        unpaid = await self._why_unpaid(entry, chain, params)
-        assigned = {index: each.node for index, each in enumerate(entry.assignments) if each.state == Holding.ACTIVE}
-        nodes = await self._nodes(list(assigned.values()))
-        if unpaid or len(nodes) < width:
-            return Stored(nodes, width, len(nodes), unpaid, entry)
-        return Stored(nodes, width, await self._live(segment_id, nodes), "", entry)
+            found = {each: Stored(tuple(nodes), len(nodes), len(nodes)) for each, nodes in holders.items()}
+        else:
+            found = await self._registered(holders)
+        live = await self._live({each: stored.holders for each, stored in found.items() if stored.is_whole})
+        return {each: replace(stored, live=live.get(each, stored.live)) for each, stored in found.items()}
+
+    async def _registered(self, holders: Holders) -> dict[SegmentID, Stored]:
+        assert self.desk is not None
+        ledger = self.desk.ledger
+        wanted: list[Key] = [(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *((SEGMENTS, each) for each in holders)]
+        chain, params, upgrade, *entries = await ledger.find_many(wanted)
+        known: list[LedgerSegment] = [entry for entry in entries if entry is not None]
+        payers = list({each.contract for entry in known for each in entry.sponsors})
+        numbers = list({number for entry in known for number in _assigned(entry)} - self._node_ids.keys())
+        wanted = [*((CONTRACTS, each) for each in payers), *((NODES, number_key(each)) for each in numbers)]
+        records = await ledger.find_many(wanted)
+        paying = {each for each, contract in zip(payers, records, strict=False) if _pays(contract)}
+        for number, node in zip(numbers, records[len(payers) :], strict=True):
+            if node is not None and node.status != NodeStatus.FAULTED:
+                self._node_ids[number] = NodeID(node.node_id)
+
+        def registered(entry: LedgerSegment | None, width: int) -> Stored:
+            if entry is None:
+                return Stored((), width, 0, "is not registered on the ledger", is_ended=True)
+            nodes = tuple(self._node_ids[number] for number in _assigned(entry) if number in self._node_ids)
+            unpaid = self._why_unpaid(entry, chain, paying, params.sponsors_limit(upgrade.version if upgrade else 1))
+            return Stored(nodes, len(entry.assignments), len(nodes), unpaid, entry)
+
+        return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}
 
     async def repair(self, record: EncodingRecord) -> int:
         """Of a paid segment that lacks holders; how many fragments were rebuilt. Only a new look says whether it is whole."""
@@ -136,44 +168,41 @@ class StoredSegments:
             return Twin.WHOLE, stored.holders
         return Twin.UNFIT, ()
 
-    async def _why_unpaid(self, entry: LedgerSegment, chain: Chain, params: Params) -> str:
+    def _why_unpaid(self, entry: LedgerSegment, chain: Chain, paying: Collection[bytes], sponsors_max: int) -> str:
+        """`paying`: the contracts that are not cancelled."""
         assert self.desk is not None
-        contracts = await self.desk.ledger.find_many([(CONTRACTS, each.contract) for each in entry.sponsors])
-        if not any(
-            _pays(contract) and each.end_epoch > chain.epoch for contract, each in zip(contracts, entry.sponsors, strict=True)
-        ):
-            return "is not paid for any more"
+        if not any(each.contract in paying and each.end_epoch > chain.epoch for each in entry.sponsors):
+            return "is no longer paid for"
         if entry.released:
-            return "was released in part, because nobody paid for that"
-        if len(entry.sponsors) >= params.sponsors_max and all(
-            each.contract != self.desk.terms.contract for each in entry.sponsors
-        ):
-            return f"has {len(entry.sponsors)} sponsors already, the most there can be"
+            return "was partly released because it was unpaid"
+        if len(entry.sponsors) >= sponsors_max and all(each.contract != self.desk.terms.contract for each in entry.sponsors):
+            return f"already has the maximum of {len(entry.sponsors)} sponsors"
         if max(entry.price, chain.lane(entry.role).price) > self.desk.terms.limit:
             return "costs more than your limit"
         return ""
 
-    async def _nodes(self, numbers: Sequence[int]) -> tuple[NodeID, ...]:
-        """Their ids; those that were caught are left out."""
-        assert self.desk is not None
-        new = [number for number in dict.fromkeys(numbers) if number not in self._node_ids]
-        for number, node in zip(
-            new, await self.desk.ledger.find_many([(NODES, number_key(each)) for each in new]), strict=True
-        ):
-            if node is not None and node.status != NodeStatus.FAULTED:
-                self._node_ids[number] = NodeID(node.node_id)
-        return tuple(self._node_ids[number] for number in numbers if number in self._node_ids)
+    async def _live(self, holders: Holders) -> dict[SegmentID, int]:
+        """For each segment, how many distinct nodes say that they hold their fragment."""
+        shares: dict[NodeID, set[tuple[SegmentID, int]]] = {}
+        for segment_id, nodes in holders.items():
+            for index, node in enumerate(nodes):
+                shares.setdefault(node, set()).add((segment_id, index))
+        held = Counter(each for found in await gather_all([self._holds(*each) for each in shares.items()]) for each in found)
+        return {segment_id: held[segment_id] for segment_id in holders}
 
-    async def _live(self, segment_id: SegmentID, holders: Sequence[NodeID]) -> int:
-        """How many distinct nodes say that they hold their fragment."""
-        held = await gather_all([self._holds(segment_id, index, node) for index, node in enumerate(holders)])
-        return len({node for node, is_there in zip(holders, held, strict=True) if is_there})
-
-    async def _holds(self, segment_id: SegmentID, index: int, node: NodeID) -> bool:
+    async def _holds(self, node: NodeID, shares: set[tuple[SegmentID, int]]) -> set[SegmentID]:
+        """The segments of which the node confirms one of these shares."""
+        held: set[SegmentID] = set()
         for _ in range(ASKED_TIMES_MAX):
-            if index in await indices_held(self.network, node, segment_id):
-                return True
-        return False
+            if missing := list({segment_id for segment_id, _ in shares} - held):
+                said = await held_by(self.network.client, node, missing)
+                held |= {segment_id for segment_id, index in shares if index in said.get(segment_id, ())}
+        return held
+
+
+def _assigned(entry: LedgerSegment) -> list[int]:
+    """The numbers of its holders, by fragment index."""
+    return [each.node for each in entry.assignments if each.state == Holding.ACTIVE]
 
 
 def _pays(contract: Contract | None) -> bool:

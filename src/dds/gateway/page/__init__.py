@@ -1,1 +1,1 @@
-"""The pages for people: storing and watching (`/`), and reading with every block checked in the browser (`/open/`)."""
+"""The web interface: uploads and status (`/`), and a reader that verifies every block in the browser (`/open/`)."""

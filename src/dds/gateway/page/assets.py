@@ -15,7 +15,7 @@ from aiohttp import web
 
 from dds.gateway.look import STYLE
 
-_SCRIPTS: Final = {"home": ("common", "storing", "home"), "reader": ("common", "content", "reader")}
+_SCRIPTS: Final = {"home": ("common", "storing", "changes", "sites", "home"), "reader": ("common", "content", "reader")}
 _ALLOWED: Final = {
     "home": "connect-src 'self'; img-src data:",
     "reader": "connect-src http: https:; img-src blob: data:; media-src 'self' blob:; worker-src 'self'; frame-src 'self'",

@@ -21,7 +21,7 @@ from dds.ledger.records import NUMBERS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import about_tokens, format_tokens
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 
 FRESH_S: Final = 4.0  # nodes are asked no more often, however many watch
 SEGMENTS_SHOWN_MAX: Final = 50  # those that are worst off
@@ -51,7 +51,7 @@ class Figures:
         """What the ledger's events say of it, as `dds explain` tells them."""
         address = self._home.client_config().ledger
         if not address:
-            raise Refusal(404, "nobody pays on this network")
+            raise Refusal(404, "this network has no ledger")
         ledger = self._client.network.ledger(address)
         entry = await ledger.find(NUMBERS, node)
         if entry is None:
@@ -62,7 +62,7 @@ class Figures:
             events += [row.event for row in page]
             after = page[-1].seq
             if len(events) > EVENTS_READ_MAX:
-                raise Refusal(422, "this node has too many events for a page", f"dds explain {id_text(node)}")
+                raise Refusal(422, "this node has too many events to show here", f"run: dds explain {id_text(node)}")
         told = explain_node(events, entry.number)
         income = ("pay", "subsidy", "retrieval", "repair-pay", "witness-pay")
         earned = sum(total.delta for total in told.totals if total.name in income)
@@ -92,7 +92,10 @@ class Figures:
             "contents": [_row(row) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
             "size_bytes": found.size_bytes,
             "rent_month": _about(found.rent_month),
-            "notes": [*found.notes, *([f"{held:,} more are on this machine only so far: dds daemon send"] if held else [])],
+            "notes": [
+                *found.notes,
+                *([f"{held:,} more are only on this machine; run: dds daemon send"] if held else []),
+            ],
         }
 
 

@@ -1,4 +1,4 @@
-"""The token that lets the page act for a home. Until its owner asks for one there is none, and the gateway only reads.
+"""The token that lets the page and deployment tools act for a home. Without one the gateway only reads.
 
 It comes in a header, never in a cookie: a browser adds nothing by itself to what another site's page sends here.
 """
@@ -10,9 +10,9 @@ from typing import Final
 
 from dds.gateway.refusal import Refusal
 from dds.primitives.ids import id_text
-from dds.storage.fileops import disk_errors
-from dds.storage.home import Home
-from dds.storage.keyfile import load_key, load_or_create_key
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.homes.home import Home
+from dds.storage.homes.keyfile import load_key, load_or_create_key
 
 FILE: Final = "gateway.key"
 
@@ -35,4 +35,4 @@ def check_token(home: Home, authorization: str) -> None:
     """
     path, given = home.root / FILE, authorization.encode("utf-8", "replace")
     if not path.exists() or not hmac.compare_digest(given, f"Bearer {id_text(load_key(path).seed)}".encode()):
-        raise Refusal(401, "this is not the token of this gateway's home", "on its machine, 'dds gateway token' prints it")
+        raise Refusal(401, "invalid token", "run 'dds gateway token' on the gateway's machine to print it")

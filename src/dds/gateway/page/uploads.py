@@ -3,7 +3,8 @@
     receiving -> quoted -> storing -> stored
                    ^---------'  the price has risen, or the put failed: the same files can be tried again
 
-A put goes on when its page is closed. What nobody has touched for IDLE_S is removed.
+With the name of a site, the files become its newest version. A put goes on when its page is closed.
+What nobody has touched for IDLE_S is removed.
 """
 
 from __future__ import annotations
@@ -18,17 +19,22 @@ from pathlib import Path
 from typing import Final
 
 from dds.client.client import Client
-from dds.client.pay.offers import Offer
-from dds.client.results import Progress, PutOptions
+from dds.client.pay.offers import Confirm, Offer
+from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.sites.address_quote import with_address
+from dds.client.sites.site_head import find_site
+from dds.client.sites.sites import publish
 from dds.content.names import name_text
+from dds.gateway.page.actions import publication_lines
+from dds.gateway.page.sites import publication_effects
 from dds.gateway.refusal import Refusal
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.money import format_tokens
+from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all
-from dds.storage.fileops import disk_errors
-from dds.storage.scratch import make_scratch
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.scratch import make_scratch
 
 UPLOADS_MAX: Final = 64
 IDLE_S: Final = 3600.0
@@ -43,6 +49,7 @@ class Upload:
         self._client, self._directory = client, directory
         self._top = b""
         self._options, self._cost = PutOptions(), 0
+        self._site, self._effects, self._quotes = "", list[str](), 0
         self._coming: set[Sequence[bytes]] = set()
         self._cut_off: set[Sequence[bytes]] = set()
         self._putting: asyncio.Task[None] | None = None
@@ -59,9 +66,9 @@ class Upload:
         """
         self._expect("receiving")
         if not names or b"\0" in b"".join(names) or self._top not in (b"", names[0]) or names in self._coming:
-            raise Refusal(400, "all files of an upload lie below one name, and each comes once")
+            raise Refusal(400, "all files of an upload must share one top-level name and be sent once")
         if size + FREE_BYTES_MIN > shutil.disk_usage(self._directory).free:
-            raise Refusal(507, "the gateway's disk has no room for it", "'dds put' needs no copy")
+            raise Refusal(507, "not enough disk space on the gateway", "use 'dds put', which needs no temporary copy")
         self._top, path = names[0], self._directory.joinpath(*map(os.fsdecode, names))
         self.told["name"] = name_text(self._top)
         self._coming.add(names)
@@ -77,7 +84,7 @@ class Upload:
         finally:
             self._coming.remove(names)
 
-    async def quote(self, options: PutOptions) -> None:
+    async def quote(self, options: PutOptions, site: str = "") -> None:
         """Where the options do not say whether it is private, it is if its name was.
 
         Raises:
@@ -85,49 +92,80 @@ class Upload:
         """
         self._expect("receiving", "quoted")
         if self._cut_off or not self._top:
-            raise Refusal(409, "not all files have come whole", "choose them again")
+            raise Refusal(409, "some files were not uploaded completely", "choose them again")
         if options.private is None:
             options = replace(options, private=await self._client.was_private(self._source.name))
+        if site and options.private:
+            raise InputError("a site is public", hint="clear the site name, or let everyone read it")
+        effects = await publication_effects(self._client, site) if site else []
         found = await self._client.explain(self._source, options)
         if found.no_offer:
             raise InputError(found.no_offer)
+        note: Confirm = self._note_offer
+        if site:
+            note = await with_address(self._client, await find_site(self._client, site), options, note)
+        address = ["The quote includes the site's address."] if site and found.offer is not None else []
         self._expect("receiving", "quoted")
-        self._options = options
-        self.told |= {"state": "quoted", "size": found.content_bytes, "notes": found.notes, "error": None}
-        self.told |= {"private": options.private, "asked_term": options.term}
+        self._options, self._site, self._effects, self._quotes = options, site, effects, self._quotes + 1
+        self.told |= {"state": "quoted", "size": found.content_bytes, "notes": found.notes, "extra": address, "error": None}
+        self.told |= {
+            "private": options.private,
+            "asked_term": options.term,
+            "site": site,
+            "effects": effects,
+            "quote": self._quotes,
+        }
         if found.offer is not None:
-            self._note_offer(found.offer)
+            note(found.offer)
 
-    def store(self) -> None:
-        """For no more than was quoted last."""
+    def store(self, quote: int | None) -> None:
+        """For no more than was quoted last. `quote`: the number of the one that the person saw."""
         self._expect("quoted")
+        if quote != self._quotes:
+            raise Refusal(409, "this upload was changed in another tab", "reload the page to see its quote")
         self.told |= {"state": "storing", "done": 0, "error": None}
         self._putting = asyncio.create_task(self._put())
 
     async def _put(self) -> None:
         try:
-            result = await self._client.put(self._source, self._options, self._tell, confirm=self._confirm)
+            result = await self._store()
         except DDSError as error:
             self.told["error"] = {"message": error.message, "hint": error.hint}
             return
         finally:
             self.told["state"] = "quoted"
-        paid = None if result.payment is None else format_tokens(result.payment.total)
+        paid = None if result.payment is None else about_tokens(result.payment.total)
         self.told |= {"state": "stored", "link": result.link, "nodes": result.nodes, "paid": paid}
         await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
+
+    async def _store(self) -> PutResult:
+        if not self._site:
+            return await self._client.put(self._source, self._options, self._tell, confirm=self._confirm)
+        if (effects := await publication_effects(self._client, self._site)) != self._effects:
+            self.told["effects"] = self._effects = effects
+            raise InputError(f"{self._site} has changed since the quote; nothing was paid", hint="check it, then publish again")
+        done = await publish(self._client, self._source, self._site, self._options, self._tell, confirm=self._confirm)
+        self.told |= {"address": done.site.path, "lines": publication_lines(done)}
+        assert done.stored is not None
+        return done.stored
 
     def _confirm(self, offer: Offer) -> bool:
         if offer.quote.total > self._cost:
             self._note_offer(offer)
-            raise InputError("the price has risen meanwhile, and nothing was paid")
+            raise InputError("the price has risen since the quote; nothing was paid")
         return True
 
-    def _note_offer(self, offer: Offer) -> None:
+    def _note_offer(self, offer: Offer) -> bool:
         self._cost = offer.quote.total
-        self.told |= {"cost": format_tokens(self._cost), "term": duration_text(offer.quote.term_epochs * offer.epoch_ms)}
+        self.told |= {
+            "cost": short_tokens(self._cost, up=True),
+            "term": duration_text(offer.quote.term_epochs * offer.epoch_ms),
+        }
+        return True
 
     def _tell(self, progress: Progress) -> None:
-        self.told["done"] = progress.done_bytes
+        if progress.phase != "waiting":
+            self.told["done"] = progress.done_bytes
 
     @property
     def _source(self) -> Path:
@@ -151,7 +189,7 @@ class Uploads:
     def begin(self) -> str:
         """The name of a new one."""
         if len(self._open) >= UPLOADS_MAX:
-            raise Refusal(429, f"{UPLOADS_MAX} uploads are open already", "finish or cancel some")
+            raise Refusal(429, f"{UPLOADS_MAX} uploads are already in progress", "finish or cancel some")
         name = secrets.token_hex(16)
         with disk_errors(f"writing to {self._spool}"):
             self._open[name] = Upload(self._client, make_scratch(self._spool))
@@ -160,7 +198,7 @@ class Uploads:
 
     def named(self, name: str) -> Upload:
         if name not in self._open:
-            raise Refusal(404, "this upload is over", "choose the files again")
+            raise Refusal(404, "this upload has finished or expired", "choose the files again")
         self._touched.add(name)
         return self._open[name]
 

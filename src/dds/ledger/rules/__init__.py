@@ -1,1 +1,1 @@
-"""One module a family of rules; `ledger/machine.py` lists them."""
+"""One module per family of rules; `ledger/machine.py` lists them."""

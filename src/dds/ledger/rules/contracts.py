@@ -23,10 +23,10 @@ from dds.wire.ledger import CancelContract, OpenContract, SetContract, SetRenewi
 def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
     """One a publisher and class. A cancelled one opens anew when no segment and no reservation of it is left."""
     identifier = contract_id(tx.sender, body.class_name)
-    require(body.k + body.m <= N_MAX, "too-wide", f"k + m is {body.k + body.m}, the most is {N_MAX}")
+    require(body.k + body.m <= N_MAX, "too-wide", f"k + m is {body.k + body.m}; the limit is {N_MAX}")
     old = state.find(CONTRACTS, identifier)
     if old is not None:
-        require(old.cancelled_epoch >= 0, "contract-exists", f"there is a contract for class {body.class_name} already")
+        require(old.cancelled_epoch >= 0, "contract-exists", f"a contract for class {body.class_name} already exists")
         endowment = state.find(ENDOWMENTS, identifier)
         is_endowed = state.rules >= RATED and endowment is not None and endowment.pool > 0  # what it keeps goes on beside
         require(
@@ -65,21 +65,26 @@ def set_contract(state: State, tx: Tx, body: SetContract) -> None:
 def set_renewing(state: State, tx: Tx, body: SetRenewing) -> None:
     """Whether what the contract sponsors is renewed when its paid time is over."""
     contract = own_contract(state, body.contract, tx.sender)
-    require(state.rules >= RATED, "rules-to-come", f"content renews itself under rules {RATED}; rules {state.rules} hold")
+    require(
+        state.rules >= RATED,
+        "rules-to-come",
+        f"automatic renewal requires rules {RATED}, but the ledger uses rules {state.rules}",
+    )
     state.put(CONTRACTS, body.contract, replace(contract, renews=body.renews))
     state.emit("contract-changed", contract=body.contract, detail="renews itself" if body.renews else "does not renew itself")
 
 
 def top_up(state: State, tx: Tx, body: TopUp) -> None:
-    require(body.amount > 0, "nothing-to-move", "a top-up is at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "a top-up must be at least one base unit")
     contract = living_contract(state, body.contract)
+    require(contract.publisher != body.contract, "no-escrow", "the endowment of a content has no escrow: endow it instead")
     debit(state, tx.sender, body.amount, "escrowed", contract=body.contract, detail="top-up")
     state.put(CONTRACTS, body.contract, replace(contract, escrow=contract.escrow + body.amount))
 
 
 def withdraw_escrow(state: State, tx: Tx, body: WithdrawEscrow) -> None:
     """Neither what is earmarked for open reservations nor what an endowment gave."""
-    require(body.amount > 0, "nothing-to-move", "a withdrawal is at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "a withdrawal must be at least one base unit")
     contract = own_contract(state, body.contract, tx.sender)
     require_escrow(contract, body.amount)
     own = contract.escrow - contract.endowed

@@ -1,9 +1,9 @@
-"""The draws of one transaction: who is looked at, and who is drawn among them.
+"""Node selection ("draws") within one transaction: builds the candidate set and selects from it.
 
-Decides among whom a draw is made: among everybody who can take the fragment now (`weights.py`), or, from rules 2 on and in a
-network of some size, among a few who are dealt from the epoch's roster (`roster.py`). The draw itself is `placement/draw.py` in
-both. Who is dealt weighs as much as it was pointed at often, so that picks follow the weights as if all had been looked at.
-Where those dealt are too few, or would bend a rule that the network can keep, more are dealt; then everybody is looked at.
+The candidates are all nodes that can take the fragment now (`weights.py`) or, from rules 2 on and in a large enough network, a
+sample dealt from the epoch's roster (`roster.py`). `placement/draw.py` selects in both cases. A sampled node's weight is the
+number of times it was sampled, so the picks follow the weights as if all nodes were candidates. If the sample is too small, or
+would relax a spread rule that the network can satisfy, it is enlarged, and finally all nodes are considered.
 Source: docs/spec/placement.md, "Dealt from the roster".
 """
 
@@ -87,7 +87,9 @@ class Draws:
             found = draw(pool, count, Rules.for_loss_tolerance(loss_tolerance), seed, held=self._held)
         except NotEnoughNodes:
             others = count_left_out(screened.left_out)
-            text = f"{count} {role} nodes are needed, and {len(pool)} can take it" + (f"; not: {others}" if others else "")
+            text = f"{count} {role} nodes are needed, but only {len(pool)} are eligible" + (
+                f"; excluded: {others}" if others else ""
+            )
             raise Refused("not-enough-nodes", text) from None
         return Drawing(pool, screened.left_out, count, loss_tolerance, seed, found, role, self._held, screened.unvetted)
 

@@ -1,4 +1,4 @@
-"""Emission: how much money may come to be, and how thin the subsidies of an epoch are spread.
+"""Emission: the limit on new money, and the scaling of each epoch's subsidies.
 
 Decides the budget that `money.mint` draws from, as a function of the epoch alone: after e epochs the share 1 - (1 - r)^e of
 what genesis left below the cap may have been minted, so pauses change nothing and a budget that was not used is not lost. What

@@ -37,7 +37,7 @@ def endowment_quote(bytes_all_fragments: int, reference: int, decline_ppm: int) 
         InputError: prices that never fall need an endless pool.
     """
     if decline_ppm <= 0:
-        raise InputError("no pool lasts for ever when storage gets no cheaper")
+        raise InputError("no endowment lasts forever unless storage gets cheaper")
     return mul_div_ceil(bytes_all_fragments * reference, YEAR_PPM, decline_ppm * RATE_DIVISOR)
 
 
@@ -103,7 +103,7 @@ def _power_up(base: int, exponent: int) -> int:
 
 def endow(state: State, tx: Tx, body: Endow) -> None:
     """Add to a contract's pool. What the past allows is spent first: new money pays for no epoch that is over."""
-    require(body.amount > 0, "nothing-to-move", "an endowment is at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "an endowment must be at least one base unit")
     _living_contract(state, body.contract)
     if state.find(ENDOWMENTS, body.contract):
         spend_due(state, body.contract)
@@ -115,10 +115,16 @@ def endow(state: State, tx: Tx, body: Endow) -> None:
 def spend_endowment(state: State, tx: Tx, body: SpendEndowment) -> None:
     """An epoch that allows nothing is over all the same: what was not needed then is not caught up later."""
     _living_contract(state, body.contract)
-    require(state.rules < BY_ITSELF, "pays-by-itself", "an endowment pays when the escrow does not: nothing is to be moved")
+    require(
+        state.rules < BY_ITSELF,
+        "pays-by-itself",
+        "the endowment pays automatically when the escrow cannot; there is nothing to move",
+    )
     endowment = state.get(ENDOWMENTS, body.contract, "no-endowment", "endowment of contract")
     require(
-        endowment.spent_through < state.epoch, "too-early", f"every epoch before {state.epoch} was spent for; wait for its end"
+        endowment.spent_through < state.epoch,
+        "too-early",
+        f"the endowment has already paid for every epoch before {state.epoch}; wait for that epoch to end",
     )
     spend_due(state, body.contract)
 

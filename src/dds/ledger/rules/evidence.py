@@ -1,7 +1,7 @@
-"""Evidence that proves itself: what follows for the guilty and for who brought it.
+"""Self-verifying evidence: the penalty for the offender and the reward for the reporter.
 
-Decides the punishment, and that the same thing is punished once. Whether the evidence holds, and is young enough, is
-`proofs/evidence.py`'s, the same pure function that every role uses.
+Each offence is penalized once. `proofs/evidence.py`, the pure function that every role uses, decides whether the evidence is
+valid and recent enough.
 Source: docs/spec/ledger.md, "Slashing and evidence".
 """
 
@@ -27,8 +27,8 @@ FRAUDS: Final = frozenset({INVALID_ANSWER, CONFLICTING_STATEMENTS})
 def submit_evidence(state: State, tx: Tx, body: SubmitEvidence) -> None:
     finding = verify_evidence(body.evidence, LedgerFacts(state))
     if finding is None:
-        raise Refused("evidence-does-not-hold", f"{len(body.evidence)} bytes that prove nothing by this ledger's facts")
-    require(state.find(SPENT_EVIDENCE, finding.digest) is None, "evidence-spent", "this was punished already")
+        raise Refused("evidence-does-not-hold", f"the evidence ({len(body.evidence)} bytes) proves no fault on this ledger")
+    require(state.find(SPENT_EVIDENCE, finding.digest) is None, "evidence-spent", "this fault was already penalized")
     number = state.node_number(finding.node_id)
     if number is None:
         raise Refused("no-such-node", f"no node {finding.node_id.hex()[:16]} is registered")

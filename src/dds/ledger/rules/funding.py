@@ -55,7 +55,9 @@ def own_contract(state: State, contract_id: bytes, sender: bytes) -> Contract:
         Refused: there is no such contract, it is cancelled, or another's.
     """
     contract = living_contract(state, contract_id)
-    require(contract.publisher == sender, "not-the-publisher", f"contract {contract_id.hex()[:16]} is another publisher's")
+    require(
+        contract.publisher == sender, "not-the-publisher", f"contract {contract_id.hex()[:16]} belongs to another publisher"
+    )
     return contract
 
 
@@ -75,7 +77,7 @@ def require_price(contract: Contract, price: int) -> None:
     Raises:
         Refused: the contract does not pay so much.
     """
-    text = f"the price is {price} a MiB-epoch, the contract's limit {contract.price_max}"
+    text = f"the price is {price} per MiB-epoch, above the contract's limit of {contract.price_max}"
     require(price <= contract.price_max, "price-above-limit", text)
 
 
@@ -103,7 +105,7 @@ def cost_of(state: State, amount: int, reserve: int = 0) -> Quote:
 def book_rent(state: State, contract_id: bytes, cost: Quote, segment_id: bytes, *, is_told: bool = True) -> Paid:
     """What becomes of money that the caller took from a purse. Where it is not told here, the caller tells the sum of it."""
     params = state.params
-    burned = fee_burned(params, cost.fee)
+    burned = fee_burned(params, cost.fee, state.rules)
     about = {"contract": contract_id, "segment": segment_id}
     if is_told:
         state.emit("rent", amount=cost.rent, detail="paid in advance", **about)

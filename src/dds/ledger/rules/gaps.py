@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Collection, Sequence
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,8 +26,10 @@ from dds.ledger.records import HolderAsk, Holding, Segment, SponsorEntry
 from dds.ledger.rules.settlement import SPLIT, UNIT
 from dds.ledger.state import State
 from dds.primitives.money import share_ppm
+from dds.wire.ledger import StripeRun
 
 AID_PPM: Final = 500_000  # of what a loss burned
+SPLITS_CACHED_MAX: Final = 16  # a transaction asks for the same few, once per index
 
 Claims = Sequence[tuple[int, int]]  # of one sponsor: (its part of an index in 1/840 byte, that holder's ask)
 
@@ -38,14 +41,25 @@ def parts(segment: Segment, index: int) -> list[int]:
         if sponsors[0].start_epoch > segment.charged:
             return [0]
         return [SPLIT * rent.stripes_bytes(segment.stripes, index, ~sponsors[0].stripes)]
-    paid = [0] * len(sponsors)
-    paying = [0 if entry.start_epoch > segment.charged else entry.stripes for entry in sponsors]
-    for number, run in rent.shapes(segment.stripes):
-        if index < run.k + run.m:
-            payers = [at for at, stripes in enumerate(paying) if stripes >> number & 1]
-            for at in payers:
-                paid[at] += run.slot_bytes * (SPLIT // len(payers))
-    return paid
+    paying = tuple(0 if entry.start_epoch > segment.charged else entry.stripes for entry in sponsors)
+    rows = [row for width, row in _split(segment.stripes, paying) if index < width]
+    return [sum(column) for column in zip(*rows, strict=True)] if rows else [0] * len(sponsors)
+
+
+@lru_cache(maxsize=SPLITS_CACHED_MAX)
+def _split(stripes: tuple[StripeRun, ...], paying: tuple[int, ...]) -> tuple[tuple[int, tuple[int, ...]], ...]:
+    """For the stripes of each width: that width and, by sponsor, its part of one fragment of each, in 840ths of a byte.
+
+    Where a stripe's payers do not divide 840, the first ones pay one 840th more.
+    """
+    by_width: dict[int, list[int]] = {}
+    for number, run in rent.shapes(stripes):
+        paid = by_width.setdefault(run.k + run.m, [0] * len(paying))
+        payers = [at for at, bits in enumerate(paying) if bits >> number & 1]
+        each, rest = divmod(SPLIT, len(payers) or 1)
+        for place, at in enumerate(payers):
+            paid[at] += run.slot_bytes * (each + (place < rest))
+    return tuple((width, tuple(paid)) for width, paid in by_width.items())
 
 
 def price_for(segment: Segment, entry: SponsorEntry, node: int) -> int:

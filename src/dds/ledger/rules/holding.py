@@ -1,9 +1,9 @@
-"""An assignment's life: locked and active, let go, and everything that is due when a segment is touched.
+"""The life cycle of an assignment: locking, activation and release, and the work due when a segment is touched.
 
-Decides when an index is held and by whom, and what becomes of its collateral. Nothing here happens by itself: whoever names a
-segment in a transaction brings it up to date first (`touch`): cancelled contracts' sponsorships end, proven epochs are paid,
-caught nodes are let go, pending indices expire, ended sponsors get back what is left. How much is due to whom does not depend
-on when somebody comes. Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
+Decides who holds each index and what happens to its collateral. Updates are lazy: a transaction that names a segment first
+brings it up to date (`touch`). Sponsorships of cancelled contracts end, proven epochs are paid, faulted nodes are released,
+pending indices expire, and ended sponsors are refunded. The amounts do not depend on when that happens.
+Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from dds.ledger.rules.rates import (
     pay_part,
     rent_of,
 )
-from dds.ledger.rules.renewal import go_on
+from dds.ledger.rules.renewal import go_on, is_pools_alone
 from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
@@ -93,7 +93,7 @@ def touch_living(state: State, segment_id: bytes) -> Segment:
         Refused: there is no such segment, or nobody sponsors it any more.
     """
     segment = touch(state, segment_id)
-    require(bool(segment.sponsors), "segment-ended", f"nobody sponsors segment {segment_id.hex()[:16]} any more")
+    require(bool(segment.sponsors), "segment-ended", f"segment {segment_id.hex()[:16]} has no sponsors left")
     return segment
 
 
@@ -122,7 +122,14 @@ def release(
 
 
 def end_encoding(state: State, segment_id: bytes, segment: Segment, reason: str) -> None:
-    """Let everybody go who holds this (touched) segment, none slashed, and give every sponsor back what is left.
+    """`release_holders`, and give every sponsor back what is left."""
+    segment = release_holders(state, segment_id, segment, reason)
+    for entry in segment.sponsors:
+        _return(state, segment_id, segment, entry)
+
+
+def release_holders(state: State, segment_id: bytes, segment: Segment, reason: str) -> Segment:
+    """Let everybody go who holds this (touched) segment, none slashed; the caller keeps what takes its place.
 
     Its rent is due to the end of the present epoch, as where a sponsorship is ended: the epochs without a verdict are paid in
     full, or whoever re-encodes often enough would never pay.
@@ -135,8 +142,7 @@ def end_encoding(state: State, segment_id: bytes, segment: Segment, reason: str)
     for index, assignment in enumerate(segment.assignments):
         if assignment.state != Holding.FREED:
             segment = _free(state, segment_id, segment, index, reason)
-    for entry in segment.sponsors:
-        _return(state, segment_id, segment, entry)
+    return segment
 
 
 def hold(state: State, segment_id: bytes, segment: Segment, index: int, assignment: Assignment) -> Segment:
@@ -300,7 +306,7 @@ def _end_cancelled(state: State, segment: Segment) -> Segment:
     for entry in segment.sponsors:
         cancelled = _contract(state, entry).cancelled_epoch
         last = rent_of(state).clock if is_rated(segment) else max(entry.start_epoch, cancelled) + 1
-        end = entry.end_epoch if cancelled < 0 else min(entry.end_epoch, last)
+        end = entry.end_epoch if cancelled < 0 or is_pools_alone(entry) else min(entry.end_epoch, last)
         sponsors.append(entry if end == entry.end_epoch else replace(entry, end_epoch=end))
     return replace(segment, sponsors=tuple(sponsors))
 

@@ -1,13 +1,14 @@
-"""Indices that lost their holder through a fault (rules 3): what is kept of its collateral, and who gets that in the end.
+"""Indices that lost their holder through a fault (rules 3): the collateral withheld, and who finally receives it.
 
-Decides what a slash leaves with the segment, and the three ends that it can have:
+Decides how much of a slash stays with the segment, and its three possible outcomes:
 
     a holder repairs it in its turn      it has the repair's part, the rest is burned
     somebody else does, or nobody will   the repair's part goes into the repair reserve, the rest is burned
     the last holder has it again         everything comes back, once it has shown a leaf of it
 
-So nobody gets more for a repair than a part of what the loser forfeited. When an index is lost, and when it is held again, is
-holding.py's. Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+So a repairer never earns more than part of the failed holder's forfeited collateral. holding.py decides when an index is lost
+and when it is held again.
+Source: docs/spec/ledger.md, "Leaving, losing, coming back".
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Nodes: who may bring one, what it offers, how it leaves.
+"""The node registry: registration, offers and retirement.
 
-Decides a node's entry in the registry. What it is assigned and what it earns are other rules' business.
+Assignments and earnings are handled by other rules.
 Source: docs/spec/ledger.md, "Operators, bonds, nodes".
 """
 
@@ -29,18 +29,18 @@ NODES_PER_OPERATOR_MAX: Final = 1024
 def register_node(state: State, tx: Tx, body: RegisterNode) -> None:
     operator = working_operator(state, tx.sender)
     _require_roles(body.roles)
-    require(state.node_number(body.node_id) is None, "node-known", f"node {body.node_id.hex()[:16]} is registered already")
+    require(state.node_number(body.node_id) is None, "node-known", f"node {body.node_id.hex()[:16]} is already registered")
     number = state.chain.nodes
     require(number < NODES_MAX, "too-many-nodes", f"the ledger has room for {NODES_MAX} nodes")
     require(
         len(operator.nodes) < NODES_PER_OPERATOR_MAX,
         "too-many-nodes",
-        f"an operator has at most {NODES_PER_OPERATOR_MAX} nodes",
+        f"an operator may have at most {NODES_PER_OPERATOR_MAX} nodes",
     )
     require(
         any(verify_tagged(body.node_id, body.consent, CONSENT_TAG, name, tx.sender) for name in state.signed_networks),
         "no-consent",
-        "the node's signature over the operator's account does not hold",
+        "the node's signature over the operator's account is invalid",
     )
     _require_capacity(state, body.roles, body.capacity_bytes)
     debit(state, tx.sender, body.pool, "pool-funded", node=number, detail="collateral pool")
@@ -60,7 +60,7 @@ def set_ask(state: State, tx: Tx, body: SetAsk) -> None:
     require(
         body.capacity_bytes >= node.promised_bytes,
         "capacity-promised",
-        f"{node.promised_bytes} bytes are promised already, capacity cannot be {body.capacity_bytes}",
+        f"capacity cannot be {body.capacity_bytes}: {node.promised_bytes} bytes are already committed",
     )
     _require_capacity(state, node.roles, body.capacity_bytes)
     if node.status == NodeStatus.FAULTED and node.assignments == 0:
@@ -85,7 +85,8 @@ def set_roles(state: State, tx: Tx, body: SetRoles) -> None:
     require(
         node.promised_bytes == 0 or not STORAGE_ROLES.isdisjoint(body.roles),
         "still-storing",
-        f"node {node.number} has {node.promised_bytes} bytes promised and must keep a storing role until they have ended",
+        f"node {node.number} has {node.promised_bytes} bytes committed and must keep a storage role until those assignments "
+        "end",
     )
     _require_capacity(state, body.roles, node.capacity_bytes)
     state.put_node(replace(node, roles=tuple(body.roles)))
@@ -122,12 +123,12 @@ def _entry(state: State, tx: Tx, number: int, body: RegisterNode) -> Node:
 
 def _require_roles(roles: list[str]) -> None:
     require_ascending(roles, "roles")
-    require(ROLES.issuperset(roles), "unknown-role", f"roles are among {', '.join(sorted(ROLES))}")
+    require(ROLES.issuperset(roles), "unknown-role", f"valid roles are {', '.join(sorted(ROLES))}")
 
 
 def _require_capacity(state: State, roles: Sequence[str], offered: int) -> None:
     least = capacity_least(state.params, roles)
-    text = f"a node that stores offers at least {least:,} bytes on this network, not {offered:,}"
+    text = f"a storage node must offer at least {least:,} bytes on this network, not {offered:,}"
     require(offered >= least, "too-small", text)
 
 

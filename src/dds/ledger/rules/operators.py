@@ -1,6 +1,6 @@
-"""Operators: who has put money at stake, how it comes in and how it leaves.
+"""Operators: bonding, unbonding, and the collateral pools of their nodes.
 
-Decides bonds and the collateral pools of an operator's nodes. How much of either is taken as a punishment: `slashing.py`.
+`slashing.py` decides the penalties.
 Source: docs/spec/ledger.md, "Operators, bonds, nodes".
 """
 
@@ -30,7 +30,7 @@ def bond(state: State, tx: Tx, body: Bond) -> None:
         require(
             body.amount >= max(1, least),
             "bond-too-small",
-            f"an operator's bond is at least {format_tokens(least)}, not {format_tokens(body.amount)}",
+            f"an operator's bond must be at least {format_tokens(least)}, not {format_tokens(body.amount)}",
         )
     debit(state, tx.sender, body.amount, "bonded", detail="bond")
     operator = found or Operator(joined_epoch=state.epoch)
@@ -40,24 +40,24 @@ def bond(state: State, tx: Tx, body: Bond) -> None:
 def unbond(state: State, tx: Tx, body: Unbond) -> None:
     """All of it only when nothing depends on it; part of it as long as the minimum stays."""
     operator = _operator(state, tx.sender)
-    require(body.amount > 0, "nothing-to-move", "at least one base unit leaves a bond")
+    require(body.amount > 0, "nothing-to-move", "the amount to unbond must be at least one base unit")
     require(
         body.amount <= operator.bond,
         "insufficient-bond",
-        f"the bond is {format_tokens(operator.bond)}, {format_tokens(body.amount)} are asked back",
+        f"cannot unbond {format_tokens(body.amount)}: the bond is {format_tokens(operator.bond)}",
     )
     stays, least = operator.bond - body.amount, state.params.bond_min
     require(
         stays == 0 or stays >= least,
         "bond-too-small",
-        f"{format_tokens(stays)} would stay: leave at least {format_tokens(least)}, or nothing",
+        f"{format_tokens(stays)} would remain: leave at least {format_tokens(least)}, or nothing",
     )
     if stays == 0:
         _require_idle(state, operator)
     require(
         len(operator.unbonding) < UNBONDING_MAX,
         "too-many-unbondings",
-        f"{UNBONDING_MAX} parts of the bond are leaving already; release what can be, or wait",
+        f"{UNBONDING_MAX} parts of the bond are already unbonding; release those that are ready, or wait",
     )
     part = Unbonding(body.amount, state.epoch + state.params.unbonding_epochs)
     state.put(OPERATORS, tx.sender, replace(operator, bond=stays, unbonding=(*operator.unbonding, part)))
@@ -69,14 +69,18 @@ def release_bond(state: State, tx: Tx, body: ReleaseBond) -> None:
     ripe = sum(part.amount for part in operator.unbonding if part.release_epoch <= state.epoch)
     waiting = tuple(part for part in operator.unbonding if part.release_epoch > state.epoch)
     first = min((part.release_epoch for part in waiting), default=None)
-    when = "no bond is leaving" if first is None else f"it is epoch {state.epoch}, the first part is free from {first} on"
+    when = (
+        "no bond is unbonding"
+        if first is None
+        else f"it is epoch {state.epoch}; the first part can be released in epoch {first}"
+    )
     require(ripe > 0, "nothing-to-release", when)
     state.put(OPERATORS, tx.sender, replace(operator, unbonding=waiting))
     credit(state, tx.sender, ripe, "bond-released", detail="unbonded")
 
 
 def fund_pool(state: State, tx: Tx, body: FundPool) -> None:
-    require(body.amount > 0, "nothing-to-move", "a pool is funded with at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "the amount added to a pool must be at least one base unit")
     node = own_node(state, tx.sender, body.node)
     debit(state, tx.sender, body.amount, "pool-funded", node=node.number, detail="collateral pool")
     state.put_node(replace(node, pool_free=node.pool_free + body.amount))
@@ -84,12 +88,12 @@ def fund_pool(state: State, tx: Tx, body: FundPool) -> None:
 
 def drain_pool(state: State, tx: Tx, body: DrainPool) -> None:
     """What assignments have locked stays."""
-    require(body.amount > 0, "nothing-to-move", "at least one base unit leaves a pool")
+    require(body.amount > 0, "nothing-to-move", "the amount withdrawn from a pool must be at least one base unit")
     node = own_node(state, tx.sender, body.node)
     require(
         body.amount <= node.pool_free,
         "insufficient-pool",
-        f"{format_tokens(node.pool_free)} of the pool are free, {format_tokens(body.amount)} are asked back",
+        f"cannot withdraw {format_tokens(body.amount)}: only {format_tokens(node.pool_free)} of the pool are free",
     )
     state.put_node(replace(node, pool_free=node.pool_free - body.amount))
     credit(state, tx.sender, body.amount, "pool-drained", node=node.number, detail="collateral pool")
@@ -137,7 +141,7 @@ def require_ascending(labels: list[str], what: str) -> None:
     require(
         all(one < two for one, two in pairwise(labels)),
         "not-ascending",
-        f"{what} are to be strictly ascending",
+        f"{what} must be strictly ascending",
     )
 
 

@@ -1,8 +1,9 @@
-"""Whom a segment's later draws pass over (rules 4): nodes that are likely to be off.
+"""The nodes that later selections for a segment skip because they are probably offline (rules 4).
 
-A draw fills the regions that have the least of a segment, and those are where nodes have just died. No audit misses a node that
-holds nothing, so the segment itself remembers whom it drew in vain. Nobody pays for being passed over, for the repairer may
-have been at fault; and no draw fails by it. Source: docs/spec/ledger.md, "Leaving, losing, coming back".
+Selection favours the regions with the fewest fragments of a segment, which is where nodes have just failed. Audits do not
+detect an offline node that holds nothing, so the segment records the nodes that it selected in vain. Being skipped costs
+nothing, because the repairer may have been at fault, and it never makes a selection fail.
+Source: docs/spec/ledger.md, "Leaving, losing, coming back".
 """
 
 from __future__ import annotations

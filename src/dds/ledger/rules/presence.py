@@ -32,7 +32,7 @@ def is_heartbeat_due(standing: Standing | None, seat: Seat | None, *, is_audited
 def heartbeat(state: State, tx: Tx, _body: Heartbeat) -> None:
     number = state.node_number(tx.sender)
     if number is None:
-        raise Refused("not-a-node", "the sender is no registered node")
+        raise Refused("not-a-node", "the sender is not a registered node")
     _hear(state, number)
     seats.hear(state, number)
 

@@ -21,7 +21,6 @@ from msgspec.structs import replace
 
 from dds.ledger import money, queues
 from dds.ledger.faults import Refused, require
-from dds.ledger.params import Params
 from dds.ledger.records import (
     EARNINGS,
     LANES,
@@ -36,6 +35,7 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
+from dds.ledger.rent import subsidy
 from dds.ledger.rules.gaps import covered, funded, parts, price_for
 from dds.ledger.rules.settlement import UNIT, closed_before
 from dds.ledger.state import State
@@ -264,22 +264,17 @@ def _change_rate(state: State, number: int, change: int) -> None:
     rate, part = divmod(found.rate * UNIT + found.rate_part + change, UNIT)
     assert rate >= 0, "a node's rate is the sum of its assignments'"
     state.put(EARNINGS, number_key(number), replace(found, rate=rate, rate_part=part))
-    due = subsidy(state.params, rate) - subsidy(state.params, found.rate)
+    due = subsidy(state.params, rate, state.rules) - subsidy(state.params, found.rate, state.rules)
     state.set_chain(subsidy_due=state.chain.subsidy_due + due)
-
-
-def subsidy(params: Params, pay: int) -> int:
-    """The most that emission adds to so much rent: a part of what was burned of its fee."""
-    return pay * params.fee_ppm * params.fee_burned_ppm * params.subsidy_ppm // MILLION**3
 
 
 def collect_pay(state: State, tx: Tx, body: CollectPay) -> None:
     """Pay a node what it has proven, to its payout account; by its operator or itself."""
     node = state.node(body.node)
-    require(tx.sender in (node.operator, node.node_id), "not-the-operator", f"node {node.number} is another operator's")
+    require(tx.sender in (node.operator, node.node_id), "not-the-operator", f"node {node.number} belongs to another operator")
     found = _counted(state, node.number)
     if not found.due and not found.missed:
-        raise Refused("nothing-to-pay", f"node {node.number} has earned nothing since it was paid last")
+        raise Refused("nothing-to-pay", f"node {node.number} has earned nothing since its last payout")
     epochs, passed = found.clock - found.since_clock, found.passed - found.since_passed
     about = {"node": node.number, "detail": f"{passed} of {epochs} epochs passed"}
     money.credit(state, node.payout, found.due, "pay", **about)
@@ -288,7 +283,7 @@ def collect_pay(state: State, tx: Tx, body: CollectPay) -> None:
         state.emit("withheld", amount=found.missed, **about)
     chain, params = state.chain, state.params
     backed = chain.burned_for_subsidy * params.subsidy_ppm // MILLION - chain.minted
-    wanted = subsidy(params, found.due) * chain.subsidy_scale_ppm // MILLION
+    wanted = subsidy(params, found.due, state.rules) * chain.subsidy_scale_ppm // MILLION
     money.mint(state, node.payout, max(0, min(wanted, backed, chain.emission_budget)), "subsidy", **about)
     paid = replace(found, due=0, missed=0, since_clock=found.clock, since_passed=found.passed)
     state.put(EARNINGS, number_key(node.number), paid)

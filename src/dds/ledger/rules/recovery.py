@@ -62,7 +62,7 @@ def is_open(until: NumberOf | None, epoch: int) -> bool:
 def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
     """Pay for a segment and make its holders active. An index without an acceptable holder is free, for repair to fill."""
     entry, now = body.segment, state.epoch
-    require(is_open(state.find(ROLLBACKS), now), CLOSED, "too few operators have reported a rollback of this ledger lately")
+    require(is_open(state.find(ROLLBACKS), now), CLOSED, "too few operators have recently reported a rollback of this ledger")
     contract = own_contract(state, body.contract, tx.sender)
     require(body.epoch <= now, "too-early", f"the receipts are of epoch {body.epoch}; it is epoch {now}")
     due = recovery_id(state.chain.network, body.contract, body.epoch, entry.segment_id, entry.encoding_hash)
@@ -70,7 +70,7 @@ def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
     price = state.chain.lane(storage_role(contract.class_name)).price
     require_price(contract, price)
     expires, width = body.epoch + state.params.reservation_epochs, rent.width(entry.stripes)
-    require(width <= N_MAX, "bad-geometry", f"the stripes take {width} nodes, the most is {N_MAX}")
+    require(width <= N_MAX, "bad-geometry", f"the stripes need {width} nodes; the limit is {N_MAX}")
     tolerance = min(run.m for run in entry.stripes)
     terms = Reservation(body.contract, price, expires, INDEX_BYTES_MAX, (NOBODY,) * width, (), loss_tolerance=tolerance)
     check_entry(state, entry, terms)
@@ -105,7 +105,11 @@ def _assign(state: State, body: RegisterHeld, segment: Segment, signers: Mapping
         segment = hold(state, segment_id, segment, index, pending_at(state, segment, index, number, 0))
     for run in segment.stripes:
         count = sum(index < run.k + run.m for index in taken)
-        require(count >= run.k, "too-few-holders", f"{count} holders are registered, fit and spread; a stripe needs {run.k}")
+        require(
+            count >= run.k,
+            "too-few-holders",
+            f"only {count} holders are registered, eligible and within the spread limits; a stripe needs {run.k}",
+        )
     detail = "; ".join((f"{len(taken)} of {len(segment.assignments)} holders, not drawn", *bends))
     state.emit("segment-recovered", contract=body.contract, segment=segment_id, detail=detail)
     return segment

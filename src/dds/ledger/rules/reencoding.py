@@ -1,9 +1,9 @@
-"""Another encoding for a segment that is stored: other stripes, other nodes, another contract of its publisher, the same id.
+"""Re-encodes a stored segment: the same ID with new stripes, new nodes and another contract of its publisher.
 
-Decides when an encoding may take another's place, and that it does so whole: every index of the new one is receipted before
-anybody who holds the old one is let go, in one transaction. What registering costs and asks is segments.py's, how assignments
-and sponsors end holding.py's. Whether both encodings are of the same bytes no ledger can tell: readers check that by the
-segment's id. Source: docs/spec/ledger.md, "Re-encoding".
+The replacement is one atomic transaction: every index of the new encoding has a receipt before any old holder is released.
+segments.py handles the cost and checks of registration, and holding.py ends assignments and sponsorships. The ledger cannot
+tell whether both encodings contain the same bytes; readers verify that by the segment ID.
+Source: docs/spec/ledger.md, "Re-encoding".
 """
 
 from __future__ import annotations
@@ -19,8 +19,10 @@ from dds.ledger.rules.holding import end_encoding, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.reservations import find_reservation
 from dds.ledger.rules.segments import assign, begin_segment, check_entry
+from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.scans import SEALED
 from dds.ledger.state import State
+from dds.placement.roles import storage_role
 from dds.wire.ledger import Reencode, SegmentEntry, Tx
 
 
@@ -34,16 +36,16 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
     _check_replaceable(state, old, reservation.contract, tx.sender)
     _check_complete(entry, reservation)
     end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
-    begun = replace(
-        begin_segment(state, entry, reservation, contract),
-        former=Former(
-            old.segment_root, old.stripes, old.registered_epoch, old.role if state.rules >= SEALED else "", old.seals
-        ),
-    )
+    begun = replace(begin_segment(state, entry, reservation, contract), former=former_of(state, old))
     new = assign(state, entry, begun, reservation)
     _check_others_hold(old, new)
     keep(state, entry.segment_id, new)
     _tell(state, entry.segment_id, old, reservation.contract)
+
+
+def former_of(state: State, old: Segment) -> Former:
+    """What the present epoch's challenges need of an encoding that ends."""
+    return Former(old.segment_root, old.stripes, old.registered_epoch, old.role if state.rules >= SEALED else "", old.seals)
 
 
 def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes) -> None:
@@ -51,17 +53,18 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes)
     require(
         old.registered_epoch < now,
         "too-early",
-        f"the segment is what it is since this epoch: challenges of epoch {now} know one encoding before it, not two",
+        f"the segment was already encoded in epoch {now}; re-encode it in the next epoch",
     )
     require(
         all(find_contract(state, entry.contract).publisher == sender for entry in old.sponsors),
         "foreign-sponsor",
-        "another publisher pays for this segment too: it stays as it is",
+        "the segment cannot be re-encoded: another publisher also pays for it",
     )
+    was_moved = state.rules >= UNATTENDED and old.role != storage_role(find_contract(state, target).class_name)  # by tiering
     require(
-        all(entry.contract != target for entry in old.sponsors),
+        was_moved or all(entry.contract != target for entry in old.sponsors),
         "same-contract",
-        "the contract sponsors the segment already: another encoding needs another contract",
+        "the contract already sponsors the segment: a different encoding needs a different contract",
     )
     everything, paid = (1 << rent.stripe_count(old.stripes)) - 1, 0
     for entry in old.sponsors:
@@ -69,20 +72,20 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes)
     require(
         not everything & ~paid & ~old.released,
         "not-paid",
-        f"a stripe is not paid for in epoch {now}, which its holders are to be paid: extend the segment first",
+        f"a stripe is not paid for in epoch {now}, for which its holders must be paid: extend the segment first",
     )
-    require(not old.released, "stripe-released", "a stripe that nobody sponsored is released: store the segment anew")
+    require(not old.released, "stripe-released", "an unsponsored stripe was released: store the segment again")
 
 
 def _check_complete(entry: SegmentEntry, reservation: Reservation) -> None:
     there, wanted = len(entry.receipts), len(reservation.chosen)
-    require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: nobody is let go before every index is stored")
+    require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: every index must be stored before a release")
 
 
 def _check_others_hold(old: Segment, new: Segment) -> None:
     """A node that keeps both would be asked to store the segment twice, and lost both shares at once."""
     twice = sorted(members(old) & {each.node for each in new.assignments})
-    require(not twice, "node-twice", f"nodes {twice} hold the segment in its old encoding: take spares")
+    require(not twice, "node-twice", f"nodes {twice} hold the segment in its old encoding: use spares")
 
 
 def _tell(state: State, segment_id: bytes, old: Segment, target: bytes) -> None:

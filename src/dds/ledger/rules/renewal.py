@@ -1,8 +1,8 @@
-"""What becomes of a sponsorship whose paid time is over (rules 2): it is renewed, has its grace, or ends.
+"""What happens when a sponsorship's paid time ends (rules 2): renewal, a grace period, or expiry.
 
-Decides without anybody's transaction: a segment is kept as long as the escrow of its contract pays, for one more term at a
-time, at the price of that day. Where the escrow or the contract's price limit does not allow it, its endowment pays; without
-one the reserve that was paid with the last term pays the holders for a while, and then it is tried once more.
+No transaction is needed: a segment is renewed one term at a time, at the current price, as long as its contract's escrow pays.
+If the escrow or the price limit does not allow it, the endowment pays. Without one, the reserve paid with the last term pays
+the holders for a while, and renewal is then tried once more.
 Source: docs/spec/ledger.md, "Renewing".
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
-from dds.ledger.params import RATE_DIVISOR
+from dds.ledger.params import RATE_DIVISOR, UNATTENDED
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.funding import Paid, book_rent, cost_of, pay_rent
 from dds.ledger.rules.rates import calm_price, pay_part
@@ -54,25 +54,33 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     if endowment is None or not endowment.pool:
         return None
     is_cancelled = contract.cancelled_epoch >= 0
-    own = replace(entry, prepaid=0, reserve=0, part=0) if is_cancelled else entry
+    is_refunded = is_cancelled and not is_pools_alone(entry)
+    own = entry
+    if is_refunded:
+        own = replace(entry, prepaid=min(entry.from_pool, entry.prepaid + entry.reserve - bool(entry.part)), reserve=0, part=0)
     price = min(state.chain.lane(segment.role).price, calm_price(state, segment.role))
     price = rent.price_of(segment, own, price)
     epochs, amount = _term(segment_id, segment, own, contract, price)
     cost = cost_of(state, amount, own.reserve)
     if cost.total > endowment.pool:
         return None
-    if is_cancelled:
+    if is_refunded:
         left = pay_part(state, entry) if entry.part else entry
-        back, about = left.prepaid + left.reserve, {"contract": entry.contract, "segment": segment_id}
+        back, about = left.own_money, {"contract": entry.contract, "segment": segment_id}
         money.credit(
             state, contract.publisher, back, "refund", detail="the contract is cancelled, its endowment goes on", **about
         )
     rest = replace(endowment, pool=endowment.pool - cost.total, spent=endowment.spent + cost.total)
     state.put(ENDOWMENTS, entry.contract, rest)
     state.emit("endowment", amount=cost.total, contract=entry.contract, segment=segment_id, detail="for a renewal")
-    return _longer(
-        state, segment_id, segment, own, book_rent(state, entry.contract, cost, segment_id, is_told=False), epochs, price
-    )
+    paid = book_rent(state, entry.contract, cost, segment_id, is_told=False)
+    longer = _longer(state, segment_id, segment, own, paid, epochs, price)
+    return replace(longer, from_pool=own.pool_money + paid.prepaid + paid.reserve) if state.rules >= UNATTENDED else longer
+
+
+def is_pools_alone(entry: SponsorEntry) -> bool:
+    """Whether an endowment paid all that the sponsorship has left: a cancellation then has nothing to end or to refund."""
+    return entry.from_pool > 0 and not entry.own_money
 
 
 def _term(segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract, price: int) -> tuple[int, int]:
@@ -94,6 +102,7 @@ def _longer(
         prepaid=entry.prepaid + paid.prepaid,
         reserve=entry.reserve + paid.reserve,
         course=int(Course.PAID),
+        from_pool=entry.pool_money,
     )
 
 

@@ -1,8 +1,8 @@
-"""Drawing nodes: for segments to come, and for indices that lost their holder.
+"""Reserves nodes for new segments and for indices that lost their holder.
 
-Decides what the ledger draws for (whom is `draws.py`'s), and holds room and money for them until a
-segment is registered or the reservation expires. Money stays in the escrow and is only earmarked, so a put that fails half-way
-has nothing to get back but its earmark. Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
+`draws.py` selects the nodes. Space and funds are held until the segment is registered or the reservation expires. The funds
+stay in the escrow and are only earmarked, so a failed put only has to release its earmark.
+Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def reservations_drawn(state: State, tx: Tx, body: Reserve, *, explained: bool =
     price = state.chain.lane(role).price
     require(body.loss_tolerance < body.width, "bad-geometry", f"{body.width} nodes, of which {body.loss_tolerance} may be lost")
     size = body.fragment_bytes_max
-    require(0 < size <= INDEX_BYTES_MAX, "bad-geometry", f"an index has 1 to {INDEX_BYTES_MAX} bytes, not {size}")
+    require(0 < size <= INDEX_BYTES_MAX, "bad-geometry", f"an index must have 1 to {INDEX_BYTES_MAX} bytes, not {size}")
     require_price(contract, price)
     each = rent.quote(state.params, [body.fragment_bytes_max] * body.width, price, contract.term_epochs).total
     require_escrow(contract, each * body.count)
@@ -112,8 +112,8 @@ def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked
         price=price,
         expires_epoch=state.epoch + state.params.reservation_epochs,
         fragment_bytes_max=body.fragment_bytes_max,
-        chosen=_numbers(state, found.chosen),
-        spares=_numbers(state, found.spares),
+        chosen=numbers_of(state, found.chosen),
+        spares=numbers_of(state, found.spares),
         bends=tuple(bend.describe(body.loss_tolerance) for bend in found.bends),
         loss_tolerance=body.loss_tolerance,
         earmarked=earmarked,
@@ -151,7 +151,8 @@ def cancel_reservations(state: State, tx: Tx, body: CancelReservations) -> None:
         require(
             over or contract.publisher == tx.sender,
             "reservation-open",
-            f"reservation {identifier.hex()[:16]} is another's until epoch {found.expires_epoch}; it is epoch {state.epoch}",
+            f"reservation {identifier.hex()[:16]} belongs to another account until epoch {found.expires_epoch}; it is epoch "
+            f"{state.epoch}",
         )
         _end_unused(state, identifier, found)
 
@@ -223,7 +224,7 @@ def draw_anew(
     else:
         drawing = _draw_at(state, segment, indices, leaving, barred, last, explained=explained)
     bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
-    chosen = _numbers(state, drawing.found.chosen)
+    chosen = numbers_of(state, drawing.found.chosen)
     segment = with_drawn(state, replace(segment, redraws=number), chosen)
     if state.rules >= UNATTENDED:
         segment = with_asks(state, segment, chosen)
@@ -327,7 +328,8 @@ def _pending(state: State, segment: Segment, index: int, number: int) -> Assignm
     )
 
 
-def _numbers(state: State, node_ids: Sequence[bytes]) -> tuple[int, ...]:
+def numbers_of(state: State, node_ids: Sequence[bytes]) -> tuple[int, ...]:
+    """Of nodes that were selected."""
     numbers = tuple(state.node_number(node_id) for node_id in node_ids)
     assert None not in numbers, "candidates are registered"
     return tuple(number for number in numbers if number is not None)

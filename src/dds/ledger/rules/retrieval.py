@@ -45,7 +45,7 @@ def grant_key(name: bytes, node_id: bytes = b"") -> bytes:
 
 
 def deposit(state: State, tx: Tx, body: Deposit) -> None:
-    require(body.amount > 0, "nothing-to-move", "a deposit is at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "a deposit must be at least one base unit")
     debit(state, tx.sender, body.amount, "deposit", detail="for retrieval vouchers")
     entry = _deposit_of(state, tx.sender)
     _put_deposit(state, tx.sender, replace(entry, amount=entry.amount + body.amount))
@@ -54,7 +54,7 @@ def deposit(state: State, tx: Tx, body: Deposit) -> None:
 def request_withdrawal(state: State, tx: Tx, body: RequestWithdrawal) -> None:
     """Move part of a deposit to what is leaving. There is one clock: asking again starts it anew for all of it."""
     entry = _deposit_of(state, tx.sender)
-    require(body.amount > 0, "nothing-to-move", "a withdrawal is at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "a withdrawal must be at least one base unit")
     require(
         entry.amount >= body.amount,
         "insufficient-deposit",
@@ -68,7 +68,7 @@ def request_withdrawal(state: State, tx: Tx, body: RequestWithdrawal) -> None:
 
 def withdraw(state: State, tx: Tx, body: Withdraw) -> None:
     entry = _deposit_of(state, tx.sender)
-    require(entry.leaving > 0, "nothing-to-withdraw", "no part of the deposit was asked back, or vouchers took it")
+    require(entry.leaving > 0, "nothing-to-withdraw", "no withdrawal was requested, or vouchers have used up the amount")
     require(
         state.epoch >= entry.release_epoch,
         "too-early",
@@ -94,7 +94,7 @@ def redeem_vouchers(state: State, tx: Tx, body: RedeemVouchers) -> None:
             paid += _redeem(state, voucher, grant, sha256(raw))
     except FormatError as error:
         raise Refused("bad-voucher", error.message) from None
-    require(paid > 0, "nothing-to-pay", f"{len(body.vouchers)} vouchers, all paid before or without a deposit behind them")
+    require(paid > 0, "nothing-to-pay", f"all {len(body.vouchers)} vouchers are already paid or not backed by a deposit")
 
 
 def _redeem(state: State, voucher: Voucher, grant: Grant | None, evidence: bytes) -> int:
@@ -163,4 +163,4 @@ def _put_deposit(state: State, account: bytes, entry: DepositEntry) -> None:
 
 def _require_ascending(raws: Sequence[bytes], what: str) -> None:
     ascending = all(first < second for first, second in pairwise(raws))
-    require(ascending, "not-ascending", f"the {what} are not in ascending order, each once")
+    require(ascending, "not-ascending", f"the {what} must be strictly ascending")

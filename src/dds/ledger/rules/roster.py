@@ -1,4 +1,4 @@
-"""Who can be drawn in an epoch, listed once when it begins, so that a draw need not look at everybody.
+"""The nodes eligible for selection, listed once per epoch so that a selection need not examine every node.
 
 Decides the list (the roster) and whom a draw is dealt from it. Each storing role has one: the nodes that could be drawn for the
 least fragment and the shortest term at the epoch's price, each as long as its weight, in pages. A word below the sum of all

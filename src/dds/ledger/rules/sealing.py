@@ -1,6 +1,7 @@
-"""Rules 6: a sponsor asks that each holder keeps a copy of its own of some stripes, and pays for that.
+"""Rules 6: a sponsor pays for each holder to keep a sealed, node-specific copy of some stripes.
 
-Decides who may ask, and where the money goes. How much it is: ledger/seals.py. Source: docs/spec/ledger.md, "Sealed stripes".
+Decides who may request it and where the money goes. ledger/seals.py computes the cost.
+Source: docs/spec/ledger.md, "Sealed stripes".
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes) -> None:
     contract = own_contract(state, body.contract, tx.sender)
     segment, at = sponsored(state, body.contract, body.segment_id)
     entry, stripes = segment.sponsors[at], int.from_bytes(body.stripes, "little")
-    require(stripes > 0, "no-stripes", "at least one stripe is to be sealed")
+    require(stripes > 0, "no-stripes", "at least one stripe must be sealed")
     require(not stripes & ~entry.stripes, "not-sponsored", "the contract does not sponsor all of these stripes")
-    require(segment.role != ASN and stripes & ~entry.sealed > 0, "sealed-already", "these stripes are sealed already")
+    require(segment.role != ASN and stripes & ~entry.sealed > 0, "sealed-already", "these stripes are already sealed")
     today = state.chain.lane(segment.role).price
     require_price(contract, today)
     cost = seal_cost(segment, entry, stripes, today)

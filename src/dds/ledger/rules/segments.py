@@ -1,7 +1,7 @@
-"""Registering segments by their nodes' receipts, late receipts, and a node's own word that it lost something.
+"""Segment registration from node receipts, late receipts, and losses that a node reports itself.
 
-Decides what a receipt must say to make an assignment active, and that a segment's sizes are what its stripes imply. What it
-costs is funding.py's, who may hold it was drawn in reservations.py, what happens later is holding.py's.
+Defines what a receipt must contain to activate an assignment, and checks that a segment's sizes match its stripes. funding.py
+charges for it, reservations.py selects its holders, and holding.py handles the rest of its life.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -60,8 +60,8 @@ def _register(state: State, tx: Tx, entry: SegmentEntry) -> None:
 def require_new(state: State, segment_id: bytes) -> None:
     old = state.find(SEGMENTS, segment_id)
     if old is not None:
-        until = "sponsor it instead" if old.sponsors else "it goes with this epoch; register it in the next"
-        raise Refused("segment-exists", f"segment {segment_id.hex()[:16]} is registered already: {until}")
+        until = "sponsor it instead" if old.sponsors else "it ends with this epoch; register it in the next"
+        raise Refused("segment-exists", f"segment {segment_id.hex()[:16]} is already registered: {until}")
 
 
 def check_entry(state: State, entry: SegmentEntry, reservation: Reservation) -> None:
@@ -72,12 +72,12 @@ def check_entry(state: State, entry: SegmentEntry, reservation: Reservation) -> 
     now = state.epoch
     require(now < reservation.expires_epoch, "reservation-expired", f"in epoch {reservation.expires_epoch}; it is epoch {now}")
     count, width = rent.stripe_count(entry.stripes), rent.width(entry.stripes)
-    require(count <= STRIPES_PER_SEGMENT_MAX, "bad-geometry", f"{count} stripes, the most is {STRIPES_PER_SEGMENT_MAX}")
+    require(count <= STRIPES_PER_SEGMENT_MAX, "bad-geometry", f"{count} stripes; the limit is {STRIPES_PER_SEGMENT_MAX}")
     drawn = len(reservation.chosen)
-    require(width == drawn, "bad-geometry", f"the stripes take {width} nodes, {drawn} were drawn")
+    require(width == drawn, "bad-geometry", f"the stripes need {width} nodes, but {drawn} were selected")
     least = min(run.m for run in entry.stripes)
     wanted = reservation.loss_tolerance
-    require(least >= wanted, "bad-geometry", f"a stripe survives {least} losses, the draw was for {wanted}")
+    require(least >= wanted, "bad-geometry", f"a stripe survives {least} losses, but the nodes were selected for {wanted}")
     largest = rent.stripes_bytes(entry.stripes, 0)
     most = reservation.fragment_bytes_max
     require(largest <= most, "fragment-too-large", f"an index has {largest} bytes, {most} were reserved")
@@ -137,7 +137,7 @@ def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Res
     signers: dict[int, int] = {}
     for receipt in receipts:
         number = _signer(state, receipt)
-        require(number in allowed, "foreign-node", f"node {number} was not drawn for this segment")
+        require(number in allowed, "foreign-node", f"node {number} was not selected for this segment")
         require(number not in signers.values(), "node-twice", f"node {number} holds another index of this segment")
         check_receipt(segment, entry.segment_id, receipt, entry.reservation)
         signers[receipt.index] = number
@@ -156,7 +156,7 @@ def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Res
 def pending_at(state: State, segment: Segment, index: int, number: int, expires_epoch: int) -> Assignment:
     node, size = state.node(number), rent.stripes_bytes(segment.stripes, index)
     room = node.capacity_bytes - node.promised_bytes
-    require(room >= size, "no-room", f"node {number} has room for {room} bytes, index {index} has {size}")
+    require(room >= size, "no-room", f"node {number} has room for {room} bytes, but index {index} needs {size}")
     promise(state, number, 1, size)
     return Assignment(
         node=number,
@@ -181,9 +181,11 @@ def add_receipts(state: State, tx: Tx, body: AddReceipts) -> None:
         require(receipt.index < len(segment.assignments), "bad-receipt", f"there is no index {receipt.index}")
         assignment = waiting.get(receipt.index)
         if assignment is None:
-            raise Refused("not-pending", f"index {receipt.index} waits for no receipt")
+            raise Refused("not-pending", f"index {receipt.index} is not waiting for a receipt")
         require(
-            assignment.node == number, "foreign-node", f"index {receipt.index} is node {assignment.node}'s, not node {number}'s"
+            assignment.node == number,
+            "foreign-node",
+            f"index {receipt.index} is assigned to node {assignment.node}, not node {number}",
         )
         check_receipt(segment, body.segment_id, receipt, receipt_contract(segment.reservation, assignment.draw))
         if segment.assignments[receipt.index].state == Holding.ACTIVE:
@@ -197,15 +199,15 @@ def receipt_of(state: State, raw: bytes) -> Receipt:
     try:
         return open_receipt(raw, plain_name(state.chain.network))
     except DDSError as error:
-        raise Refused("bad-receipt", f"a receipt does not hold: {error}") from None
+        raise Refused("bad-receipt", f"invalid receipt: {error}") from None
 
 
 def _signer(state: State, receipt: Receipt) -> int:
     number = state.node_number(receipt.node_id)
     if number is None:
-        raise Refused("foreign-node", f"a receipt by {receipt.node_id.hex()[:16]}, which is no registered node")
+        raise Refused("foreign-node", f"a receipt is signed by {receipt.node_id.hex()[:16]}, which is not a registered node")
     status = state.node(number).status
-    require(status == NodeStatus.ACTIVE, "node-not-active", f"node {number} takes no assignments: {NodeStatus(status).name}")
+    require(status == NodeStatus.ACTIVE, "node-not-active", f"node {number} accepts no assignments: {NodeStatus(status).name}")
     return number
 
 
@@ -237,7 +239,7 @@ def report_loss(state: State, tx: Tx, body: ReportLoss) -> None:
     require_ascending([(loss.segment_id, loss.index) for loss in body.losses], "losses")
     number = state.node_number(tx.sender)
     if number is None:
-        raise Refused("not-a-node", "the sender is no registered node")
+        raise Refused("not-a-node", "the sender is not a registered node")
     for loss in body.losses:
         segment = state.get(SEGMENTS, loss.segment_id, "no-such-segment", "segment")
         _check_holder(segment.assignments, loss.index, number)

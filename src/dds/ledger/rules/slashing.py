@@ -1,8 +1,8 @@
-"""Punishing: how much is taken, from which purse, and who gets what of it.
+"""Slashing: how much is taken, from which balance, and how it is distributed.
 
-Decides the split of what was taken (reporters, repair reserve, burned), who may not be paid as a reporter, and in which order
-the purses of an operator are emptied. Whether somebody deserves it is decided elsewhere: by a quorum of witnesses
-(`witnesses.py`), by evidence (`evidence.py`) or by a node's own word (`segments.py`).
+Decides the split (reporters, repair reserve, burn), who cannot be paid as a reporter, and the order in which an operator's
+balances are used. A fault is established elsewhere: by a quorum of witnesses (`witnesses.py`), by evidence (`evidence.py`) or
+by the node's own report (`segments.py`).
 Source: docs/spec/ledger.md, "Slashing and evidence".
 """
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.params import UNATTENDED
 from dds.ledger.records import ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import count_sponsored, find_contract, living_contract, own_contract, pay_rent, require_price
@@ -30,7 +31,7 @@ def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
     contract = own_contract(state, body.contract, tx.sender)
     segment = touch_living(state, body.segment_id)
     stripes, begins = int.from_bytes(body.stripes, "little"), state.epoch + 1
-    _check_stripes(segment, stripes)
+    check_stripes(segment, stripes)
     today, rated = state.chain.lane(segment.role).price, is_rated(segment)
     begins = segment.charged + 1 if rated else begins
     # Under rules 1 it is never less than the segment's: joining anew would keep an old price for ever.
@@ -38,8 +39,7 @@ def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
     require_price(contract, segment.price)
     at = _find(segment, body.contract)
     if at is None:
-        most = state.params.sponsors_max
-        require(len(segment.sponsors) < most, "too-many-sponsors", f"a segment has at most {most} sponsors")
+        require_place(state, segment)
         begins -= 1 if not rated and stripes & ~_paid_after(segment, state.epoch) else 0
         new = SponsorEntry(body.contract, stripes, segment.price, begins, begins, prepaid=0, reserve=0)
         segment, at = replace(segment, sponsors=(*segment.sponsors, new)), len(segment.sponsors)
@@ -82,7 +82,7 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
     require(
         endowed or contract.publisher == tx.sender,
         "not-the-publisher",
-        "only its publisher extends a contract without endowment",
+        "only the publisher can extend a contract that has no endowment",
     )
     if contract.publisher != tx.sender:
         spend_due(state, body.contract)
@@ -90,11 +90,16 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
     for segment_id in body.segments:
         segment, at = sponsored(state, body.contract, segment_id)
         entry = segment.sponsors[at]
+        require(  # its prepaid rent would make this free, and the escrow would then renew it
+            state.rules < UNATTENDED or entry.course != Course.LEAVING or contract.publisher == tx.sender,
+            "not-the-publisher",
+            "only the publisher can extend a sponsorship that it has ended",
+        )
         today = state.chain.lane(segment.role).price
         price = today if is_rated(segment) else max(entry.price, today)
         require_price(contract, price)
         end = entry.end_epoch + body.epochs
-        require(end <= EPOCH_MAX, "too-long", f"nothing is paid beyond epoch {EPOCH_MAX}")
+        require(end <= EPOCH_MAX, "too-long", f"a term cannot extend beyond epoch {EPOCH_MAX}")
         if is_rated(segment):
             longer = _more_time(state, segment_id, segment, entry, entry.stripes, end)
         else:
@@ -111,7 +116,7 @@ def _require_endowed(contract: Contract, spent: int) -> None:
     require(
         spent <= contract.endowed,
         "not-endowed",
-        f"this costs {format_tokens(spent)}, of the escrow {format_tokens(contract.endowed)} come from the endowment",
+        f"this costs {format_tokens(spent)}, but only {format_tokens(contract.endowed)} of the escrow come from the endowment",
     )
 
 
@@ -138,6 +143,7 @@ def _more_time(state: State, segment_id: bytes, segment: Segment, entry: Sponsor
         prepaid=entry.prepaid + paid.prepaid,
         reserve=entry.reserve + paid.reserve,
         course=int(Course.PAID),
+        from_pool=entry.pool_money,
     )
 
 
@@ -162,11 +168,16 @@ def _paid_until(state: State, segment_id: bytes, segment: Segment, entry: Sponso
     )
 
 
-def _check_stripes(segment: Segment, stripes: int) -> None:
+def require_place(state: State, segment: Segment) -> None:
+    most = state.params.sponsors_limit(state.rules)
+    require(len(segment.sponsors) < most, "too-many-sponsors", f"a segment may have at most {most} sponsors")
+
+
+def check_stripes(segment: Segment, stripes: int) -> None:
     count = rent.stripe_count(segment.stripes)
-    require(stripes > 0, "no-stripes", "at least one stripe is to be sponsored")
+    require(stripes > 0, "no-stripes", "at least one stripe must be sponsored")
     require(stripes >> count == 0, "no-such-stripe", f"the segment has {count} stripes")
-    require(not stripes & segment.released, "stripe-released", "a stripe that nobody sponsored is released: store it anew")
+    require(not stripes & segment.released, "stripe-released", "an unsponsored stripe was released: store it again")
 
 
 def _paid_after(segment: Segment, epoch: int) -> int:

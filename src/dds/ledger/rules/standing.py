@@ -143,6 +143,7 @@ def _judged(standing: Standing, params: Params, epoch: int, runs: tuple[Run, ...
         first_epoch,
         windows_judged | 1,
         standing.silent,
+        standing.refusing_ppm,
     )
 
 

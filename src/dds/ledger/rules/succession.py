@@ -1,8 +1,9 @@
-"""Handing an index over, and taking one up again (rules 3): how a node leaves, and how it comes back.
+"""Handing an index to a successor, and taking a lost one back (rules 3).
 
-Decides who may ask for a successor and who may have again what it lost. A successor is drawn like everybody, and never of the
-operator that leaves; until its receipt is there the holder is audited and paid as before (holding.py lets it go then). One draw
-at a time: who does not come in time makes room for the next, so nobody can draw until its friends come up.
+Decides who may request a successor and who may take back a lost index. A successor is selected like any holder, but never from
+the leaving operator. Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
+selection is open at a time, and the next is allowed after it expires, so nobody can repeat the selection until a favoured node
+comes up.
 Source: docs/spec/ledger.md, "Leaving, losing, coming back".
 """
 
@@ -56,18 +57,19 @@ def _is_forced(state: State, sender: bytes, segment: Segment, index: int) -> boo
     """
     require(index < len(segment.assignments), "no-such-index", f"the segment has {len(segment.assignments)} indices")
     holder = segment.assignments[index]
-    require(holder.state == Holding.ACTIVE, "not-held", f"nobody holds index {index}: draw for it anew")
+    require(holder.state == Holding.ACTIVE, "not-held", f"index {index} has no holder: select a new node for it")
     coming = awaited(segment).get(index)
     if coming is not None:
-        until = f"until epoch {coming.expires_epoch}; only then another can be drawn"
-        raise Refused("successor-awaited", f"node {coming.node} is to take index {index} over, {until}")
+        until = f"until epoch {coming.expires_epoch}; another node can be selected after that"
+        raise Refused("successor-awaited", f"node {coming.node} is scheduled to take over index {index}, {until}")
     node = state.node(holder.node)
     if sender in (node.operator, node.node_id):
         return False
     require(
         _sponsors(state, sender, segment),
         "not-the-holder",
-        f"index {index} is node {node.number}'s: it, its operator or a sponsor of the segment can ask for a successor",
+        f"index {index} is held by node {node.number}: only that node, its operator or a sponsor of the segment can request a "
+        "successor",
     )
     missed = standing_of(state, node.number).missed_in_row
     require(missed > 0 and could_have_passed(state, holder), "holder-proves", f"node {node.number} passed its last audit")
@@ -87,7 +89,7 @@ def take_up(state: State, tx: Tx, body: TakeUp) -> None:
     require_ascending([(loss.segment_id, loss.index) for loss in body.losses], "losses")
     number = state.node_number(tx.sender)
     if number is None:
-        raise Refused("not-a-node", "the sender is no registered node")
+        raise Refused("not-a-node", "the sender is not a registered node")
     _require_fit(state, state.node(number))
     for loss in body.losses:
         _take_up(state, number, loss)
@@ -95,7 +97,7 @@ def take_up(state: State, tx: Tx, body: TakeUp) -> None:
 
 def _require_fit(state: State, node: Node) -> None:
     status = NodeStatus(node.status)
-    require(status == NodeStatus.ACTIVE, "node-not-active", f"node {node.number} takes no assignments: {status.name}")
+    require(status == NodeStatus.ACTIVE, "node-not-active", f"node {node.number} accepts no assignments: {status.name}")
     operator = state.get(OPERATORS, node.operator, "no-such-operator", "operator")
     require(operator.bond > 0, "bond-too-small", "its operator has no bond any more")
     require_free(state, operator)
@@ -105,15 +107,15 @@ def _take_up(state: State, number: int, loss: Loss) -> None:
     segment, index = touch_living(state, loss.segment_id), loss.index
     lost = find(segment, index)
     if lost is None or lost.node != number or lost.is_barred:
-        raise Refused("not-its-loss", f"node {number} has lost no index {index} that it could have again")
+        raise Refused("not-its-loss", f"node {number} has no lost index {index} to take back")
     present = segment.assignments[index]
-    require(present.state != Holding.ACTIVE, "index-held", f"node {number} has index {index} again already")
+    require(present.state != Holding.ACTIVE, "index-held", f"node {number} already holds index {index} again")
     if present.state == Holding.PENDING:
         segment = end_pending(state, loss.segment_id, segment, index, "its last holder is back")
-    require(number not in members(segment), "node-twice", f"node {number} has another index of this segment, or is to have it")
+    require(number not in members(segment), "node-twice", f"node {number} holds or is assigned another index of this segment")
     size, node = rent.stripes_bytes(segment.stripes, index, segment.released), state.node(number)
     room = node.capacity_bytes - node.promised_bytes
-    require(room >= size, "no-room", f"node {number} has room for {room} bytes, index {index} has {size}")
+    require(room >= size, "no-room", f"node {number} has room for {room} bytes, but index {index} needs {size}")
     promise(state, number, 1, size)
     leaves = rent.leaf_count(segment.stripes, index, segment.released)
     again = Assignment(number, int(Holding.PENDING), size, leaves, draw=lost.draw)

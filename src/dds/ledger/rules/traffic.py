@@ -1,8 +1,8 @@
-"""What a transaction costs its sender (rules 2): nothing, until so many come in an epoch that they crowd the others out.
+"""Transaction fees (rules 2): transactions are free unless an epoch is congested.
 
-Decides the price from what this epoch's blocks hold already: every host, and everybody who keeps a copy, carries those bytes.
-Whoever publishes now and then never pays; who floods pays more with each transaction. What nodes must say to be paid, and what
-convicts somebody, is free: there is at most so much of it in an epoch.
+The fee grows with the bytes already in this epoch's blocks, which every host and archive must store. Occasional publishers
+never pay, while a flood costs more with each transaction. Transactions that nodes need in order to be paid, and evidence, are
+always free, because their number per epoch is bounded.
 Source: docs/spec/ledger.md, "Transactions".
 """
 
@@ -47,7 +47,9 @@ def pay_for(state: State, tx: Tx) -> None:
         return
     price = price_of(state, tx)
     has = money.balance(state, tx.sender)
-    costs = f"the ledger is crowded: this costs {format_tokens(price)} now, and the account has {format_tokens(has)}"
+    costs = (
+        f"the ledger is congested: this transaction costs {format_tokens(price)} now, but the account has {format_tokens(has)}"
+    )
     require(has >= price, CROWDED, f"{costs}; it is free again in the next epoch")
     if price:
         money.debit(state, tx.sender, price, "traffic", detail=f"{tx.size} bytes in a crowded epoch")

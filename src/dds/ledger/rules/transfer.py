@@ -9,6 +9,6 @@ from dds.wire.ledger import Transfer, Tx
 
 
 def transfer(state: State, tx: Tx, body: Transfer) -> None:
-    require(body.amount > 0, "nothing-to-move", "a transfer moves at least one base unit")
+    require(body.amount > 0, "nothing-to-move", "a transfer must be at least one base unit")
     debit(state, tx.sender, body.amount, "sent", detail="transfer")
     credit(state, body.to, body.amount, "received", detail="transfer")

@@ -1,7 +1,7 @@
-"""Which rules hold: how a living ledger gets new ones, at an epoch that everybody knows before.
+"""Rules upgrades: a running ledger switches to new rules at an epoch announced in advance.
 
-Decides when enough operators know the next rules, when these begin, and what changes in the state at that moment. A rule that
-differs between versions asks `state.rules`; blocks of earlier epochs are applied under what held then.
+Decides when enough operators support the next rules, when these take effect, and how the state changes at that moment. A rule
+that differs between versions checks `state.rules`; blocks of earlier epochs are applied under the rules of their time.
 
     an operator's programs know rules v    AcceptRules
     2/3 of all bond knows them             they hold from `unbonding_epochs` later on: who does not want them can leave before
@@ -18,7 +18,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
-from dds.ledger.records import KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade
+from dds.ledger.params import UNATTENDED as UNATTENDED
+from dds.ledger.records import EARNINGS, KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade, number_key
+from dds.ledger.rent import subsidy
 from dds.ledger.rules.standing import is_gone
 from dds.ledger.state import State
 from dds.primitives.errors import UnsupportedVersion
@@ -27,7 +29,6 @@ from dds.wire.ledger import AcceptRules, Tx
 from dds.wire.seal import seal
 
 FIRST: Final = 1  # what every ledger made before there were others follows
-UNATTENDED: Final = 7  # content, its price and the committee last for years in which nobody intervenes
 NEWEST: Final = UNATTENDED
 
 
@@ -37,7 +38,7 @@ def require_known(version: int) -> None:
         UnsupportedVersion: the ledger follows rules that this release does not know.
     """
     if version > NEWEST:
-        message = f"the ledger follows rules {version} now, and this dds knows rules up to {NEWEST}"
+        message = f"the ledger now uses rules {version}, but this dds supports only rules up to {NEWEST}"
         raise UnsupportedVersion(message, hint="upgrade dds", found=version, known=NEWEST)
 
 
@@ -46,7 +47,7 @@ def accept_rules(state: State, tx: Tx, body: AcceptRules) -> None:
     operator = operator_of(state, tx.sender)
     known = state.find(KNOWN_RULES, operator)
     is_new = known is None or known.number != body.version
-    require(is_new, "known-already", f"the operator accepts rules {body.version} already")
+    require(is_new, "known-already", f"the operator has already accepted rules {body.version}")
     state.put(KNOWN_RULES, operator, NumberOf(body.version))
     state.emit("rules-accepted", account=operator, detail=f"up to rules {body.version}")
     decide(state)
@@ -57,7 +58,7 @@ def operator_of(state: State, sender: bytes) -> bytes:
     operator = sender if number is None else state.node(number).operator
     found = state.find(OPERATORS, operator)
     if found is None or found.bond <= 0:
-        raise Refused("not-an-operator", "only who has a bond, or a node of it, accepts rules")
+        raise Refused("not-an-operator", "only a bonded operator or one of its nodes can accept rules")
     return operator
 
 
@@ -126,10 +127,22 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 7: entries get their new fields when there is something to put in them."""
+    """Rules 3 to 6: entries get their new fields when there is something to put in them."""
 
 
-_CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {2: _seal, **dict.fromkeys(range(3, NEWEST + 1), _nothing)}
+def _resize_subsidies(state: State, _genesis: bytes) -> None:
+    """Rules 7: another part of the fee backs subsidies, so the sum that is due each epoch changes."""
+    earnings = state.find_all(EARNINGS, map(number_key, range(state.chain.nodes)))
+    rates, params = [each.rate for each in earnings if each is not None], state.params
+    more = sum(subsidy(params, rate, UNATTENDED) - subsidy(params, rate, UNATTENDED - 1) for rate in rates)
+    state.set_chain(subsidy_due=state.chain.subsidy_due + more)
+
+
+_CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
+    2: _seal,
+    **dict.fromkeys(range(3, UNATTENDED), _nothing),
+    UNATTENDED: _resize_subsidies,
+}
 
 
 def begin_with(state: State, version: int, genesis: bytes) -> None:

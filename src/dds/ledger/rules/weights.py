@@ -1,7 +1,7 @@
-"""Who may be drawn for an assignment, how likely, and of everybody else why not.
+"""The candidates for an assignment, their weights, and the reason why each other node is excluded.
 
-Decides candidates and weights; the draw itself, with its spread rules, is `placement/draw.py`. A loop over all nodes, made
-once a reservation. Whoever explains a draw runs this very code: the reason that it gives is the one that it went by.
+`placement/draw.py` makes the selection under the spread rules. This loops over all nodes once per reservation. Explanations run
+the same code, so they give the reason that was actually used.
 Source: docs/spec/ledger.md, "Reputation, weights, the draw".
 """
 
@@ -14,7 +14,8 @@ from typing import Final
 
 from dds.ledger import rent
 from dds.ledger.params import Params
-from dds.ledger.records import Node, NodeStatus
+from dds.ledger.records import Node, NodeStatus, Standing
+from dds.ledger.rules.serving import serving_ppm
 from dds.ledger.rules.standing import is_offline, is_suspended, is_vetted, score_ppm
 from dds.ledger.state import Member, State
 from dds.placement.draw import WEIGHT_MAX, Candidate
@@ -111,11 +112,16 @@ def weigh(able: Sequence[Member], params: Params, epoch: int, needs: Mapping[byt
     `needs`: what `bond_needs` says.
     """
     weights = [
-        _weight(node, operator.bond if operator else 0, needs[node.operator], score_ppm(standing, params), params)
+        _weight(node, operator.bond if operator else 0, needs[node.operator], reputation_ppm(standing, params), params)
         for node, operator, standing in able
     ]
     unvetted = [at for at, (node, _, standing) in enumerate(able) if not is_vetted(node, standing, params, epoch)]
     return _scaled(weights, unvetted, params.unvetted_share_ppm), unvetted
+
+
+def reputation_ppm(standing: Standing, params: Params) -> int:
+    """What selection goes by: the audit score times the serving score."""
+    return score_ppm(standing, params) * serving_ppm(standing) // MILLION
 
 
 def bond_needs(state: State) -> dict[bytes, int]:

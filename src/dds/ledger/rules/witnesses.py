@@ -37,6 +37,7 @@ from dds.ledger.rules.holding import end_due, release
 from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import RATED, tick
 from dds.ledger.rules.seats import WITNESS_ROLE, count_absence, is_unseated, pay, reporters_of
+from dds.ledger.rules.serving import close_refusals
 from dds.ledger.rules.slashing import take_bond
 from dds.ledger.rules.standing import is_suspended, record_miss, record_passes, score_ppm
 from dds.ledger.rules.upgrade import UNATTENDED
@@ -49,6 +50,7 @@ from dds.wire.ledger import LossFound, Tx, WitnessReport
 
 SECRET_BYTES: Final = 32
 REVEAL_DELAY: Final = 2  # epochs from the audited one to the one in which its round is revealed
+EXCUSES_SAVED_MAX: Final = 16  # unrevealed secrets; an outage takes one or two
 _BEACON_TAG: Final = b"dds/beacon/v1"
 _MIX_TAG: Final = b"dds/beacon-mix/v1"
 _COMMIT_TAG: Final = b"dds/beacon-commit/v1"
@@ -103,7 +105,7 @@ def witness_report(state: State, tx: Tx, body: WitnessReport) -> None:
     """
     number = state.node_number(tx.sender)
     if number is None:
-        raise Refused("not-a-witness", "the sender is no node")
+        raise Refused("not-a-witness", "the sender is not a node")
     _check_shape(state, body)
     if body.is_vote:
         _count(state, body, number)
@@ -114,23 +116,23 @@ def witness_report(state: State, tx: Tx, body: WitnessReport) -> None:
 def _check_shape(state: State, body: WitnessReport) -> None:
     now = state.epoch
     require(body.epoch <= now, "report-too-early", f"it is epoch {now}, the report is about {body.epoch}")
-    require(body.epoch + 1 >= now, "report-too-late", f"it is epoch {now}, reports about {body.epoch} are over")
-    require(len(body.commit) in (0, SECRET_BYTES), "bad-commit", f"a commitment has {SECRET_BYTES} bytes")
-    require(len(body.reveal) in (0, SECRET_BYTES), "bad-reveal", f"a secret has {SECRET_BYTES} bytes")
+    require(body.epoch + 1 >= now, "report-too-late", f"it is epoch {now}; reporting for epoch {body.epoch} has closed")
+    require(len(body.commit) in (0, SECRET_BYTES), "bad-commit", f"a commitment must have {SECRET_BYTES} bytes")
+    require(len(body.reveal) in (0, SECRET_BYTES), "bad-reveal", f"a secret must have {SECRET_BYTES} bytes")
     keys = [(loss.node, loss.segment_id, loss.index) for loss in body.losses]
-    require(keys == sorted(set(keys)), "not-ascending", "losses are to be strictly ascending")
+    require(keys == sorted(set(keys)), "not-ascending", "losses must be strictly ascending")
 
 
 def _count(state: State, body: WitnessReport, number: int) -> None:
     record = state.get(EPOCHS, number_key(body.epoch), "no-such-epoch", "record of epoch")
     require(number in record.committee, "not-a-witness", f"node {number} is not in the committee of epoch {body.epoch}")
     place = record.committee.index(number)
-    require(not record.reported >> place & 1, "already-reported", f"node {number} has reported on epoch {body.epoch} already")
+    require(not record.reported >> place & 1, "already-reported", f"node {number} has already reported on epoch {body.epoch}")
     said = int.from_bytes(body.passed, "little")
     require(
         said >> record.node_count == 0,
         "no-such-node",
-        f"a pass beyond the {record.node_count} nodes that there were when epoch {body.epoch} began",
+        f"the report passes a node beyond the {record.node_count} that existed when epoch {body.epoch} began",
     )
     losses, found = _with_losses(state, body.epoch, record, body.losses, place)
     commits = record.commits
@@ -249,20 +251,21 @@ def _mix(state: State, epoch: int) -> None:
 
 
 def _excuse(state: State, number: int, epoch: int) -> bool:
-    """Rules 7: whether this secret is forgiven as part of an outage, which takes two. An operator has one in `excused_epochs`.
+    """Rules 7: whether this secret is forgiven as part of an outage. A witness that reported while it was due was not down.
 
-    A witness that reported while its secret was due was not down.
+    An operator earns one excuse in `excused_epochs` and can save `EXCUSES_SAVED_MAX`, because honest outages come in clusters.
     """
     if state.rules < UNATTENDED:
         return False
     operator, following = state.node(number).operator, _record(state, epoch + 1)
     if following is not None and number in reporters_of(following):
         return False
-    last = state.find(EXCUSED, operator)
-    if last is None or epoch >= last.number + state.params.excused_epochs:
-        state.put(EXCUSED, operator, NumberOf(epoch))
-        return True
-    return epoch == last.number + 1
+    earned, period = state.find(EXCUSED, operator) or NumberOf(0), state.params.excused_epochs
+    earned_back = max(epoch, earned.number) + period
+    if earned_back > epoch + EXCUSES_SAVED_MAX * period:
+        return False
+    state.put(EXCUSED, operator, NumberOf(earned_back))
+    return True
 
 
 # -- the epoch's change -----------------------------------------------------------------------------------------------------
@@ -286,11 +289,13 @@ def _close(state: State, epoch: int) -> None:
     record = _record(state, epoch)
     if record is None:
         return
+    needed = quorum(state.params, len(record.committee))
+    reports = record.reported.bit_count()
+    if state.rules >= UNATTENDED:
+        close_refusals(state, epoch, record, is_judged=reports >= max(1, needed))
     if not record.reported:  # nothing was said of it: nothing to keep
         state.delete(EPOCHS, number_key(epoch))
         return
-    needed = quorum(state.params, len(record.committee))
-    reports = record.reported.bit_count()
     if reports < needed:
         detail = f"epoch {epoch} is unknown: {reports} of {len(record.committee)} witnesses reported, {needed} are needed"
         state.emit("epoch-unknown", detail=detail)

@@ -29,9 +29,9 @@ from dds.primitives.keys import SigningKey
 from dds.runtime.ports import free_ports
 from dds.runtime.supervisor import every, supervise
 from dds.runtime.tasks import cancel_all
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fileops import disk_errors, write_atomic
-from dds.storage.ledger_home import LedgerConfig, LedgerHome
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 

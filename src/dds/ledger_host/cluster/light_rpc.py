@@ -38,13 +38,13 @@ def _parsed(raw: bytes, kind: Any = Any) -> Any:
     try:
         return msgspec.json.decode(raw, type=kind)
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
-        raise FormatError(f"not a light client's call or result: {error}") from None
+        raise FormatError(f"invalid light client call or result: {error}") from None
 
 
 def relay_route(rpc: CometRpc, members: Collection[NodeID]) -> Route:
     async def relay(request: Request) -> Response:
         if request.peer not in members:
-            return refusal(403, "forbidden", "only the ledger's hosts may ask this")
+            return refusal(403, "forbidden", "only ledger hosts may send this request")
         call = _parsed(request.body, Call)
         return Response(200, msgspec.json.encode(await rpc.ask(call.method, call.params)), "application/json")
 
@@ -65,7 +65,7 @@ async def block_hash(peers: PeerClient, member: NodeID, height: int) -> bytes:
     try:
         return bytes.fromhex(result["signed_header"]["commit"]["block_id"]["hash"])
     except (KeyError, TypeError, ValueError):
-        raise FormatError("a commit without a block hash") from None
+        raise FormatError("a commit has no block hash") from None
 
 
 @asynccontextmanager

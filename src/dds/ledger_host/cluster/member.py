@@ -13,9 +13,9 @@ from dds.ledger_host.cluster.sidecar import CHECK_EVERY_S, Sidecar
 from dds.primitives.errors import RemoteError, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.runtime.logs import event
-from dds.storage.keyfile import load_key
-from dds.storage.ledger_home import LedgerConfig, LedgerHome
-from dds.storage.ledger_store import lock_file
+from dds.storage.homes.keyfile import load_key
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
+from dds.storage.ledger_state.ledger_store import lock_file
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 

@@ -15,9 +15,9 @@ from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.addresses import is_wildcard
-from dds.storage.addresses import LEDGER_HOSTS_MAX, parse_node_address
-from dds.storage.config_file import checked
-from dds.storage.home import Host, LedgerHosts
+from dds.storage.disk.config_file import checked
+from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, parse_node_address
+from dds.storage.homes.home import Host, LedgerHosts
 from dds.wire.codec import Message, decode_versioned, encode
 from dds.wire.discovery import format_address
 
@@ -96,14 +96,14 @@ def parse_ticket(text: str) -> Ticket:
     """
     word = "".join(text.split())
     if not word.startswith(PREFIX):
-        raise InputError(f"not a ledger ticket: those begin with {PREFIX}", hint="any host prints one: dds ledger invite")
+        raise InputError(f"not a ledger ticket: tickets begin with {PREFIX}", hint="get one on any host: dds ledger invite")
     try:
         raw = base64.urlsafe_b64decode(word.removeprefix(PREFIX) + "==")
     except ValueError:
         raw = b""
     body = raw[:-CHECKSUM_BYTES]
     if raw != body + _checksum(body):
-        raise InputError("the ticket is damaged or incomplete", hint="copy all of it again")
+        raise InputError("the ticket is damaged or incomplete", hint="copy the whole ticket again")
     try:
         return decode_versioned(body, Ticket, VERSION, "it")
     except FormatError as error:

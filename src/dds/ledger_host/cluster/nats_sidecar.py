@@ -30,11 +30,11 @@ from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.ledger_failover import READ_TIMEOUT_S
 from dds.runtime.ports import free_ports
 from dds.runtime.tasks import finished
-from dds.storage.checkpoint_file import CheckpointFile
-from dds.storage.fileops import write_atomic
-from dds.storage.home import private_directory
-from dds.storage.keyfile import load_key
-from dds.storage.ledger_home import FETCHED_NAME, LedgerConfig
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import private_directory
+from dds.storage.homes.keyfile import load_key
+from dds.storage.ledger_state.checkpoint_file import CheckpointFile
+from dds.storage.ledger_state.ledger_home import FETCHED_NAME, LedgerConfig
 from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.codec import Message, decode
 from dds.wire.ledger import ID
@@ -97,7 +97,7 @@ class NatsSidecar(Sidecar):
 
         for member, known in (await self.ask_others(members_of)).items():
             if self.own.node_id not in known:
-                hint = "there, run 'dds ledger join' with the same ticket, and restart its ledger host"
+                hint = "on that host, run 'dds ledger join' with the same ticket and restart the ledger host"
                 raise ConfigError(f"{member} does not know this host yet", hint=hint)
             if known - {each.node_id for each in self.members}:
                 hint = "run 'dds ledger invite' there, and 'dds ledger join TICKET' here"

@@ -13,10 +13,10 @@ from dds.ledger.genesis import Genesis, genesis_bytes, hash_of, read_genesis
 from dds.ledger_host.cluster.membership import VERSION, Member, Ticket, checked_members
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.keys import SEED_BYTES, decrypt_with, encrypt_to
-from dds.storage.fileops import write_atomic
-from dds.storage.home import ClientConfig, Home, load_node_config, write_client_config, write_node_config
-from dds.storage.keyfile import create_key, load_key
-from dds.storage.ledger_home import LedgerConfig, LedgerHome
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import ClientConfig, Home, load_node_config, write_client_config, write_node_config
+from dds.storage.homes.keyfile import create_key, load_key
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
 
 
 def make_ticket(files: LedgerHome, config: LedgerConfig, genesis: Genesis, addresses: Sequence[str]) -> Ticket:
@@ -30,7 +30,9 @@ def make_ticket(files: LedgerHome, config: LedgerConfig, genesis: Genesis, addre
     if config.engine == "abci":
         return Ticket(VERSION, "abci", raw, names, config.validators or len(members), config.keep, ())
     if not re.fullmatch(r"[A-Za-z0-9_-]+", genesis.network):
-        raise InputError(f"network {genesis.network!r} cannot name a NATS stream", hint="use letters, digits, '-' and '_'")
+        raise InputError(
+            f"network name {genesis.network!r} is not a valid NATS stream name", hint="use letters, digits, '-' and '_'"
+        )
     secret = load_key(files.cluster_key_file).seed if config.members else secrets.token_bytes(SEED_BYTES)
     return Ticket(VERSION, "nats", raw, names, 0, config.keep, tuple(_encrypted(secret, member) for member in members))
 
@@ -55,7 +57,7 @@ def join(home: Home, files: LedgerHome, config: LedgerConfig, ticket: Ticket) ->
     secret = next(filter(None, (decrypt_with(key, box) for box in ticket.secrets)), b"")
     if own is None or (ticket.engine == "nats" and len(secret) != SEED_BYTES):
         hint = "on a member, run 'dds ledger invite --peer ADDRESS' with what 'dds ledger prepare' prints here"
-        raise InputError("the ticket does not name this host", hint=hint)
+        raise InputError("the ticket does not include this host", hint=hint)
     client = home.client_config() if home.config_file.exists() else ClientConfig(genesis.network)
     _check_home(home, client, genesis, members)
     is_new = not files.genesis_file.exists()
@@ -89,7 +91,7 @@ def _check_home(home: Home, client: ClientConfig, genesis: Genesis, members: Seq
 
 def _check_update(files: LedgerHome, config: LedgerConfig, genesis: Genesis, members: Sequence[Member]) -> None:
     if files.genesis() != genesis or not config.members:
-        raise ConfigError(f"{files.root} is the home of another ledger", hint="give the new one a home of its own")
+        raise ConfigError(f"{files.root} already contains a different ledger", hint="give the new one a home of its own")
     known = [Member.parse(text).node_id for text in config.members]
     if [member.node_id for member in members[: len(known)]] != known:
         raise InputError("the ticket lacks hosts that this one knows", hint="get a current one: dds ledger invite")

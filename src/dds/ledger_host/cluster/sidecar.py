@@ -23,8 +23,8 @@ from dds.runtime import processes
 from dds.runtime.ledger_failover import READ_TIMEOUT_S
 from dds.runtime.supervisor import supervise
 from dds.runtime.tasks import cancel_all, finished, gather_all
-from dds.storage.fileops import disk_errors
-from dds.storage.ledger_home import LedgerConfig, LedgerHome
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 from dds.wire.codec import decode
@@ -48,7 +48,9 @@ class Sidecar(ABC):
         self.members = checked_members(self.config.engine, self.config.members)
         self.others = [member for member in self.members if member.node_id != key.public]
         if len(self.others) == len(self.members):
-            raise ConfigError(f"{files.key_file} is the key of no member of this ledger", hint="restore it from its backup")
+            raise ConfigError(
+                f"the key in {files.key_file} does not belong to a member of this ledger", hint="restore it from its backup"
+            )
         (self.own,) = set(self.members) - set(self.others)
         self.program = program_of(self.config)
         self.listen = format_address(self.config.host, self.config.port + 1)

@@ -1,1 +1,1 @@
-"""Proving what is held, watching others prove it, and collecting what was earned."""
+"""Audits: proving stored data, witnessing other nodes' proofs, and collecting earnings."""

@@ -1,6 +1,6 @@
-"""Says on the ledger, for this node's operator, which rules its programs know: so a living ledger gets new ones.
+"""Tells the ledger, on the operator's behalf, which rules versions this software supports, so a running ledger can upgrade.
 
-Decides when that is said and when people are told to upgrade. What the ledger makes of it is ledger/rules/upgrade.py's.
+Decides when to send that and when to warn the operator to upgrade. ledger/rules/upgrade.py processes it.
 Source: docs/spec/ledger.md, "Rules and their versions".
 """
 

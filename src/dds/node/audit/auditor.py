@@ -1,12 +1,12 @@
-"""A storing node proves what it holds: every epoch it answers its own challenge, unasked, to the epoch's witnesses.
+"""Proves a storage node's data: every epoch, the node answers its own challenge and pushes the answer to the witnesses.
 
-Decides when answers are sent and how often again. What is asked follows from the ledger (ledger/facts.py). A leaf is read from
-the disk itself, and nothing is signed that does not hold against the ledger's entry: a leaf that is damaged, gone, or of a
-segment that the ledger describes wrongly is left out, so no honest node ever signs a false statement.
+Decides when answers are sent and retried. The challenge is derived from the ledger (ledger/facts.py). Leaves are read from disk
+and checked against the ledger's entry before signing. A leaf that is damaged, missing or described wrongly by the ledger is
+omitted, so an honest node never signs a false statement.
 
-The node asks the ledger once an epoch, and for the entries of its own challenge. Nodes spread over the first part of the epoch
-by a hash of beacon and NodeID, so that witnesses are not all told at once; a witness that did not take the answer is tried
-again a few times, later each time, and not after the epoch's answering time is over.
+The node queries the ledger once per epoch, and for the entries of its challenge. A hash of the beacon and NodeID spreads the
+answers over the first part of the epoch, to even out the witnesses' load. Failed deliveries are retried a few times with
+increasing delay, until the epoch's answer period ends.
 Source: docs/spec/proofs.md, "Answers" and "Scans".
 """
 
@@ -35,7 +35,7 @@ from dds.proofs.challenge import SegmentFacts, Target
 from dds.runtime.ledger_watch import EpochClock, LedgerPort, look_up
 from dds.runtime.logs import event
 from dds.runtime.metrics import Counter, Registry
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.audit import STATEMENTS_MAX, AuditReply, LeafStatement, sign_answer
 from dds.wire.codec import decode, encode
 from dds.wire.scan import SCAN_VERSION, ScanMessage, ScanReply
@@ -76,8 +76,8 @@ class Auditor:
         self._ledger, self._send, self._clock = ledger, send, EpochClock(ledger)
         self._send_scan = send_scan
         self.committee = Committee()
-        self._scans = metrics.counter("dds_scans_total", "Scans that were to be opened to a witness.", "outcome")
-        self._leaves = metrics.counter("dds_audit_leaves_total", "Challenged leaves, proven or left out.", "what")
+        self._scans = metrics.counter("dds_scans_total", "Scan openings sent to witnesses, by outcome.", "outcome")
+        self._leaves = metrics.counter("dds_audit_leaves_total", "Challenged leaves, proven or omitted.", "what")
         self._pushed = metrics.counter("dds_audit_answers_total", "Answers to witnesses.", "outcome")
 
     async def run(self) -> None:
@@ -256,9 +256,9 @@ def _read_all(
         yield from [error.message] * len(targets)
         return
     for target in targets:
-        statement = "no encoding record of this root is here" if encoding is None else _read(store, encoding, target)
+        statement = "no encoding record with this root is stored here" if encoding is None else _read(store, encoding, target)
         holds = isinstance(statement, LeafStatement) and statement_holds(statement, facts)
-        yield statement if holds or isinstance(statement, str) else "the ledger describes the segment otherwise"
+        yield statement if holds or isinstance(statement, str) else "the segment does not match its ledger entry"
 
 
 def _encoding(store: FragmentStore, segment_id: SegmentID, facts: SegmentFacts) -> EncodingRecord | None:

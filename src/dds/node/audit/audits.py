@@ -1,7 +1,7 @@
-"""What a node with a ledger does about it: it takes what it was drawn for, answers its audits, watches others' as a witness.
+"""The ledger duties of a paid node: accepting assignments, answering audits, and witnessing other nodes' audits.
 
-Decides which parts run and how they reach other nodes. Does not decide what they do (auditor.py, witness.py). A node without a
-ledger has none of this.
+Decides which parts run and how they reach other nodes; the work is in auditor.py and witness.py. A node without a ledger runs
+none of this.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.audit.possession import Possession
+from dds.node.audit.probing import Prober, Reach
 from dds.node.audit.recheck import Rechecker
 from dds.node.audit.sealer import Sealer
 from dds.node.audit.settler import Settler
@@ -29,9 +30,9 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.metrics import Registry
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.witness_log import WitnessLog
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.node_state.witness_log import WitnessLog
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 from dds.wire.audit import AuditReply
@@ -89,6 +90,11 @@ class NodeAudits(Part):
         sealer = Sealer(p.key.public, store, p.ledger, p.metrics, others_wait)
         sealer.follow(let_go)
         return sealer
+
+    def probing(self, reach: Reach, period_s: int) -> Prober | None:
+        """None for a node that is no witness."""
+        p = self._parts
+        return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics)
 
     def admission(self) -> Admission:
         """The door that commits come through."""

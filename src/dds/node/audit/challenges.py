@@ -1,6 +1,6 @@
-"""What a witness asks of each node in one epoch, looked up for many nodes in the same few requests to the ledger.
+"""Looks up a witness's challenges for one epoch, batching many nodes into a few ledger requests.
 
-Decides which nodes are looked up together: those whose answers are due next. What is asked follows from ledger/scans.py.
+Each batch holds the nodes whose answers are due next. ledger/scans.py derives the challenges.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What a storing node owes the present epoch's witnesses: the leaves that they read where they doubt a fold.
+"""The reads that a storage node must serve to the epoch's witnesses: leaves to check a doubtful possession proof.
 
-From rules 7 on a holder that shows them nothing loses its pass, so no price may stand in the way.
+From rules 7 on, a holder that shows them nothing fails the audit, so these reads must be free.
 Source: docs/spec/proofs.md, "Folds for witnesses".
 """
 

@@ -1,8 +1,9 @@
-"""A witness has the holders of a few sealed segments fold them, and seeks the leaf that a doubted one lacks.
+"""A witness requests possession proofs (folds) for a few sealed segments, and searches a doubtful share for a missing leaf.
 
-Decides when that happens. No fold counts against anybody: a loss is one leaf that its holder could not give under the ledger's
-root, and cannot when it has had time to rebuild it (recheck.py). From rules 7 on a holder that twice shows neither fold nor
-leaves loses this witness' vote for the epoch, and is not slashed. What is drawn and who is doubted: protocol/fold_round.py.
+Decides when this happens. A fold alone never counts against a node: a loss is a leaf that the holder cannot prove under the
+ledger's root, even after time to rebuild it (recheck.py). From rules 7 on, a holder that twice provides neither fold nor leaves
+loses this witness's vote for the epoch but is not slashed. protocol/fold_round.py selects the segments and the doubtful
+holders.
 Source: docs/spec/proofs.md, "Folds for witnesses".
 """
 
@@ -62,7 +63,7 @@ class Possession:
         self._client, self._learn, self._ledger = client, learn, ledger
         self._rechecker = Rechecker(client, learn)
         self._shares = metrics.counter(
-            "dds_folded_shares_total", "Shares that this witness had folded, doubted, lost, unproven.", "what"
+            "dds_folded_shares_total", "Shares in this witness's possession proofs: folded, doubted, lost or unproven.", "what"
         )
 
     async def watch(self, clock: EpochClock, epoch: int, turn: float, scanned: Collection[bytes], tell: Tell) -> None:

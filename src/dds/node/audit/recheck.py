@@ -1,8 +1,8 @@
-"""Asking a node for a leaf that it has not proven, before anybody speaks of a loss.
+"""Asks a node again for a leaf that it has not proven, before a loss is reported.
 
-Decides what counts as lost: the node is there, and says that it has not got the segment or the leaf, or that it is damaged, or
-gives other bytes. Everything else is no loss: a node that is away, busy or broken in other ways, or a segment that the ledger
-describes otherwise than its encoding record does. Does not decide whom to ask, nor what follows (protocol/audit_round.py).
+A leaf counts as lost if the node responds and either reports the segment or leaf missing or damaged, or returns wrong bytes. It
+is not a loss if the node is offline, busy or otherwise failing, or if the ledger's entry disagrees with the encoding record.
+protocol/audit_round.py chooses the nodes and acts on the result.
 Source: docs/spec/proofs.md, "Witnesses".
 """
 

@@ -1,8 +1,9 @@
 """One epoch's scan of a node's store: read once, opened for each witness.
 
-What is not sealed yet is sealed in memory, so a node that is behind pays with CPU and not with its pass. What cannot be read
-leaves a hole in the tree, which matters only where a witness draws it. Methods block on the disk; the tree takes 32 bytes of
-memory a leaf. Source: docs/spec/proofs.md, "Scans".
+Fragments not yet sealed are sealed in memory, so a node that is behind spends CPU but still passes. Unreadable data leaves a
+hole in the tree, which matters only if a witness samples it. Methods block on the disk; the tree uses 32 bytes of memory per
+leaf.
+Source: docs/spec/proofs.md, "Scans".
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from dds.primitives.merkle import leaf_hash, path_of, root_of
 from dds.proofs.audit import Asked, statement_of
 from dds.proofs.challenge import Target
 from dds.proofs.scan import Scanned, fragments_of, places_of, salted_hashes
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.image import HASH_BYTES
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.image import HASH_BYTES
 from dds.wire.scan import Opening
 from dds.wire.segment import EncodingRecord, FragmentRecord
 
@@ -69,5 +70,5 @@ class Scan:
         encoding = self._encodings.get(segment_id)
         record = None if encoding is None else dict(encoding.fragments_of(fragment.index)).get(fragment.stripe)
         if record is None or record.size != fragment.size:
-            raise NotFoundError(f"segment {id_text(segment_id)} is not here as the ledger describes it")
+            raise NotFoundError(f"the local copy of segment {id_text(segment_id)} is missing or does not match the ledger")
         return record

@@ -1,8 +1,9 @@
-"""A paid node seals in the background what the ledger wants sealed: the archive lane, and stripes whose sponsors ask.
+"""Background sealing on a paid node: archive-class data, and stripes whose sponsors request it.
 
-Decides what is sealed next, and at what pace: the oldest segment first, a fragment at a time, in one thread. Remembers nothing:
-the store knows what is sealed, and each epoch tells anew what is held. So it goes on after any break, and what came by a
-repair, a handover or a move is sealed like what was put. Source: docs/spec/proofs.md, "Sealing".
+Seals the oldest segment first, one fragment at a time, in one thread. It keeps no state: the store records what is sealed, and
+the holdings are read again each epoch. So it resumes after any interruption, and also covers data from repairs, handovers and
+moves.
+Source: docs/spec/proofs.md, "Sealing".
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import EPOCH_MAX
 
 BUSY_TIME_PART: Final = 20  # while others wait for the node, sealing gets one second in so many

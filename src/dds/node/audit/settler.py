@@ -1,8 +1,8 @@
-"""A storing node collects what it has earned, now and then.
+"""Periodically collects a storage node's earnings.
 
-Decides how often. Under rules 1 it also has the ledger settle the segments that it holds, and whose turn that is: settling a
-segment pays all of its holders, so each round one of them does it for all; who it is follows from the segment's name and the
-round, and whoever has waited for two rounds does it anyway. Does not decide what is paid (ledger/rules).
+Under rules 1 it also has the ledger settle the node's segments. Settling a segment pays all its holders, so one holder does it
+per round, chosen from the segment ID and the round; a holder that has waited two rounds does it regardless. ledger/rules
+computes the amounts.
 Source: docs/spec/ledger.md, "Storage pay, fees, emission".
 """
 
@@ -23,7 +23,7 @@ from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import BATCH_MAX, CollectPay, Settle
 
 AT_PART: Final = 0.75  # of the epoch: when audits are over
@@ -38,7 +38,7 @@ class Settler:
     def __init__(self, key: SigningKey, store: FragmentStore, ledger: LedgerPort, every_epochs: int, metrics: Registry) -> None:
         self._key, self._store, self._ledger, self._every = key, store, ledger, every_epochs
         self._clock = EpochClock(ledger)
-        self._settled = metrics.counter("dds_settled_segments_total", "Segments that this node had the ledger settle.")
+        self._settled = metrics.counter("dds_settled_segments_total", "Segments settled on the ledger at this node's request.")
 
     async def run(self) -> None:
         """

@@ -1,14 +1,14 @@
-"""A witness: hears nodes' answers, looks again at who failed to answer, and tells the ledger once an epoch what it saw.
+"""The witness role: receives audit answers, rechecks nodes that failed to answer, and reports to the ledger once per epoch.
 
-Decides when things happen within an epoch; what they mean is decided by protocol/audit_round.py.
+Schedules the steps within an epoch; protocol/audit_round.py makes the decisions.
 
     epoch e, from its beginning   POST /v1/audits, /v1/scans: challenge derived, message judged, noted, replied to
              LOOK_AGAIN_PART      nodes that have not passed are asked for their missing leaves
     epoch e + 1, GRACE_PART       the round is closed and reported: passes, losses, the commitment of round e; and the secret of
                                   the round that is being revealed now
 
-The report is on disk before it is sent, and sent again as it is. Secrets follow from the node's key, so that a witness that was
-started anew can reveal what it committed to. Idle cost: a few requests to the ledger an epoch, and nothing between.
+The report is written to disk before it is sent, and resent unchanged. Secrets are derived from the node's key, so a restarted
+witness can reveal what it committed to. Idle cost: a few ledger requests per epoch.
 Source: docs/spec/proofs.md, "Witnesses"; docs/spec/ledger.md, "Witnesses, audits, the beacon".
 """
 
@@ -56,7 +56,7 @@ from dds.runtime.ledger_watch import EpochClock, LedgerPort, look_up
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
-from dds.storage.witness_log import REPORT_BYTES_MAX, WitnessLog
+from dds.storage.node_state.witness_log import REPORT_BYTES_MAX, WitnessLog
 from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.audit import AUDIT_MESSAGE_BYTES_MAX, AuditReply, claimed_epoch, open_message
 from dds.wire.codec import decode, encode
@@ -110,7 +110,9 @@ class Witness:
         self._node_ids: dict[int, bytes] = {}  # by number: they never change
         self._questions = asyncio.Semaphore(QUESTIONS_AT_ONCE)
         self._requests = 0
-        self._outcomes = metrics.counter("dds_audited_nodes_total", "Nodes by outcome, of every epoch watched.", "outcome")
+        self._outcomes = metrics.counter(
+            "dds_audited_nodes_total", "Audited nodes by outcome, over all witnessed epochs.", "outcome"
+        )
         self._reports = metrics.counter("dds_witness_reports_total", "Reports to the ledger.", "outcome")
 
     # -- answers ------------------------------------------------------------------------------------------------------------
@@ -132,7 +134,9 @@ class Witness:
         assert request.peer is not None  # the route requires it
         watch = self._watches.get(epoch)
         if watch is None:
-            raise UnavailableError(f"no witness of epoch {epoch} now", hint="try again, or look who is in its committee")
+            raise UnavailableError(
+                f"this node is not currently a witness for epoch {epoch}", hint="try again, or check the epoch's committee"
+            )
         self._requests += 1
         came = MessageCame(self._requests, request.peer, request.body, scan_secret)
         reply = watch.replies[came.request] = asyncio.get_running_loop().create_future()

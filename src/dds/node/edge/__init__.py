@@ -1,1 +1,1 @@
-"""An edge cache: blocks kept near their readers."""
+"""The edge cache, which keeps blocks near their readers."""

@@ -1,8 +1,8 @@
-"""An edge cache: the blocks that readers near by ask for, served to them and fetched when they are missed.
+"""The edge cache: serves blocks to nearby readers and fetches them on a miss.
 
-Decides what a request gets, when a content is announced and that the cache is swept. Does not decide what is kept
-(protocol/edge_cache.py), how it lies on disk (storage/block_cache.py), how it is fetched (warming.py) nor who may ask
-(edge_routes.py). An edge counts for nothing in durability and is believed in nothing: readers check every block.
+Handles requests, announcements and cache sweeps. Eviction is in protocol/edge_cache.py, the disk layout in
+storage/node_state/block_cache.py, fetching in warming.py and access control in part.py. An edge adds no durability and is not
+trusted: readers verify every block.
 
 Source: docs/spec/retrieval.md, "Edges".
 """
@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
 from dds.client.find.network import Network
+from dds.node.edge.members import Members
 from dds.node.edge.warming import Warmer
 from dds.node.peers.announce import Announcer
 from dds.node.reads.popularity import ContentCounter
@@ -28,8 +29,10 @@ from dds.protocol.warming_budget import account_of
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.supervisor import every
-from dds.storage.block_cache import BlockCache
-from dds.storage.home import NodeConfig
+from dds.storage.homes.home import NodeConfig
+from dds.storage.node_state.block_cache import BlockCache
+from dds.storage.node_state.denied_blocks import DeniedBlocks
+from dds.storage.node_state.refused import RefusedList
 from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, EdgeReadRequest
 
 ANNOUNCED_MAX: Final = 4096  # contents; the others are found by readers of this region only
@@ -49,6 +52,7 @@ class EdgeParts:
     announcer: Announcer
     network: Callable[[], Network]  # the nodes known now; called when a content begins to be fetched
     seed: bytes  # 32 secret bytes of this node
+    denylist: RefusedList
 
 
 class Edge:
@@ -58,6 +62,8 @@ class Edge:
         self._config, self._parts = config, parts
         self._loop = asyncio.get_running_loop()
         self._cache = BlockCache(root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, on_gone=self._on_gone)
+        self._denied = DeniedBlocks(parts.denylist, self._cache.peek)
+        self._members = Members(self._cache.peek)
         self._announced: set[CID] = set()
         self.warmer = Warmer(parts.network, self)
         self.popularity = ContentCounter(root)
@@ -80,11 +86,16 @@ class Edge:
 
     def jobs(self) -> dict[str, Callable[[], Awaitable[None]]]:
         """What runs in the background, by name."""
-        sweep = partial(self._run, self._cache.expire)
         return {
-            "edge sweep": lambda: every(min(SWEEP_S_MAX, self._config.edge_ttl_s / 4), sweep),
+            "edge sweep": lambda: every(min(SWEEP_S_MAX, self._config.edge_ttl_s / 4), self.sweep),
             "edge popularity": self.popularity.run,
         }
+
+    async def sweep(self) -> None:
+        """Delete expired blocks, and stop announcing denied content."""
+        await self._run(self._cache.expire)
+        denied = await self._run(self._denied.current)
+        self._withdraw([content for content in self._announced if content in denied])
 
     # -- what is asked ----------------------------------------------------------------------------------------------------
 
@@ -98,6 +109,8 @@ class Edge:
             FormatError: an identifier that is none.
         """
         content, cids = cid_from_bytes(message.content), [cid_from_bytes(raw) for raw in message.blocks]
+        if content in self._parts.denylist.look().contents:  # a miss: after an error, readers would avoid this edge
+            return [None] * len(cids)
         blocks, missed = await self._run(self._collect, cids)
         is_walk, reader = cids == [content], account_of(address)
         self.warmer.served(reader, sum(len(block) for block in blocks if block is not None))
@@ -106,11 +119,20 @@ class Edge:
         self.popularity.served(content, _data_bytes(cids, blocks))
         return blocks
 
+    async def are_of_content(self, message: EdgeReadRequest) -> bool:
+        """Whether `read` would serve only blocks of the content that the message names.
+
+        Raises:
+            FormatError: as `read`.
+        """
+        cids = [cid_from_bytes(raw) for raw in message.blocks]
+        return await self._run(self._members.belong, cid_from_bytes(message.content), cids)
+
     def _collect(self, cids: Sequence[CID]) -> tuple[list[bytes | None], list[CID]]:
         """Blocks while there is room for one more, and those that are not here."""
         blocks: list[bytes | None] = []
         missed: list[CID] = []
-        room = EDGE_REPLY_BYTES_MAX
+        room, denied = EDGE_REPLY_BYTES_MAX, self._denied.current()
         for cid in cids:
             if room <= 0:
                 blocks.append(None)
@@ -118,6 +140,8 @@ class Edge:
             block = self._cache.get(cid)
             if block is None:
                 missed.append(cid)
+            elif cid in denied:
+                block = None
             elif len(block) > room:
                 block, room = None, 0
             else:
@@ -127,7 +151,7 @@ class Edge:
 
     async def block(self, cid: CID) -> bytes | None:
         """A block that is here. A miss is counted; nobody knows of which content it is, so nothing is fetched."""
-        return await self._run(self._cache.get, cid)
+        return await self._run(lambda: None if cid in self._denied.current() else self._cache.get(cid))
 
     # -- what the warmer needs: warming.py, Shelf -------------------------------------------------------------------------
 
@@ -135,12 +159,24 @@ class Edge:
         return await self._run(self._cache.peek, cid)
 
     async def wants(self, cids: Sequence[tuple[CID, int]]) -> list[bool]:
-        return await self._run(lambda: [self._cache.wants(cid, size) for cid, size in cids])
+        return await self._run(self._wants, cids)
+
+    def _wants(self, cids: Sequence[tuple[CID, int]]) -> list[bool]:
+        """Denied leaves are not fetched. Denied inner blocks are, to learn which blocks are below them."""
+        denied = self._denied.current()
+        return [not (cid in denied and codec_of(cid) == RAW) and self._cache.wants(cid, size) for cid, size in cids]
 
     async def keep(self, content: CID, blocks: Sequence[tuple[CID, bytes]]) -> None:
-        kept = await self._run(lambda: [cid for cid, block in blocks if self._cache.put(cid, block)])
-        if content in kept:
+        if content in await self._run(self._keep, blocks):
             self._announce(content)
+
+    def _keep(self, blocks: Sequence[tuple[CID, bytes]]) -> list[CID]:
+        """Returns those that are cached now and may be served."""
+        kept = [cid for cid, block in blocks if self._cache.put(cid, block)]
+        denied = self._denied.current()
+        for cid, block in blocks:
+            self._denied.note(cid, block)
+        return [cid for cid in kept if cid not in denied]
 
     # -- announcing -------------------------------------------------------------------------------------------------------
 
@@ -183,10 +219,10 @@ class Edge:
 
     def add_metrics(self, metrics: Registry) -> None:
         cache, counters, warming = self._cache, self._cache.counters, self.warmer.counters
-        metrics.total("dds_edge_hits_total", "Blocks that were asked for and here.", lambda: counters.hits)
-        metrics.total("dds_edge_misses_total", "Blocks that were asked for and not here.", lambda: counters.misses)
+        metrics.total("dds_edge_hits_total", "Requested blocks found in the cache.", lambda: counters.hits)
+        metrics.total("dds_edge_misses_total", "Requested blocks not found in the cache.", lambda: counters.misses)
         metrics.total("dds_edge_hit_bytes_total", "Bytes of blocks served.", lambda: counters.hit_bytes)
-        gone = "Blocks that went, by why: for others, unread for too long, damaged."
+        gone = "Blocks evicted from the cache, by reason: demand, age or damage."
         metrics.totals(
             "dds_edge_evictions_total",
             gone,
@@ -195,7 +231,7 @@ class Edge:
         )
         metrics.total("dds_edge_write_failures_total", "Blocks that could not be written.", lambda: counters.failed)
         metrics.total("dds_edge_warmed_bytes_total", "Bytes of blocks fetched.", lambda: warming.fetched_bytes)
-        unserved = "Contents not fetched, by why: too much under way, not to be read, more than was served allows."
+        unserved = "Objects not fetched, by reason: busy, failed or over budget."
         metrics.totals(
             "dds_edge_unwarmed_total",
             unserved,
@@ -206,11 +242,11 @@ class Edge:
                 ("budget",): warming.over_budget,
             },
         )
-        metrics.gauge("dds_edge_bytes", "Bytes of blocks kept.", lambda: cache.size)
-        metrics.gauge("dds_edge_blocks", "Blocks kept.", lambda: cache.count)
-        budget = "Bytes that may be fetched for what readers miss."
+        metrics.gauge("dds_edge_bytes", "Bytes in the cache.", lambda: cache.size)
+        metrics.gauge("dds_edge_blocks", "Blocks in the cache.", lambda: cache.count)
+        budget = "Remaining budget for fetching missed blocks, in bytes."
         metrics.gauge("dds_edge_warming_budget_bytes", budget, lambda: self.warmer.budget.left_bytes)
-        metrics.gauge("dds_edge_warming", "Contents being fetched or waiting for it.", lambda: self.warmer.busy)
+        metrics.gauge("dds_edge_warming", "Objects being fetched or queued.", lambda: self.warmer.busy)
 
     async def _run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._parts.pool, partial(work, *args, **kwargs))

@@ -1,16 +1,17 @@
 """An edge's interface for readers: POST /v1/edge/read. Source: docs/spec/retrieval.md, "Edges".
 
-Decides who may ask (whoever shows a key: accounts are kept by it) and what is counted as served. Single blocks are asked for at
-GET /v1/blocks/{cid} (node_routes.py).
+Admits any reader with a key, which identifies its account, and counts the bytes served. Single blocks are served at GET
+/v1/blocks/{cid} (node/keep/routes.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from dds.node.edge.cache import Edge
 from dds.node.part import Job, Part
-from dds.node.reads.port import ReadingMeter
+from dds.node.reads.port import Blocks, ReadingMeter
 from dds.primitives.units import CID_BYTES, KIB
 from dds.transport.routes import Request, Response, Route
 from dds.wire.api import encode_frames
@@ -44,9 +45,9 @@ class EdgePart(Part):
 
     async def _read(self, request: Request) -> Response:
         message = decode(request.body, EdgeReadRequest, max_bytes=EDGE_REQUEST_BYTES_MAX)
-        if self._meter is not None:
-            self._meter.admit(request)
+        wanted = partial(Blocks, message.content, partial(self.edge.are_of_content, message))
+        charge = None if self._meter is None else await self._meter.payer_of(request, wanted)
         blocks = await self.edge.read(message, request.address)
-        if self._meter is not None:
-            self._meter.served(request, sum(len(block) for block in blocks if block is not None))
+        if charge is not None:
+            charge(sum(len(block) for block in blocks if block is not None))
         return Response(200, encode_frames(list(blocks)))

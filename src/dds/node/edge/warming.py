@@ -1,9 +1,8 @@
-"""How an edge fetches what it has not got: on demand, in the background, with the ordinary verified reader.
+"""Cache warming: an edge fetches missed content on demand, in the background, with the ordinary verifying reader.
 
-Decides what is fetched when, and what is dropped: one job a content, however many readers ask for it; a few jobs at a time, a
-bounded line behind them, and whoever comes when it is full is not served by the edge this time. A content that cannot be read
-is left alone for a while. Does not decide what is worth keeping (storage/block_cache.py) nor how much may be fetched for whom
-(protocol/warming_budget.py), and believes nobody: only blocks that match their CID are kept.
+There is one job per object, however many readers request it. A few jobs run at once with a bounded queue behind them; when it
+is full, new requests are dropped. Unreadable content is not retried for a while. Only blocks that match their CID are cached.
+storage/node_state/block_cache.py decides what to keep, and protocol/warming_budget.py how much may be fetched for each reader.
 
 Source: docs/spec/retrieval.md, "Warming".
 """
@@ -289,7 +288,7 @@ class _Source:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                 found = await anext(self._manifests, None) if self._tried <= MANIFESTS_TRIED_MAX else None
             if found is None:
-                raise NotFoundError(f"no manifest of {cid_text(self._content)} gives its blocks")
+                raise NotFoundError(f"no manifest of {cid_text(self._content)} locates its blocks")
             self._blocks = ContentBlocks(found, self._resolver, self._fetcher)
         return self._blocks
 

@@ -1,10 +1,11 @@
-"""A node leaves as long as it is wished: what it holds goes to others, again and again until nothing is left.
+"""Graceful exit: while an exit is requested, the node hands its shares to other nodes until none are left.
 
-    the wish is there (storage/leaving_notes.py) -> `go_on`: once through all that is left; what nobody takes now is tried again
-    the wish is gone                             -> `stay`: as before
+    the wish is there (storage/node_state/leaving_notes.py) -> `go_on`: once through all that is left; what nobody takes now is
+tried again     the wish is gone                             -> `stay`: as before
 
-How shares are handed over is for the two kinds of it: paid.py where a ledger pays, unpaid.py where nobody does.
-Decides when, and keeps the notes for people. Source: docs/spec/repair.md, "Graceful exit".
+paid.py hands shares over on a paid network, and unpaid.py otherwise. This module schedules the rounds and records progress for
+the operator.
+Source: docs/spec/repair.md, "Graceful exit".
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ from dds.node.part import Job, Part
 from dds.primitives.errors import ConfigError, DDSError
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
-from dds.storage.clock import wall_clock_ms
-from dds.storage.leaving_notes import NOTES_VERSION, REASONS_MAX, LeavingFiles, LeavingNotes
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.node_state.leaving_notes import NOTES_VERSION, REASONS_MAX, LeavingFiles, LeavingNotes
 
 SEGMENTS_AT_ONCE: Final = 16  # of one batch
 LOOK_S: Final = 1.0  # between looks whether the wish has changed

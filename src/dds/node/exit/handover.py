@@ -1,10 +1,10 @@
-"""Gives shares of this node to the successors that the ledger draws for them, some segments at a time.
+"""Hands this node's shares to the successors that the ledger selects, a few segments at a time.
 
     HandOver -> the share is copied from this disk to who was drawn -> AddReceipts: the index is the successor's
 
-Until its receipt is there this node holds the index, proves it and is paid. Nothing is remembered here: the ledger knows who
-was drawn, and he knows what he has been sent. So whatever is cut off goes on when the same segments are given again. What is
-not on this disk any more is computed from what others hold (client/repair). Does not decide what is handed over (graceful.py).
+Until the successor's receipt arrives, this node holds the index, proves it and is paid. No state is kept here: the ledger knows
+the successor, and the successor knows what it has received, so an interrupted handover resumes when given the same segments.
+Fragments missing from this disk are rebuilt from other holders (client/repair). graceful.py chooses the shares.
 Source: docs/spec/repair.md, "Graceful exit".
 """
 
@@ -28,7 +28,7 @@ from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply
 from dds.wire.ledger import AddReceipts, HandOver
 
@@ -37,7 +37,7 @@ ASK_TIMEOUT_S: Final = 5.0
 GONE: Final = frozenset({"not-held", "no-such-segment", "segment-ended"})  # refusals: there is nothing to hand over any more
 AWAITED: Final = "successor-awaited"
 NO_NODES: Final = "not-enough-nodes"
-TOO_FEW: Final = "too few other nodes can take them now"
+TOO_FEW: Final = "too few other nodes can accept them now"
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,14 +120,14 @@ class HandingOver:
         known = await assigned(self.ledger, share.segment_id)
         taker = known.pending.get(share.index)
         if taker is None:
-            return Handed(share.segment_id, problem="its successor was caught, or came too late")
+            return Handed(share.segment_id, problem="its successor was penalized or missed the deadline")
         new = await self._new_share(share, known, taker)
         if new is None or not await copy_share(new, self.at_hand):
             return await self._rebuild(share)
         _, ticket = await self.ledger.proven([(SEGMENTS, share.segment_id)])
         if not new.problem and await new.commit(None, ticket):
             return share, new
-        return Handed(share.segment_id, problem=f"node {id_text(taker)[:8]} does not take it: {new.problem}")
+        return Handed(share.segment_id, problem=f"node {id_text(taker)[:8]} did not accept it: {new.problem}")
 
     async def _new_share(self, share: _Share, known: Assigned, taker: NodeID) -> NewShare | None:
         """None: this node has nothing of it."""
@@ -154,7 +154,7 @@ class HandingOver:
         """Out of what others hold; they and the successor see to the rest."""
         made = await repair_segment(self.network, self.ledger, share.segment_id, at_hand=self.at_hand)
         to = made.made.get(share.index)
-        problem = made.problem or "what this disk has lost of it cannot be rebuilt now"
+        problem = made.problem or "the fragments lost from this disk cannot be rebuilt now"
         return Handed(share.segment_id, to, share.size, "" if to else problem)
 
     async def _tell(self, brought: Sequence[tuple[_Share, NewShare]]) -> list[Handed]:
@@ -178,5 +178,5 @@ async def copy_share(new: NewShare, at_hand: AtHand) -> bool:
             data = await at_hand(row)
             if data is None:
                 return False
-            await new.add(stripe, data)
+            await new.add({stripe: data})
     return True

@@ -1,9 +1,9 @@
-"""Leaving a ledger: all that it counts on this node for is handed over, and the collateral comes back whole.
+"""Graceful exit from a paid network: every assignment is handed over, and the full collateral is returned.
 
     the offer is closed -> the shares go to successors (handover.py) -> nothing is left: it is no witness any more either
 
-The offer is closed by a longest term of 0 epochs, for which nobody stores, and not by retiring: from that there is no way back.
-A node that its operator has retired leaves by itself: others could renew what it holds, and so keep its bond, for ever.
+The node closes its offer by setting its maximum term to 0 epochs, not by retiring, which is irreversible. A node that its
+operator has retired exits automatically; otherwise publishers could renew its segments and lock its bond forever.
 Source: docs/spec/repair.md, "Graceful exit".
 """
 
@@ -29,14 +29,14 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
-from dds.storage.leaving_notes import LeavingFiles
+from dds.storage.node_state.leaving_notes import LeavingFiles
 from dds.wire.ledger import SetAsk, SetRoles
 
 AGAIN_S_MAX: Final = 600.0  # until what nobody takes now is tried again; an epoch, where that is shorter
 RETIRED_LOOK_S: Final = 300.0  # between looks whether the node has been retired
 TERM_DEFAULT_MS: Final = 365 * 24 * 3_600_000
 NEWCOMERS_MAX: Final = 1 << 16  # then they are given the manifests: each time all that are here are gone through
-NOT_BROUGHT: Final = "they have just come, or are still to come: it looks again in the next epoch"
+NOT_BROUGHT: Final = "they were just assigned or have not arrived yet; the node checks again in the next epoch"
 WITNESS: Final = "witness"
 
 _log: Final = logging.getLogger("dds.leave")
@@ -98,7 +98,7 @@ class PaidExit(GracefulExit):
         (found,) = await self._ledger.find_many([(UPGRADE, b"")])
         version = (found or Upgrade()).version
         if version < MENDED:
-            raise UnavailableError(f"the ledger follows rules {version}; shares can be handed over from rules {MENDED} on")
+            raise UnavailableError(f"the ledger uses rules {version}; handing over shares requires rules {MENDED} or later")
 
     async def _close(self, node: Node, params: Params) -> None:
         """Nothing new is drawn for it from now on; what it offered is noted first."""

@@ -1,7 +1,7 @@
-"""Leaving a network where nobody pays: each share is copied to another node, drawn as for a repair.
+"""Graceful exit from an unpaid network: each share is copied to another node, selected as for a repair.
 
-Nobody keeps a list there of who holds what, so the holders are asked, segment by segment; a share that another node has too is
-done. So it goes on after any end. The shares stay here as well: the node may be switched off when every one is elsewhere.
+Without a ledger there is no list of holders, so they are queried segment by segment. A share that another node also holds is
+done, so an interrupted exit resumes. The local shares are kept; the node can be switched off once all exist elsewhere.
 Source: docs/spec/repair.md, "Graceful exit".
 """
 
@@ -22,11 +22,11 @@ from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
-from dds.storage.leaving_notes import LeavingFiles
+from dds.storage.node_state.leaving_notes import LeavingFiles
 
 AGAIN_S: Final = 600.0  # until what nobody takes now is tried again
 TAKERS_MAX: Final = 3  # that are asked for one share at a time
-DAMAGED: Final = "they are damaged here: dds repair makes them whole from other nodes"
+DAMAGED: Final = "they are damaged on this node: 'dds repair' rebuilds them from other nodes"
 
 
 class UnpaidExit(GracefulExit):

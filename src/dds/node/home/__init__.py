@@ -1,1 +1,1 @@
-"""What a home's daemon does for its owner unasked: looking after what is stored, renewing it, knowing whom to ask."""
+"""Background work of a home's daemon: health checks, renewal and class upgrades of the owner's content."""

@@ -1,7 +1,8 @@
-"""The role `gateway`: the node serves what `dds gateway run` would in its home, for as long as it runs.
+"""The `gateway` role: the node serves its home's gateway, as `dds gateway run` would.
 
-Decides that this is a job and no condition of the start: while the network does not answer, or the port is taken, the node does
-all else, logs why, and tries again. Source: docs/manual/node.md.
+It is a background job, not a startup requirement: if the network is unreachable or the port is taken, the node runs on, logs
+the reason and retries.
+Source: docs/manual/node.md.
 """
 
 from __future__ import annotations
@@ -15,14 +16,20 @@ from dds.client.client import open_client
 from dds.gateway.hosting import Settings, hosting
 from dds.node.part import Job, Part
 from dds.runtime.logs import event
-from dds.storage.home import Home, NodeConfig, NodeHome
+from dds.storage.homes.home import Home, NodeConfig, NodeHome
 
 _log: Final = logging.getLogger("dds.node")
 
 
 class GatewayPart(Part):
     def __init__(self, config: NodeConfig, files: NodeHome) -> None:
-        self._settings = Settings(config.gateway_host, (config.gateway_port,), config.gateway_domains, config.gateway_dns)
+        self._settings = Settings(
+            config.gateway_host,
+            (config.gateway_port,),
+            config.gateway_domains,
+            config.gateway_dns,
+            config.gateway_trusted_proxies,
+        )
         self._files, self._port = files, 0
 
     def jobs(self) -> Mapping[str, Job]:

@@ -16,7 +16,7 @@ from dds.client.find.network import Network
 from dds.node.part import Job, Part
 from dds.primitives.errors import UnavailableError
 from dds.runtime.tasks import cancel_all
-from dds.storage.home import Home
+from dds.storage.homes.home import Home
 from dds.transport.borrowing import lend, socket_name
 from dds.transport.client import PeerClient
 

@@ -1,16 +1,17 @@
-"""Renewing in time what the owner of a home wants kept, where its ledger does not do that out of the contract's escrow.
+"""The daemon's renewal round: refills the escrow, and pays for kept contents that the ledger will not renew.
 
-Decides how often the daemon looks, and that nothing is paid for by an old look: where the last one is older than a day it looks
-first. Everything else is client/pay/keeping.py's.
+A health check older than a day is repeated before anything is paid. client/pay/keeping.py does the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from dds.client.pay.auto_renewal import fund_renewals
 from dds.client.pay.keeping import Keeper, is_due
 from dds.ledger.records import PARAMS
 from dds.node.home.rounds import Rounds
@@ -19,12 +20,15 @@ from dds.node.home.watching import Watching
 from dds.node.part import Job, Part
 from dds.primitives.amounts import parse_epochs
 from dds.primitives.errors import DDSError
-from dds.storage.catalog import Catalog
+from dds.runtime.logs import event
+from dds.storage.client_state.catalog import Catalog
 
 RENEW_EVERY_MS: Final = 3_600_000
 LOOKS_PER_TERM: Final = 9  # where a term is short: three in its last third, in which it is renewed
 PACE_MS_MIN: Final = 60_000  # a term of few minutes may end between two looks
 FRESH_MS: Final = 24 * 3_600_000  # a look
+
+_log: Final = logging.getLogger("dds.home")
 
 
 class Renewing(Part):
@@ -32,17 +36,19 @@ class Renewing(Part):
         self.session, self._watching = session, watching
         self.rounds = Rounds("renew", RENEW_EVERY_MS, session, self.renew, self.pace_ms)
         self._epoch_ms = 0  # the ledger's; 0: not known yet
+        self._is_short = False  # of money for automatic renewal; logged once
 
     def jobs(self) -> Mapping[str, Job]:
         return {"home-renew": self.rounds.run}
 
     async def renew(self, now_ms: int) -> None:
-        """Asks nobody while nothing is due.
+        """Asks nobody while nothing is due and automatic renewal is off.
 
         Raises:
             UnavailableError, RemoteError: the network or the ledger does not answer.
         """
         catalog = await self.session.catalog()
+        await self._fund(catalog, now_ms)
         keeps = await asyncio.to_thread(catalog.care.kept)
         ends = await asyncio.to_thread(catalog.terms.ends, keeps)
         kept = await asyncio.to_thread(catalog.terms.kept)
@@ -59,6 +65,20 @@ class Renewing(Part):
             keeper = Keeper(network, catalog, ledger)
             await keeper.recover(sorted(lost))
             await keeper.renew([cid for cid in due if cid not in lost], now_ms)
+
+    async def _fund(self, catalog: Catalog, now_ms: int) -> None:
+        home = self.session.home
+        if not home.config_file.exists() or not (limit := home.client_config().renew_limit):
+            return
+        network = await self.session.network()
+        if (ledger := self.session.ledger(network)) is None:
+            return
+        funded = await fund_renewals(ledger, network.key, catalog, limit, now_ms)
+        if funded.deposited:
+            event(_log, logging.INFO, "deposited for renewals", amount=funded.deposited)
+        if funded.problem and not self._is_short:
+            event(_log, logging.WARNING, "not everything will be renewed", why=funded.problem)
+        self._is_short = bool(funded.problem)
 
     async def pace_ms(self, catalog: Catalog) -> int:
         """How often the shortest term that something is kept by must be looked at. The ledger is asked once how long an epoch

@@ -1,7 +1,7 @@
-"""Work that a home's daemon does every few hours, by the clock on the wall and over any number of restarts.
+"""Schedules the jobs that a home's daemon runs every few hours, by wall-clock time and across restarts.
 
-When a round is due next stands in the home's catalog. So a restart does not begin anew, and a machine that slept for a month
-does it once, not for every hour that it missed. Decides when; what is done is the caller's. Time is passed in.
+The next due time is stored in the home's catalog, so a restart does not reset it, and a machine that slept for a month runs the
+job once. The caller supplies the job and the time.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import Final
 from dds.node.home.session import HomeSession
 from dds.primitives.errors import DDSError
 from dds.runtime.logs import event
-from dds.storage.catalog import Catalog
-from dds.storage.clock import wall_clock_ms
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.disk.clock import wall_clock_ms
 
 LOOK_S: Final = 60.0  # at the clock: a process does not notice how long its machine has slept
 RETRY_MS: Final = 10 * 60_000  # after a round that failed, or that a kill ended

@@ -1,7 +1,6 @@
-"""The home that a daemon belongs to: identity, catalog and a view of the network, shared by all that it does for its owner.
+"""The home of a daemon: the identity, catalog and network view that its background jobs share.
 
-Decides when they are opened (at the first use, and again where that failed) and closed. A part of its own, in front of those
-that use it, so that it ends after them.
+They are opened on first use, and again after a failure. This part starts before the parts that use it, so it stops after them.
 """
 
 from __future__ import annotations
@@ -14,9 +13,9 @@ from dds.client.find.network import Network
 from dds.node.part import Part
 from dds.protocol.addresses import all_loopback
 from dds.runtime.ledger_client import LedgerClient
-from dds.storage.catalog import Catalog
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode

@@ -13,7 +13,7 @@ from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part
 from dds.primitives.cid import cid_text
 from dds.runtime.logs import event
-from dds.storage.upgrade_journal import UpgradeJournal
+from dds.storage.client_state.upgrade_journal import UpgradeJournal
 
 UPGRADE_EVERY_MS: Final = 6 * 3_600_000
 

@@ -1,7 +1,7 @@
-"""Looking after what a home has stored: every few hours its daemon asks who still holds it, and until when it is paid for.
+"""Periodic health checks: every few hours a home's daemon checks the holders and terms of its content.
 
-Decides how often, and what is worth a line in the log: a state that is worse than the last one, and a term that has begun to
-near its end since, each once. What a look is and what its owner is told is client/pay/care.py's.
+Logs once when an object's health worsens and once when its term nears its end. client/pay/care.py performs the check and words
+the warnings.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID
 from dds.runtime.logs import event
-from dds.storage.catalog import Catalog
-from dds.storage.term_notes import soon_ms
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_notes import soon_ms
 
 WATCH: Final = "watch"  # the name of this round
 WATCH_EVERY_MS: Final = 6 * 3_600_000

@@ -1,1 +1,1 @@
-"""Keeping shares: who may store what, for how long, and what is let go."""
+"""Share storage: admission, retention and garbage collection."""

@@ -1,8 +1,8 @@
-"""What a paid node stores: shares that the ledger's draw gave it, and nothing else.
+"""Admission control on a paid node: it stores only shares that the ledger assigned to it.
 
-A commit carries a ticket: entries of the ledger with the proofs that lead to a head that the ledger's host has signed. So the
-node asks nobody while it is written to. Decides whether a ticket holds for this node, this writer, this size and this moment.
-Does not decide who is drawn (the ledger does) nor whether a receipt is accepted there.
+A commit carries a ticket: ledger entries with proofs that lead to a head signed by a ledger host. The node therefore needs no
+ledger request during a write. Decides whether a ticket is valid for this node, writer, size and time. The ledger selects the
+nodes and accepts the receipts.
 
     new segment   the reservation, and the contract that pays. Anybody can have the ledger prove anybody's reservation, so the
                   ticket serves the contract's publisher alone. One of a reservation that was used or cancelled since still
@@ -10,6 +10,8 @@ Does not decide who is drawn (the ledger does) nor whether a receipt is accepted
                   of one segment here
     repair        the segment's own entry, which counts on this node for the index. Anybody may bring that, for the entry names
                   the encoding and the bytes prove themselves; a few who do have the room of those who pay
+    move          the same entry, whose lease names this node. It serves the mover alone, for one share of the very encoding
+                  record that the publisher has signed
 
 Source: docs/spec/wire.md, "Tickets".
 """
@@ -33,6 +35,7 @@ from dds.ledger.records import (
     SEGMENTS,
     Assignment,
     Holding,
+    Lease,
     Reservation,
     Segment,
     Table,
@@ -40,6 +43,7 @@ from dds.ledger.records import (
     contract_id,
     receipt_contract,
 )
+from dds.ledger.tiering import open_lease
 from dds.ledger.tree import verify_proof
 from dds.primitives.errors import DDSError, FormatError, PaymentRequired, UnavailableError
 from dds.primitives.hashing import sha256
@@ -50,7 +54,7 @@ from dds.wire.api import CommitRequest
 from dds.wire.codec import decode
 from dds.wire.ledger_api import EntriesReply, Head, ProvenEntry, open_head
 from dds.wire.segment import ENCODING_TAG, ENCODING_VERSION, decode_encoding
-from dds.wire.signed import open_signed
+from dds.wire.signed import Signed, open_signed
 
 TICKET_BYTES_MAX: Final = 64 * KIB
 TICKET_MS_MAX: Final = 10 * 60_000  # age of its head
@@ -92,13 +96,17 @@ class Admission:
             return await self._check_repair(writer, commit, ticket)
         identifier = commit.contract[:ID_BYTES]
         admitted = await self.show(writer, identifier, ticket)
-        share = sha256(commit.index.to_bytes(8, "big", signed=True) + commit.encoding)
         entry = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries[0].value  # a restored ledger uses ids again
-        if self._used.setdefault((identifier, sha256(entry or b""), self._ledger.rollbacks), share) != share:
-            raise PaymentRequired("the reservation has served another share here")
+        self._use(identifier, sha256(entry or b""), commit)
+        return admitted
+
+    def _use(self, identifier: bytes, made: bytes, commit: CommitRequest) -> None:
+        """A reservation or a lease serves one share here. `made` tells apart two with the same id."""
+        share = sha256(commit.index.to_bytes(8, "big", signed=True) + commit.encoding)
+        if self._used.setdefault((identifier, made, self._ledger.rollbacks), share) != share:
+            raise PaymentRequired("the reservation was already used for another share on this node")
         while len(self._used) > RESERVATIONS_REMEMBERED_MAX:
             self._used.popitem(last=False)
-        return admitted
 
     async def show(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Admitted:
         """Whether `writer` may commit here under a reservation, or repair a segment. Raises as `check` does."""
@@ -107,7 +115,7 @@ class Admission:
         head, reservation = self._open(identifier, ticket, writer)
         number = await self._own_number()
         if number not in reservation.chosen and number not in reservation.spares:
-            raise PaymentRequired("this node was not drawn for the reservation")
+            raise PaymentRequired("this node was not selected for the reservation")
         if head.epoch >= reservation.expires_epoch:
             raise PaymentRequired("the reservation has expired", hint="make a new one")
         return Admitted(reservation.fragment_bytes_max)
@@ -118,20 +126,37 @@ class Admission:
         try:
             segment_id, payload_hash = _named_by(commit.encoding, self._ledger.network)
         except FormatError as error:
-            raise PaymentRequired(f"the encoding record does not hold: {error}") from None
+            raise PaymentRequired(f"invalid encoding record: {error}") from None
         head, segment = self._open_segment(segment_id, ticket)
+        if segment.tiering is not None and segment.encoding_hash != payload_hash == segment.tiering.other.encoding_hash:
+            admitted = await self._admit_move(writer, commit.contract[:ID_BYTES], head, segment)
+            if decode(commit.encoding, Signed, max_bytes=len(commit.encoding)).signature != segment.tiering.other.signature:
+                raise PaymentRequired("the encoding record is not signed by the publisher")
+            self._use(commit.contract[:ID_BYTES], payload_hash, commit)
+            return admitted
         index, own = await self._own_share(head, segment)
         if commit.index != index:
-            raise PaymentRequired(f"the ledger gives this node index {index} of the segment, not {commit.index}")
+            raise PaymentRequired(f"the ledger assigns this node index {index} of the segment, not {commit.index}")
         if payload_hash != segment.encoding_hash:
-            raise PaymentRequired("the ledger has another encoding of the segment")
+            raise PaymentRequired("the ledger has a different encoding of the segment")
         if commit.contract[:ID_BYTES] != receipt_contract(segment.reservation, own.draw):
-            raise PaymentRequired("the commit does not name the draw by which this node has the index")
+            raise PaymentRequired("the commit does not refer to the selection that assigned the index to this node")
         return self._admitted(writer, segment_id, segment, index, own)
 
-    async def _show_repair(self, writer: NodeID, segment_id: bytes, ticket: bytes) -> Admitted:
-        head, segment = self._open_segment(segment_id, ticket)
-        return self._admitted(writer, segment_id, segment, *await self._own_share(head, segment))
+    async def _show_repair(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Admitted:
+        """`identifier`: the segment's, or that of its lease."""
+        if (lease := _claimed_lease(ticket)) is not None and lease.identifier == identifier:
+            return await self._admit_move(writer, identifier, *self._open_segment(lease.segment_id, ticket))
+        head, segment = self._open_segment(identifier, ticket)
+        return self._admitted(writer, identifier, segment, *await self._own_share(head, segment))
+
+    async def _admit_move(self, writer: NodeID, identifier: bytes, head: Head, segment: Segment) -> Admitted:
+        lease = open_lease(segment, head.epoch)
+        if segment.tiering is None or lease is None or (lease.identifier, lease.mover) != (identifier, writer):
+            raise PaymentRequired("the writer has no open lease to move the segment")
+        if await self._own_number() not in (*lease.chosen, *lease.spares):
+            raise PaymentRequired("this node was not selected for the move")
+        return Admitted(rent.stripes_bytes(segment.tiering.other.stripes, 0))
 
     def _admitted(self, writer: NodeID, segment_id: bytes, segment: Segment, index: int, own: Assignment) -> Admitted:
         """All stripes' bytes: a share is kept whole, also where nobody pays for some of them any more."""
@@ -151,19 +176,19 @@ class Admission:
         for index, each in awaited(segment).items():
             if each.node == number:
                 if head.epoch >= each.expires_epoch:
-                    raise PaymentRequired("the draw has expired", hint="have nodes drawn anew")
+                    raise PaymentRequired("the node selection has expired", hint="request a new selection")
                 return index, each
         for index, each in enumerate(segment.assignments):
             if each.node == number and each.state != Holding.FREED:
                 return index, each
-        raise PaymentRequired("the ledger does not give this node any of the segment")
+        raise PaymentRequired("the ledger assigns no part of the segment to this node")
 
     def _open_segment(self, segment_id: bytes, ticket: bytes) -> tuple[Head, Segment]:
         try:
             head, (entry,) = self._believe(ticket)
             segment = _proven(entry, SEGMENTS, segment_id, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
-            raise PaymentRequired(f"the ticket does not hold: {error}") from None
+            raise PaymentRequired(f"invalid ticket: {error}") from None
         self._check_age(head, TICKET_MS_MAX + head.epoch_ms)  # a quiet ledger has a block an epoch, and nothing is used up
         return head, segment
 
@@ -189,15 +214,15 @@ class Admission:
 
     def _open(self, identifier: bytes, ticket: bytes, writer: NodeID) -> tuple[Head, Reservation]:
         if not ticket:
-            raise PaymentRequired("this node is paid by the ledger: a commit needs a reservation's ticket")
+            raise PaymentRequired("this is a paid node: a commit needs a reservation ticket")
         try:
             head, (reserved, paying) = self._believe(ticket)
             reservation = _proven(reserved, RESERVATIONS, identifier, head)
             contract = _proven(paying, CONTRACTS, reservation.contract, head)
         except (FormatError, ValueError, msgspec.MsgspecError) as error:
-            raise PaymentRequired(f"the ticket does not hold: {error}") from None
+            raise PaymentRequired(f"invalid ticket: {error}") from None
         if contract.publisher != writer:
-            raise PaymentRequired("the reservation is another publisher's", hint="write with the key that pays")
+            raise PaymentRequired("the reservation belongs to another publisher", hint="upload with the key that pays")
         self._check_age(head, TICKET_MS_MAX)
         return head, reservation
 
@@ -217,7 +242,7 @@ class Admission:
 
     def _check_age(self, head: Head, most_ms: int) -> None:
         if abs(self._now_ms() - head.time_ms) > most_ms:
-            raise PaymentRequired("the ticket is too old", hint="ask the ledger for it again; are both clocks right?")
+            raise PaymentRequired("the ticket is too old", hint="request a new ticket from the ledger, and check both clocks")
 
     async def _own_number(self) -> int:
         async with self._asking:
@@ -244,6 +269,16 @@ def _is_for_repair(ticket: bytes) -> bool:
         return len(decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries) == 1
     except FormatError:
         return False
+
+
+def _claimed_lease(ticket: bytes) -> Lease | None:
+    """Of the one entry of a ticket; nothing is proven."""
+    try:
+        value = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries[0].value
+        consent = msgspec.msgpack.decode(value or b"", type=Segment).tiering
+    except (ValueError, msgspec.MsgspecError):
+        return None
+    return None if consent is None else consent.lease
 
 
 def _named_by(encoding: bytes, network: str) -> tuple[bytes, bytes]:

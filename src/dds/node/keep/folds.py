@@ -1,7 +1,8 @@
-"""A node proves to whoever asks that it has every byte of a share: it reads all of it from the disk, and sends the fold.
+"""Serves possession proofs (folds): on request, the node reads a whole share from disk and returns its fold.
 
-Decides how much of the node that may take: the question is small and free, and the answer is work. Folds are made one by one,
-in threads of their own, so reads and audits never wait for one. Source: docs/spec/proofs.md, "Possession".
+Limits the load, because a request is cheap and its response expensive. Folds are computed one at a time in separate threads, so
+they never delay reads or audits.
+Source: docs/spec/proofs.md, "Possession".
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dds.primitives.errors import CorruptError, InputError, LimitError, NotFound
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.fold_round import SEGMENTS_MAX
 from dds.runtime.tasks import cancel_all
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.routes import Request, Route, rpc_route
 from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest, fold_seed
 
@@ -56,7 +57,7 @@ class Folds(Part):
         else:
             queue, count, most = self._anyone, len(self._anyone.waiting), WAITING_FOLDS_MAX
         if count >= most:
-            raise LimitError(f"{most} folds are waiting here", hint="try again in a moment")
+            raise LimitError(f"{most} possession proofs are already queued on this node", hint="try again in a moment")
         task = asyncio.create_task(self._fold(queue, peer, asked))
         queue.waiting[task] = peer
         task.add_done_callback(queue.waiting.pop)
@@ -103,7 +104,7 @@ def fold_share(store: FragmentStore, asked: FoldRequest, seed: bytes) -> bytes:
         raise NotFoundError(f"index {asked.index} of segment {id_text(asked.segment_id)} is not held here")
     records = dict(encoding.fragments_of(asked.index))
     if list(asked.stripes) != sorted(records.keys() & asked.stripes):
-        raise InputError("stripes are to be strictly ascending, and each is to have this index")
+        raise InputError("stripes must be strictly ascending, and each must contain this index")
     from dds.proofs.fold import Fold
 
     fold = Fold(seed)

@@ -18,9 +18,9 @@ from dds.primitives.hashing import tagged_hash
 from dds.protocol.rollback import Protection, Rollback
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
-from dds.storage.clock import wall_clock_ms
-from dds.storage.head_file import HeadFile, Remembered
-from dds.storage.unassigned import UnassignedLog
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.node_state.head_file import HeadFile, Remembered
+from dds.storage.node_state.unassigned import UnassignedLog
 from dds.wire.ledger_api import Head
 from dds.wire.seal import plain_name
 
@@ -63,7 +63,7 @@ class LedgerHistory:
             DDSError: the ledger lags or cannot be asked, or the node's files are damaged.
         """
         if chain is None or params is None:
-            raise UnavailableError("the ledger has no genesis")
+            raise UnavailableError("the ledger has no genesis state")
         async with self._checking:
             known = await asyncio.to_thread(self._remembered)
             head, is_lost = await self._ledger.head_since(known.head)
@@ -81,7 +81,7 @@ class LedgerHistory:
             self._record("restored" if met == identity else "replaced", head, chain.epoch)
             self._notes.start_over(identity, chain.epoch)
         elif known.head is None and chain.epoch < latest:
-            raise UnavailableError(f"the ledger went back to epoch {chain.epoch} after {latest}: no share is deleted")
+            raise UnavailableError(f"the ledger went back to epoch {chain.epoch} from {latest}; no shares will be deleted")
         else:
             self._known = Remembered(head, known.rollback)
             if known.head is None:

@@ -1,19 +1,18 @@
-"""A paid node lets go of shares that others hold for good now, or that nobody wants any more, so that the space is free.
+"""Garbage collection on a paid node: frees shares that were permanently reassigned or are no longer paid for.
 
-Carries out what the ledger's entries mean for each share (protocol/letting_go.py): into the trash, out of it again, and a last
-look right before anything is unlinked. Does not decide who holds what (the ledger does), whose word counts (share_fates.py),
-nor how long the trash keeps (fragment_store.py): the trash still serves reads.
+Applies the decisions of protocol/letting_go.py to each share: moves it to the trash, restores it, and checks once more just
+before deletion. The ledger assigns the shares, share_fates.py decides whether to trust it, and fragment_store.py sets the trash
+window. Shares in the trash are still served.
 
-    held, and there is evidence that it was this ledger's (storage/unassigned.py)
+    held, and there is evidence that it was this ledger's (storage/node_state/unassigned.py)
          -> the ledger gives it to somebody else, or to nobody, and no open reservation is waiting for it: held and announced on
          -> whoever has it now has proven it, or its content ended and its grace is over; and `release_epochs` have passed, for
             until then it may be asked for -> trash, no longer announced
          -> its window -> still so -> unlinked; nobody holds it any more -> held and announced again
 
-Nothing is done on a guess: where the ledger's word does not count, everything stays as it is. The ledger is asked for some
-segments at a time with a pause in between, and for all of them once an epoch at most; how far that has come is on disk. A share
-that was stored for nothing, before the node named this ledger, is not the ledger's to take away: it stays and is counted. A
-node without a ledger lets go of nothing, and takes out of the trash what an earlier ledger put there.
+Nothing changes without a trusted ledger response. Segments are checked in paced batches, each at most once per epoch, and
+progress is saved on disk. A share stored unpaid before the node joined this ledger is kept and counted. A node without a ledger
+deletes nothing, and restores what an earlier ledger moved to the trash.
 
 Source: docs/spec/tiering.md, "Letting go".
 """
@@ -41,10 +40,10 @@ from dds.protocol.letting_go import Fate, grace_epochs
 from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.reader import HoldKey
-from dds.storage.unassigned import UnassignedLog
-from dds.storage.upkeep import begin_window_anew
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.reader import HoldKey
+from dds.storage.fragments.upkeep import begin_window_anew
+from dds.storage.node_state.unassigned import UnassignedLog
 
 SEGMENTS_PER_STEP: Final = 32
 STEP_PAUSE_S: Final = 0.75  # a million segments in 7 hours, for about 1 % of a core
@@ -108,11 +107,11 @@ class LetGo(Part):
         self._moved = metrics.counter("dds_unassigned_shares_total", "Shares that the ledger no longer assigns here.", "what")
 
     def _add_metrics(self, metrics: Registry) -> None:
-        kept = "Bytes of shares that the ledger does not assign here and never did: they stay."
+        kept = "Bytes of shares that the ledger never assigned to this node; they are kept."
         metrics.gauge("dds_shares_without_ledger_bytes", kept, self._without_ledger_bytes)
-        why = "Bytes of shares that the ledger no longer assigns here, by why they are still kept."
+        why = "Bytes of shares that the ledger no longer assigns to this node, by reason for keeping them."
         metrics.gauges("dds_unassigned_bytes", why, "why", self._bytes_by_reason)
-        until = "When the first share whose content has ended is let go, in seconds since 1970."
+        until = "Unix time at which the first share of expired content will be deleted."
         metrics.gauge("dds_ended_until_seconds", until, self._until_s)
 
     def health(self) -> Mapping[str, object]:

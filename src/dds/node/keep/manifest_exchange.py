@@ -1,4 +1,5 @@
-"""Answers other holders that compare manifests with this node, and publishers that ask whether it has theirs.
+"""Answers other holders that compare manifests with this node, publishers that ask whether it has theirs, and
+anybody who asks for the pointers of a block.
 
 Does not decide when this node asks (manifest_sync.py). Source: docs/spec/manifest.md, "Reconciling".
 """
@@ -10,13 +11,22 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor
 
 from dds.node.keep.service import NodeService
-from dds.primitives.cid import CID
-from dds.primitives.errors import ContentRefused
+from dds.primitives.cid import CID, parse_cid
+from dds.primitives.errors import ContentRefused, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.manifest_anchors import Anchored, anchored, catch_up, digest_of
-from dds.storage.manifest_index import Rank
-from dds.transport.routes import Request, Route, rpc_route
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.manifest_anchors import Anchored, anchored, catch_up, digest_of
+from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.pointers import pointed_to
+from dds.transport.routes import Request, Response, Route, message_response, rpc_route
+from dds.wire.annotations import (
+    POINTERS_PATH,
+    POINTERS_PER_REPLY_MAX,
+    POINTERS_REPLY_BYTES_MAX,
+    PointersReply,
+    Purpose,
+    pointer_key,
+)
 from dds.wire.manifest_sync import (
     COMPARE_PATH,
     COMPARE_REPLY_BYTES_MAX,
@@ -56,6 +66,13 @@ class ManifestExchange:
             assert request.peer is not None  # the route requires it
             return await asyncio.get_running_loop().run_in_executor(self._pool, self._held, request.peer, asked.contents)
 
+        async def pointers(request: Request) -> Response:
+            purpose, block = request.params["purpose"], parse_cid(request.params["cid"])
+            if purpose not in list(Purpose):
+                raise NotFoundError(f"no pointers of kind {purpose[:20]!r}")
+            reply = await asyncio.get_running_loop().run_in_executor(self._pool, self._pointers, Purpose(purpose), block)
+            return message_response(reply)
+
         most = REQUEST_BYTES_MAX
         return [
             rpc_route(
@@ -67,6 +84,7 @@ class ManifestExchange:
                 peer_required=True,
             ),
             rpc_route(HELD_PATH, HeldRequest, held, max_body_bytes=most, peer_required=True),
+            Route("GET", POINTERS_PATH + "/{purpose}/{cid}", pointers, max_reply_bytes=POINTERS_REPLY_BYTES_MAX),
         ]
 
     def sound_digest(self, segment: SegmentID) -> bytes:
@@ -101,9 +119,14 @@ class ManifestExchange:
 
         return HeldReply([has(CID(content)) for content in contents])
 
-    def _is_served(self, content: CID) -> bool:
+    def _pointers(self, purpose: Purpose, block: CID) -> PointersReply:
+        self._service.check_refused(content=block)
+        found = pointed_to(self._store, pointer_key(purpose, block), POINTERS_PER_REPLY_MAX)
+        return PointersReply([(segment, publisher) for segment, publisher in found if self._is_served(segment=segment)])
+
+    def _is_served(self, content: CID | None = None, segment: SegmentID | None = None) -> bool:
         try:
-            self._service.check_refused(content=content)
+            self._service.check_refused(content=content, segment=segment)
         except ContentRefused:
             return False
         return True

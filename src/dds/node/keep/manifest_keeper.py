@@ -1,13 +1,14 @@
-"""Looks through a node's manifests now and then: which still belong here, and which go.
+"""Periodically garbage-collects a node's manifests.
 
     nothing that it names lies here any more, not even in the trash       -> it goes
     its publisher has encoded a segment here that it names, or pays for one -> it has a place (Rank.OWNED)
     the node is paid, and the ledger knows who pays for the segments here that it names: not its publisher -> it goes
 
-Each is forgotten only when it was found so twice, a whole round apart: a put sends its manifest before it pays, and a share
-that was let go may come back. On a ledger that does not answer, or does not know the segments, nothing goes. Where nobody pays,
-what a stranger sent stays: it may be the only manifest of a content that is all made of other people's segments. It has little
-room there (storage/commit.py). Source: docs/spec/manifest.md.
+A manifest is deleted only if it qualifies in two checks a full round apart, because a put sends its manifest before it pays and
+a released share may be restored. Nothing is deleted if the ledger is unreachable or does not know the segments. On an unpaid
+network a manifest sent without a segment is kept, within a small quota (storage/fragments/commit.py): it may be the only
+manifest of content made entirely of other publishers' segments.
+Source: docs/spec/manifest.md.
 """
 
 from __future__ import annotations
@@ -17,21 +18,22 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from dds.ledger.records import CONTRACTS, SEGMENTS, Contract, Segment
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Segment
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.service import has_encoded, named_segments, own_manifest
 from dds.node.part import Job, Part
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, DDSError
 from dds.primitives.hashing import sha256
-from dds.primitives.ids import SegmentID
+from dds.primitives.ids import PublisherID, SegmentID
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
-from dds.storage import strangers
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.manifest_anchors import unsettled_after
-from dds.storage.manifest_index import Rank
+from dds.storage.fragments import strangers
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.manifest_anchors import unsettled_after
+from dds.storage.fragments.manifest_index import Rank
+from dds.wire.manifest import Manifest
 
 ROUND_S: Final = 6 * 3600.0
 FIRST_S: Final = 600.0
@@ -50,6 +52,7 @@ class ManifestKeeper(Part):
     def __init__(self, store: FragmentStore, ledger: LedgerPort | None, is_rolled_back: Callable[[], bool] = bool) -> None:
         self._store, self._ledger, self._is_rolled_back = store, ledger, is_rolled_back
         self._suspects: set[bytes] = set()  # hashes of manifests that were found superfluous in the last round
+        self._making_room = asyncio.Lock()  # anybody can ask for it: one at a time
         self._seed = b""  # of a content with many manifests each round looks at others
 
     def jobs(self) -> Mapping[str, Job]:
@@ -74,6 +77,17 @@ class ManifestKeeper(Part):
         if gone:
             event(_log, logging.INFO, "manifests went", count=gone)
         return gone
+
+    async def make_room(self, refused: Manifest) -> bool:
+        """A manifest found its content's places taken. Those whose publishers have paid since get places of their own now,
+        not in the next round; whether any did."""
+        async with self._making_room:
+            held = await asyncio.to_thread(self._store.known, named_segments(refused))
+            payers = await self._payers(held) or set()
+            paying = payers.intersection(await asyncio.to_thread(strangers.alone, self._store, refused.content))
+            for publisher in paying:
+                await asyncio.to_thread(strangers.own, self._store, refused.content, PublisherID(publisher))
+        return bool(paying)
 
     async def _look_at(self, content: CID, before: set[bytes]) -> int:
         try:
@@ -110,7 +124,7 @@ class ManifestKeeper(Part):
         return mark in before
 
     async def _payers(self, held: Sequence[SegmentID]) -> set[bytes] | None:
-        """Who pays for these segments; None where the ledger does not say it of each of them."""
+        """Who pays for these segments, or signs for an endowment that does; None unless the ledger says it of each."""
         if self._ledger is None or len(held) > SEGMENTS_ASKED_MAX or self._is_rolled_back():
             return None
         try:
@@ -120,7 +134,10 @@ class ManifestKeeper(Part):
                 return None
             ids = list(dict.fromkeys(sponsor.contract for entry in known for sponsor in entry.sponsors))
             contracts: list[Contract | None] = await self._ledger.find_many([(CONTRACTS, each) for each in ids])
+            keyless = [each for each, contract in zip(ids, contracts, strict=True) if contract and contract.publisher == each]
+            pools = await self._ledger.find_many([(ENDOWMENTS, each) for each in keyless]) if keyless else []
         except DDSError as error:
             event(_log, logging.WARNING, "who pays for segments could not be looked up", error=error)
             return None
-        return None if None in contracts else {contract.publisher for contract in contracts if contract is not None}
+        publishers = {contract.publisher for contract in contracts if contract is not None}
+        return None if None in contracts else publishers | {pool.manifest_key for pool in pools if pool is not None}

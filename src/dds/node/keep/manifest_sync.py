@@ -1,6 +1,7 @@
 """A node gets the manifests that it lacks, or has damaged, from the other holders of its segments.
 
     a share arrives without a manifest (repair, handover, rebuilt disk)  -> its segment is compared within seconds
+         and no other holder answers                                     -> again every STEP_S, up to RETRIES_MAX times
     every STEP_S                                                         -> the next of SLICES ranges of segment ids is
 
 The range follows from the clock, so a restart loses nothing and nothing is stored. A node only pulls, and takes what it gets as
@@ -38,8 +39,8 @@ from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
 from dds.runtime.tasks import gather_all
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.client import PeerClient
 from dds.transport.routes import Route
 from dds.wire.manifest import Manifest
@@ -52,6 +53,7 @@ SEGMENTS_AT_ONCE: Final = 1024
 FRESH_AFTER_S: Final = 10.0  # arrivals are gathered for so long
 FRESH_MAX: Final = 1 << 16  # segments; the others wait for the round
 FRESH_ANSWERS: Final = 3  # holders that are compared with after an arrival; in a round one, each time another
+RETRIES_MAX: Final = 9  # steps, about an hour; then the segment waits for the round
 PEERS_ASKED_MAX: Final = 32  # for one segment
 PEERS_AT_ONCE: Final = 4
 PAGES_MAX: Final = 256  # of one request
@@ -99,6 +101,7 @@ class ManifestSync(Part):
     def __init__(self, parts: SyncParts, now_ms: Callable[[], int] = wall_clock_ms) -> None:
         self._parts, self._now_ms = parts, now_ms
         self._fresh: set[SegmentID] = set()
+        self._unanswered: dict[SegmentID, int] = {}  # arrivals that were compared with nobody -> retries left
         self._arrived = asyncio.Event()
         self._step = self._step_now() - 1  # the last that was done
 
@@ -121,10 +124,16 @@ class ManifestSync(Part):
             await self.reconcile_fresh()
 
     async def reconcile_fresh(self) -> None:
-        """What fails here is left to the round."""
-        fresh, self._fresh = sorted(self._fresh), set()
-        for at in range(0, len(fresh), SEGMENTS_AT_ONCE):
-            await self._try(fresh[at : at + SEGMENTS_AT_ONCE], FRESH_ANSWERS)
+        """What fails here is retried by `step`."""
+        fresh, self._fresh = self._fresh, set()
+        await self._reconcile_arrivals(dict.fromkeys(fresh, RETRIES_MAX))
+
+    async def _reconcile_arrivals(self, retries: Mapping[SegmentID, int]) -> None:
+        segments = sorted(retries)
+        for at in range(0, len(segments), SEGMENTS_AT_ONCE):
+            for segment in await self._try(segments[at : at + SEGMENTS_AT_ONCE], FRESH_ANSWERS):
+                if retries[segment] and len(self._unanswered) < FRESH_MAX:
+                    self._unanswered[segment] = retries[segment] - 1
 
     def _step_now(self) -> int:
         return int(self._now_ms() / 1000 // STEP_S)
@@ -136,6 +145,8 @@ class ManifestSync(Part):
             StorageError
         """
         await file_all(self._parts.store)
+        unanswered, self._unanswered = self._unanswered, {}
+        await self._reconcile_arrivals(unanswered)
         last, self._step = self._step, self._step_now()
         offset = int.from_bytes(self._parts.service.node_id[:2], "big")  # holders take their turns at different times
         for step in range(max(last, self._step - SLICES) + 1, self._step + 1):
@@ -145,14 +156,15 @@ class ManifestSync(Part):
                 after = segments[-1]
                 await self._try(segments, 1)
 
-    async def _try(self, segments: Sequence[SegmentID], answers: int) -> None:
+    async def _try(self, segments: Sequence[SegmentID], answers: int) -> Sequence[SegmentID]:
         try:
-            await self.reconcile(segments, answers)
+            return await self.reconcile(segments, answers)
         except DDSError as error:
             event(_log, logging.WARNING, "manifests could not be compared", segments=len(segments), error=error)
+            return segments
 
-    async def reconcile(self, segments: Sequence[SegmentID], answers: int = 1) -> None:
-        """Compare each segment with so many other holders, as far as they answer.
+    async def reconcile(self, segments: Sequence[SegmentID], answers: int = 1) -> list[SegmentID]:
+        """Compare each segment with so many other holders, as far as they answer. Returns those for which none did.
 
         Raises:
             DDSError: the ledger cannot be asked, or the disk failed.
@@ -183,7 +195,7 @@ class ManifestSync(Part):
                 if nodes:
                     wave.setdefault(nodes.pop(0), []).append(segment)
             if not wave:
-                return
+                return [each for each in segments if wanted[each] == answers]
             await gather_all([ask(*each) for each in wave.items()])
 
     async def _compare(self, node: NodeID, segments: list[SegmentID]) -> list[SegmentID] | None:

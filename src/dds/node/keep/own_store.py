@@ -1,7 +1,7 @@
 """Opens the store of a node, and notices when it goes away.
 
-A storing node runs only on its own store (storage/store_identity.py). When the disk vanishes the node stops: its open files
-are stale by then, and a service manager starts it again until the disk is back. Source: docs/manual/node.md.
+A storing node runs only on its own store (storage/fragments/store_identity.py). When the disk vanishes the node stops: its open
+files are stale by then, and a service manager starts it again until the disk is back. Source: docs/manual/node.md.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, StorageError
 from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import cancel_all
-from dds.storage.fileops import FileOps
-from dds.storage.fragment_store import FragmentStore, StoreConfig
-from dds.storage.home import NodeConfig, NodeHome
-from dds.storage.store_identity import HINT, check_store, note_store
+from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
+from dds.storage.fragments.store_identity import HINT, check_store, note_store
+from dds.storage.homes.home import NodeConfig, NodeHome
 
 CHECK_EVERY_S: Final = 5.0
 
@@ -57,4 +57,4 @@ async def serve_until(asked: asyncio.Event, store: FragmentStore) -> None:
     finally:
         await cancel_all(waits)
     if not asked.is_set():
-        raise StorageError(f"the store {store.home.path} is gone or was replaced while the node ran", hint=HINT)
+        raise StorageError(f"the store {store.home.path} disappeared or was replaced while the node was running", hint=HINT)

@@ -25,8 +25,8 @@ from dds.protocol.rollback import Rollback
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.reader import HoldKey
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.reader import HoldKey
 from dds.transport.routes import Request, Route, rpc_route
 from dds.wire.codec import decode
 from dds.wire.ledger import ReportRollback, StripeRun, stripe_runs, stripes_hash
@@ -66,9 +66,9 @@ class Recovery(Part):
         self._fates, self._history = let_go.fates, let_go.fates.history
         self._reported: Rollback | None = None
         self._signing = asyncio.Lock()  # strangers cause one ledger request at a time
-        alarm = "1 from a ledger rollback until the operator accepts it."
+        alarm = "1 after a ledger rollback, until the operator accepts it."
         metrics.gauge("dds_ledger_rollback", alarm, lambda: float(self._history.file.is_alarmed()))
-        protected = "Bytes that the ledger does not assign here, and that are kept because of a rollback."
+        protected = "Bytes not assigned to this node that are kept because of a ledger rollback."
         metrics.gauge("dds_protected_bytes", protected, self._protected_bytes)
 
     def _alarm(self) -> Rollback | None:

@@ -1,10 +1,10 @@
-"""The peer interface of a node: HTTP requests to calls of NodeService, and back.
+"""A node's peer interface: maps HTTP requests to NodeService calls and their results to responses.
 
-Decides who may do what, the bound of every body, what runs in a worker thread and what is counted. Does not decide what a
-message must satisfy (node_service.py), what becomes of errors (transport.routes) nor how bytes lie on disk.
+Handles authorization, body limits, worker threads and metrics. Validation is in service.py, error mapping in transport.routes,
+and the disk layout in the fragment store.
 
-Everything that touches the disk runs in a small pool of threads: a slow disk delays the requests that need it, never the event
-loop. A write that its client gives up still ends in the pool, so quotas are settled there and not in the request.
+All disk access runs in a small thread pool, so a slow disk never blocks the event loop. A write that its client abandons still
+completes in the pool, so quotas are settled there and not in the request handler.
 
 Source: docs/spec/wire.md.
 """
@@ -21,13 +21,18 @@ from functools import partial
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from dds.node.keep.admission import TICKET_BYTES_MAX, Admission
-from dds.node.keep.service import NodeService, Receipted
+from dds.node.keep.receiving import receive_fragment, receive_frames
+from dds.node.keep.service import NodeService, Receipted, check_read_request
 from dds.node.keep.staging import Staged, StagingQuota
+from dds.node.reads.port import Blocks, Fragments
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, LimitError, NotFoundError, PaymentRequired
+from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID, parse_id
 from dds.primitives.units import BLOCK_BYTES_MAX, KIB
 from dds.runtime.metrics import CONTENT_TYPE as METRICS_TYPE
+from dds.storage.fragments.image import ImageBuffer, release_all
+from dds.transport.payload import Parts
 from dds.transport.routes import Request, Response, Route, message_response, ranged_response, requested_span, rpc_route
 from dds.wire.api import (
     COMMIT_BYTES_MAX,
@@ -39,7 +44,6 @@ from dds.wire.api import (
     LEAVES_MAX,
     PEERS_MAX,
     PEERS_REPLY_BYTES_MAX,
-    PROBE,
     PROBED_HOLDERS,
     SEGMENT_REPLY_BYTES_MAX,
     SEGMENTS_PER_QUERY_MAX,
@@ -60,8 +64,9 @@ from dds.wire.api import (
     StageManyReply,
     TicketReply,
     TicketRequest,
-    decode_frames,
-    encode_frames,
+    frames_head,
+    is_probe,
+    is_upkeep,
 )
 from dds.wire.codec import decode
 from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX, Manifest
@@ -102,6 +107,7 @@ class NodeFaces:
     reserved: Callable[[Receipted, bytes], None] | None = (
         None  # of a paid node: a share was committed for a reservation; blocks
     )
+    make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a manifest that was not kept; may ask the ledger
 
 
 class NodeRoutes:
@@ -140,8 +146,8 @@ class NodeRoutes:
         upload, fragment = "/v1/uploads/{upload}", "/v1/uploads/{upload}/{root}"
         manifest_max = MANIFEST_REQUEST_BYTES_MAX
         return [
-            Route("PUT", fragment, self._put_fragment, FRAGMENT_BODY_BYTES_MAX, peer_required=True),
-            Route("POST", upload, self._post_fragments, FRAMES_BYTES_MAX, peer_required=True),
+            Route("PUT", fragment, self._put_fragment, FRAGMENT_BODY_BYTES_MAX, peer_required=True, streams=True),
+            Route("POST", upload, self._post_fragments, FRAMES_BYTES_MAX, peer_required=True, streams=True),
             Route("GET", upload, self._get_upload, max_reply_bytes=STAGED_REPLY_BYTES_MAX, peer_required=True),
             Route("DELETE", upload, self._delete_upload, peer_required=True),
             rpc_route("/v1/commit", CommitRequest, self._commit, max_body_bytes=COMMIT_BYTES_MAX, peer_required=True),
@@ -162,26 +168,33 @@ class NodeRoutes:
             Route("GET", "/v1/content/{cid}", self._get_content, max_reply_bytes=CONTENT_REPLY_BYTES_MAX),
             Route("GET", "/v1/segments/{segment}", self._get_segment, max_reply_bytes=SEGMENT_REPLY_BYTES_MAX),
             rpc_route("/v1/segments", HoldingRequest, self._holding, max_body_bytes=small, max_reply_bytes=small),
-            self._metered(Route("GET", "/v1/fragments/{root}", self._get_fragment, max_reply_bytes=FRAGMENT_BODY_BYTES_MAX)),
-            self._metered(Route("POST", "/v1/read", self._read, READ_REQUEST_BYTES_MAX, FRAMES_BYTES_MAX)),
             self._metered(
-                rpc_route("/v1/leaves", LeavesRequest, self._leaves, max_body_bytes=KIB, max_reply_bytes=LEAVES_REPLY_BYTES_MAX)
+                Route("GET", "/v1/fragments/{root}", self._get_fragment, max_reply_bytes=FRAGMENT_BODY_BYTES_MAX),
+                _fragment_wanted,
             ),
-            self._metered(Route("GET", "/v1/blocks/{cid}", self._get_block, max_reply_bytes=BLOCK_BYTES_MAX)),
+            self._metered(Route("POST", "/v1/read", self._read, READ_REQUEST_BYTES_MAX, FRAMES_BYTES_MAX), _ranges_wanted),
+            self._metered(
+                rpc_route(
+                    "/v1/leaves", LeavesRequest, self._leaves, max_body_bytes=KIB, max_reply_bytes=LEAVES_REPLY_BYTES_MAX
+                ),
+                _leaves_wanted,
+            ),
+            self._metered(Route("GET", "/v1/blocks/{cid}", self._get_block, max_reply_bytes=BLOCK_BYTES_MAX), _root_wanted),
             rpc_route("/v1/popularity", PopularityRequest, self._popularity, max_body_bytes=small, max_reply_bytes=small),
         ]
 
-    def _metered(self, route: Route) -> Route:
-        """The route of stored bytes, as a node that is paid for reads serves it; of any other as it is."""
+    def _metered(self, route: Route, wanted: Callable[[Request], Fragments | Blocks] | None = None) -> Route:
+        """The route of stored bytes, as a node that is paid for reads serves it; of any other as it is. `wanted` names
+        what a request reads, for which a sponsor may pay."""
         meter = self._faces.meter
         if meter is None:
             return route
 
         async def handle(request: Request) -> Response:
-            meter.admit(request)
+            charge = await meter.payer_of(request, None if wanted is None else partial(wanted, request))
             response = await route.handler(request)
             if response.status < 300:
-                meter.served(request, len(response.body))
+                charge(len(response.body))
             return response
 
         return replace(route, handler=handle)
@@ -213,25 +226,28 @@ class NodeRoutes:
     async def _put_fragment(self, request: Request) -> Response:
         peer, upload = _writer(request), _upload(request)
         root = FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root"))
-        if not request.body:
-            raise InputError("a fragment has at least one byte")
-        await self._stage(peer, upload, [request.body], partial(self._service.stage, peer, upload, root, request.body))
+        (fragment,) = await receive_fragment(request)
+        if not fragment:
+            raise InputError("a fragment must not be empty")
+        await self._stage(peer, upload, [fragment], partial(self._service.stage, peer, upload, root, fragment))
         return Response(201)
 
     async def _post_fragments(self, request: Request) -> Response:
         peer, upload = _writer(request), _upload(request)
-        fragments = [bytes(frame) for frame in decode_frames(request.body) if frame]
+        fragments = await receive_frames(request)
         roots = await self._stage(peer, upload, fragments, partial(self._service.stage_many, peer, upload, fragments))
         return message_response(StageManyReply(list(roots)))
 
-    async def _stage(self, peer: NodeID, upload: UploadID, fragments: list[bytes], stage: Callable[[], T]) -> T:
+    async def _stage(
+        self, peer: NodeID, upload: UploadID, fragments: Sequence[Buffer | ImageBuffer], stage: Callable[[], T]
+    ) -> T:
         """Stage within the peer's quota. The store's answer settles the quota even if the client has gone by then."""
         async with self._counting:
             if not self._is_counted:
                 self._quota.found(await self._run(self._service.all_left), self._now())
                 self._is_counted = True
         if not self._quota.is_payer(peer) and self._service.is_behind():
-            raise LimitError("this node is clearing up after uploads that were given up", hint="try again in some minutes")
+            raise LimitError("this node is cleaning up abandoned uploads", hint="try again in a few minutes")
         before = Staged() if self._quota.knows(peer, upload) else await self._run(self._service.left, peer, upload)
         wanted = Staged(sum(map(len, fragments)), len(fragments))
         if self._quota.is_crowded(peer, wanted.size + before.size):
@@ -239,6 +255,7 @@ class NodeRoutes:
         self._quota.take(peer, upload, wanted, self._now(), before=before)
         work = asyncio.get_running_loop().run_in_executor(self._pool, stage)
         work.add_done_callback(lambda done: self._quota.landed(peer, upload, wanted, kept=done.exception() is None))
+        work.add_done_callback(lambda _: release_all(fragments))
         return await asyncio.shield(work)
 
     async def _discard(self, peer: NodeID, upload: UploadID) -> None:
@@ -284,14 +301,17 @@ class NodeRoutes:
     async def _commit(self, request: Request, message: CommitRequest) -> CommitReply | CommitAnswer:
         if self._faces.admission is not None:
             raise PaymentRequired(
-                "this node is paid by the ledger: it stores what a reservation gave it", hint="name the ledger in config.toml"
+                "this is a paid node: it stores only data that has a reservation on the ledger",
+                hint="set ledger in config.toml",
             )
         return await self._make_permanent(request, message, None)
 
     async def _commit_paid(self, request: Request, message: PaidCommitRequest) -> CommitReply | CommitAnswer:
         admission, commit = self._faces.admission, message.commit
         if admission is None:
-            raise InputError("this node is not paid: it knows no ledger", hint="it must name one in node.toml")
+            raise InputError(
+                "this is an unpaid node: it has no ledger configured", hint="its operator must set ledger in node.toml"
+            )
         admitted = await admission.check(_writer(request), commit, message.ticket)
         if admitted.pays:
             self._quota.paid(_writer(request))
@@ -320,6 +340,8 @@ class NodeRoutes:
 
     async def _manifest(self, _request: Request, message: ManifestRequest) -> ManifestReply:
         manifest, kept = await self._run(self._service.keep_manifest, message.manifest)
+        if not kept and self._faces.make_room is not None and await self._faces.make_room(manifest):
+            _, kept = await self._run(self._service.keep_manifest, message.manifest)
         if kept:
             self._faces.published(manifest)
         return ManifestReply(kept)
@@ -327,10 +349,10 @@ class NodeRoutes:
     # ---- reading
 
     async def _get_content(self, request: Request) -> Response:
-        is_probe = "?" + request.query_string == PROBE
-        reply = await self._run(self._service.probe if is_probe else self._service.content, parse_cid(request.params["cid"]))
+        probes = is_probe(request.query_string)
+        reply = await self._run(self._service.probe if probes else self._service.content, parse_cid(request.params["cid"]))
         for fragment in reply.inline:
-            self._count(FragmentRoot(fragment.root), len(fragment.data) // (PROBED_HOLDERS if is_probe else 1))
+            self._count(request, FragmentRoot(fragment.root), len(fragment.data) // (PROBED_HOLDERS if probes else 1))
         return message_response(reply)
 
     async def _get_segment(self, request: Request) -> Response:
@@ -346,7 +368,7 @@ class NodeRoutes:
         root = FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root"))
         # Size and bytes in one visit to the pool: for a small fragment the visits are most of the cost.
         size, body = await self._run(self._service.read_asked, root, partial(requested_span, request.headers))
-        self._count(root, len(body))
+        self._count(request, root, len(body))
 
         async def read(_start: int, _stop: int) -> bytes:
             return body
@@ -357,8 +379,8 @@ class NodeRoutes:
         message = decode(request.body, ReadRequest, max_bytes=READ_REQUEST_BYTES_MAX)
         frames = await self._run(self._service.read_many, message)
         for item, frame in zip(message.items, frames, strict=True):
-            self._count(FragmentRoot(item.root), 0 if frame is None else len(frame))
-        return Response(200, encode_frames(frames))
+            self._count(request, FragmentRoot(item.root), 0 if frame is None else len(frame))
+        return Response(200, Parts(frames_head(frames), *(frame for frame in frames if frame is not None)))
 
     async def _leaves(self, _request: Request, message: LeavesRequest) -> LeavesReply:
         return await self._run(self._service.leaves, message)
@@ -369,8 +391,8 @@ class NodeRoutes:
             return PopularityReply([0] * len(message.segments), content_bytes)
         return PopularityReply(await self._faces.popularity.reads(message.segments), content_bytes)
 
-    def _count(self, root: FragmentRoot, byte_count: int) -> None:
-        if self._faces.popularity is not None:
+    def _count(self, request: Request, root: FragmentRoot, byte_count: int) -> None:
+        if self._faces.popularity is not None and not is_upkeep(request.query_string):
             self._faces.popularity.served(root, byte_count)
 
     async def _get_block(self, request: Request) -> Response:
@@ -390,6 +412,29 @@ class NodeRoutes:
     @staticmethod
     def _now() -> float:
         return asyncio.get_running_loop().time()
+
+
+def _root_wanted(request: Request) -> Blocks:
+    """A single block is known to be part of one content only: the one whose root it is."""
+
+    async def belong() -> bool:
+        return True
+
+    return Blocks(parse_cid(request.params["cid"]), belong)
+
+
+def _fragment_wanted(request: Request) -> Fragments:
+    return Fragments([(FragmentRoot(_hex(request.params["root"], ID_BYTES, "fragment root")), 1)])
+
+
+def _ranges_wanted(request: Request) -> Fragments:
+    message = decode(request.body, ReadRequest, max_bytes=READ_REQUEST_BYTES_MAX)
+    check_read_request(message)
+    return Fragments([(FragmentRoot(item.root), item.length) for item in message.items])
+
+
+def _leaves_wanted(request: Request) -> Fragments:
+    return Fragments([(FragmentRoot(decode(request.body, LeavesRequest, max_bytes=KIB).root), 1)])
 
 
 def _writer(request: Request) -> NodeID:

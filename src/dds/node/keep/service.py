@@ -1,8 +1,8 @@
-"""What a storage node does with what it is asked, apart from HTTP: checks, then the fragment store, then a signature.
+"""A storage node's request handling below HTTP: validates, calls the fragment store, and signs the result.
 
-Decides what a commit, a manifest or a read must satisfy, and what goes into a reply. Does not know sockets, quotas of peers or
-the event loop: every method here may block on the disk and is called from a worker thread. Nothing is promised before it is
-durable: `commit` signs the receipt after the store's own fsync.
+Defines the requirements for commits, manifests and reads, and the contents of replies. It knows nothing of sockets, peer quotas
+or the event loop; every method may block on the disk and runs in a worker thread. `commit` signs the receipt only after the
+store's fsync.
 
 Source: docs/spec/wire.md.
 """
@@ -24,15 +24,17 @@ from dds.primitives.errors import (
     PaymentRequired,
     UnavailableError,
 )
+from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, PublisherID, SegmentID, UploadID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
-from dds.storage.commit import Committed, ManifestNote
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.manifest_index import Rank
-from dds.storage.manifest_order import named_segments as named_segments
-from dds.storage.refused import RefusedList
-from dds.storage.upkeep import Upkeep
+from dds.storage.fragments.commit import Committed, ManifestNote
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.image import ImageBuffer
+from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.manifest_order import named_segments as named_segments
+from dds.storage.fragments.upkeep import Upkeep
+from dds.storage.node_state.refused import RefusedList
 from dds.transport.routes import Span
 from dds.wire.api import (
     FRAME_BODY_BYTES_MAX,
@@ -88,7 +90,7 @@ class NodeService:
 
     # ---- writing
 
-    def stage(self, owner: NodeID, upload: UploadID, root: FragmentRoot, data: bytes) -> None:
+    def stage(self, owner: NodeID, upload: UploadID, root: FragmentRoot, data: Buffer | ImageBuffer) -> None:
         """Keep a fragment durably until its upload commits.
 
         Raises:
@@ -97,7 +99,7 @@ class NodeService:
         """
         self._store.stage(upload, owner, data, root=root)
 
-    def stage_many(self, owner: NodeID, upload: UploadID, fragments: list[bytes]) -> list[FragmentRoot]:
+    def stage_many(self, owner: NodeID, upload: UploadID, fragments: Sequence[Buffer | ImageBuffer]) -> list[FragmentRoot]:
         """Keep fragments durably, all or none; their roots in order."""
         return self._store.stage_many(upload, owner, fragments)
 
@@ -143,13 +145,13 @@ class NodeService:
         """
         _check_commit_shape(request)
         if self.is_leaving():
-            raise UnavailableError("this node is leaving and takes nothing new", hint="give it to another one")
+            raise UnavailableError("this node is leaving the network and accepts no new data", hint="use another node")
         envelope = open_signed(
             request.encoding, ENCODING_TAG, self._network, max_bytes=RECORD_BYTES_MAX, known=ENCODING_VERSION
         )
         encoding = decode_encoding(envelope.payload)
         if request.index >= encoding.width:
-            raise InputError(f"index {request.index} of a segment with {encoding.width} fragments a stripe")
+            raise InputError(f"index {request.index} is out of range for a segment with {encoding.width} fragments per stripe")
         if bytes_max is not None:
             _check_paid_for(encoding, request, bytes_max)
         manifest = None if request.manifest is None else self._manifest_naming(request.manifest, encoding.segment_id)
@@ -161,7 +163,8 @@ class NodeService:
         return Receipted(receipt, encoding, request.index, manifest, self.left(owner, upload), held.manifest_kept)
 
     def keep_manifest(self, raw: bytes) -> tuple[Manifest, bool]:
-        """Keep a manifest of content whose segments, or some of them, are held here.
+        """Keep a manifest of content whose segments, or some of them, are held here, or one that replaces its publisher's
+        after a compaction.
 
         Returns:
             the manifest, and False when a better one of the same publisher, or enough of publishers who have stored nothing of
@@ -176,9 +179,9 @@ class NodeService:
         self.check_refused(content=manifest.content)
         named = named_segments(manifest)
         held = [segment for segment, indices in zip(named, self._store.holding(named), strict=True) if indices]
-        if not held:
-            raise InputError("no segment that this manifest names is held here", hint="send it to the segments' holders")
-        rank = Rank.OWNED if has_encoded(self._store, manifest.publisher, held) else Rank.ALONE
+        if not held and self._store.manifest_rank(manifest.content, manifest.publisher) == Rank.ALONE:
+            raise InputError("this node holds no segment that the manifest lists", hint="send it to the segments' holders")
+        rank = Rank.OWNED if not held or has_encoded(self._store, manifest.publisher, held) else Rank.ALONE
         return manifest, self._store.put_manifest(_note(manifest, raw), rank)
 
     # ---- reading
@@ -210,13 +213,13 @@ class NodeService:
         """
         held = self._store.segment(segment)
         if not held:
-            raise NotFoundError(f"nothing of segment {id_text(segment)} is held here")
+            raise NotFoundError(f"this node holds no part of segment {id_text(segment)}")
         indices = {index for _, at in held for index in at}
         return SegmentReply([raw for raw, _ in held], sorted(indices))
 
     def holding(self, segments: list[bytes]) -> list[list[int]]:
         if any(len(segment) != ID_BYTES for segment in segments):
-            raise FormatError("a segment identifier of the wrong length")
+            raise FormatError("a segment identifier has the wrong length")
         return self._store.holding([SegmentID(segment) for segment in segments])
 
     def read_asked(self, root: FragmentRoot, span_of: Callable[[int], Span | None]) -> tuple[int, bytes]:
@@ -228,11 +231,7 @@ class NodeService:
             ContentRefused: the operator does not serve it.
         """
         self._check_fragment(root)
-        found = self._store.find(root)
-        if found is None:
-            raise NotFoundError(f"fragment {root.hex()} is not held here")
-        span = span_of(found[0])
-        return found[0], b"" if span is None else self._store.read(root, span.start, span.stop - span.start)
+        return self._store.read_chosen(root, lambda size: None if (span := span_of(size)) is None else (span.start, span.stop))
 
     def read_many(self, request: ReadRequest) -> list[bytes | memoryview | None]:
         """The asked ranges in order; None where the fragment is not held, not served, or damaged.
@@ -252,7 +251,7 @@ class NodeService:
             ContentRefused: the operator does not serve them.
         """
         if len(request.root) != ID_BYTES or not 0 < request.count <= LEAVES_MAX or not 0 <= request.first < 1 << 32:
-            raise FormatError(f"leaves are asked for 1 to {LEAVES_MAX} at a time")
+            raise FormatError(f"a request must ask for 1 to {LEAVES_MAX} leaves")
         if request.count > 1:  # a single one is how witnesses ask whether it is still here
             self._check_fragment(FragmentRoot(request.root))
         return LeavesReply(*self._store.read_leaves(FragmentRoot(request.root), request.first, request.count))
@@ -283,7 +282,7 @@ class NodeService:
     def _manifest_naming(self, raw: bytes, segment: SegmentID) -> Manifest:
         manifest = open_manifest(raw, self._network)
         if segment not in named_segments(manifest):
-            raise InputError("the manifest does not name the segment that it came with")
+            raise InputError("the manifest does not list the segment that it was sent with")
         return manifest
 
     def _receipt(self, encoding: EncodingRecord, index: int, held: Committed, contract: bytes) -> bytes:
@@ -339,7 +338,7 @@ def check_read_request(request: ReadRequest) -> None:
     if len(request.items) > FRAMES_MAX:
         raise LimitError(f"at most {FRAMES_MAX} ranges in one request")
     if any(len(item.root) != ID_BYTES or item.offset < 0 or item.length <= 0 for item in request.items):
-        raise FormatError("a malformed range")
+        raise FormatError("malformed range")
     if sum(item.length for item in request.items) > FRAME_BODY_BYTES_MAX:
         raise LimitError(f"at most {FRAME_BODY_BYTES_MAX} bytes in one request")
 
@@ -347,16 +346,20 @@ def check_read_request(request: ReadRequest) -> None:
 def _check_paid_for(encoding: EncodingRecord, request: CommitRequest, bytes_max: int) -> None:
     size = sum(record.size for _, record in encoding.fragments_of(request.index))
     if size > bytes_max:
-        raise PaymentRequired(f"index {request.index} of the segment has {size} bytes, and {bytes_max} are reserved")
+        raise PaymentRequired(f"index {request.index} of the segment has {size} bytes, but only {bytes_max} are reserved")
     if request.contract[ID_BYTES:] != stripes_hash(stripe_runs(encoding.stripes)):
-        raise PaymentRequired("the contract does not name the segment's stripes: its audits could ask for what it has not")
+        raise PaymentRequired(
+            "the contract does not match the segment's stripes, so audits could ask for data that this node lacks"
+        )
 
 
 def _check_commit_shape(request: CommitRequest) -> None:
     if len(request.upload) != UPLOAD_ID_BYTES or len(request.contract) > CONTRACT_BYTES_MAX or request.index < 0:
-        raise FormatError("a commit with malformed fields")
+        raise FormatError("the commit has malformed fields")
     if len(request.inline) > STRIPES_PER_SEGMENT_MAX or sum(map(len, request.inline)) > INLINE_BYTES_MAX:
-        raise LimitError(f"at most {INLINE_BYTES_MAX} bytes of fragments ride in a commit", hint="stage larger ones first")
+        raise LimitError(
+            f"a commit may carry at most {INLINE_BYTES_MAX} bytes of inline fragments", hint="stage larger ones first"
+        )
 
 
 def _note(manifest: Manifest, raw: bytes) -> ManifestNote:

@@ -1,7 +1,7 @@
-"""What the ledger says of shares that a node keeps, and since when: asked, believed if it is the right ledger, and noted.
+"""Queries and records the ledger's assignment of a node's shares, after checking that it is the right ledger.
 
-A ledger that does not answer, lags, or gives no proof says nothing. After a rollback (ledger_history.py) protected shares are
-exempt from what it says. Does not decide what the answer means (protocol/letting_go.py), nor acts on it (let_go.py).
+A ledger that is unreachable, lags or gives no proof is ignored. After a rollback (ledger_history.py), protected shares are
+exempt from its assignments. protocol/letting_go.py interprets the result, and let_go.py acts on it.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.letting_go import Fate, Holder, Noted, asked_about, fate_of, is_due_here, may_go
 from dds.protocol.rollback import Protection
 from dds.runtime.ledger_heads import OtherLedger
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.reader import HoldKey
-from dds.storage.unassigned import UnassignedLog
-from dds.storage.upkeep import is_short
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.reader import HoldKey
+from dds.storage.fragments.upkeep import is_short
+from dds.storage.node_state.unassigned import UnassignedLog
 
 LOG_FILE: Final = "unassigned.sqlite"
 READ_ATTEMPTS_MAX: Final = 3

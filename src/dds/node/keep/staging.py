@@ -1,14 +1,13 @@
-"""How much a peer may stage: the node's defence against uploads that never commit.
+"""Staging quotas: a node's defence against uploads that never commit.
 
-Decides whether a peer may stage more now. Does not store anything: the fragment store does, apart for each peer, and its time
-to live for staged fragments is the one used here. The store is the authority on what is staged: it is asked when an upload is
-first seen (also after a restart) and after each commit or discard, and what it says replaces what was counted here, unless
-something was on its way meanwhile; then the higher count stays. So no order of requests makes the count too low.
+Decides whether a peer may stage more data. The fragment store keeps the data per peer, sets its time to live, and is the
+authority on what is staged. It is queried when an upload is first seen (also after a restart) and after each commit or discard.
+Its figure replaces the local count, unless a write was in flight, in which case the higher one is kept. So no order of requests
+makes the count too low.
 
-A stranger can make as many keys as it likes: the bound per peer keeps peers from hindering each other by accident, the bound
-over all peers keeps the disk. When that is reached, whoever has staged much makes room for who comes with little
-(`in_the_way`), and so does what nobody has touched for long. On a node that is paid, whoever has shown a ticket is a payer:
-strangers reach a part of the room only, and nothing of a payer's makes room for anybody.
+Anyone can create keys, so the per-peer limit only prevents accidental interference; the total limit protects the disk. When
+that is reached, large or long-idle uploads are evicted for small ones (`in_the_way`). On a paid node, peers without a ticket
+get only part of the space, and uploads with a ticket are never evicted.
 """
 
 from __future__ import annotations
@@ -167,7 +166,7 @@ class StagingQuota:
         known = self._uploads.get((peer, upload))
         added = wanted if known else wanted + before
         if self._missing(peer, added.size) > 0:
-            raise LimitError("all that this node keeps for uploads in progress is in use", hint="try again later")
+            raise LimitError("this node's staging space for uploads is full", hint="try again later")
         if self._bytes_of[peer] + added.size > self._key_max(peer):
             raise LimitError(f"a peer may stage {self._key_max(peer)} bytes here before it commits")
         if added.count + (known.staged.count if known else 0) > FRAGMENTS_PER_UPLOAD_MAX:

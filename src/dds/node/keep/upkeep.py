@@ -1,10 +1,9 @@
-"""What a node does when nobody asks: expiring, purging, compacting, scrubbing its store.
+"""Schedules a node's store maintenance: expiry, purging, compaction and scrubbing.
 
-Decides how often and at what pace. Does not decide what is expired or rotten (storage.upkeep does). Every step is small and
-runs in a thread of its own, so requests wait for one step's turn at most; between steps of one job lies a pause that bounds
-what it can cost.
+storage/fragments/upkeep.py does the work. Each step is small and runs in its own thread, so a request waits for at most one
+step; pauses between steps bound the load.
 
-Idle cost: one look at the store a minute, and a scrub that reads the store once in `scrub_period_s`, a small one sooner.
+Idle cost: one check of the store per minute, and a scrub that reads the store once per `scrub_period_s`, a small store sooner.
 """
 
 from __future__ import annotations
@@ -22,9 +21,9 @@ from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore, Stats
-from dds.storage.reader import HoldKey
-from dds.storage.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
+from dds.storage.fragments.fragment_store import FragmentStore, Stats
+from dds.storage.fragments.reader import HoldKey
+from dds.storage.fragments.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
 
 T = TypeVar("T")
 Recheck = Callable[[Sequence[HoldKey]], Awaitable[Collection[HoldKey]]]
@@ -80,8 +79,8 @@ class StoreKeeper(Part):
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="upkeep")
         self._swept = metrics.counter("dds_swept_total", "Expired fragments, purged holds, unlinked files.", "what")
         self._scrub_position: float | None = None
-        metrics.gauge("dds_scrub_position_ratio", "How far the scrub's present round has come.", lambda: self._scrub_position)
-        self._rotten = metrics.counter("dds_scrub_problems_total", "What the scrub found damaged.", "kind")
+        metrics.gauge("dds_scrub_position_ratio", "Progress of the current scrub pass.", lambda: self._scrub_position)
+        self._rotten = metrics.counter("dds_scrub_problems_total", "Damaged items found by the scrub.", "kind")
 
     def jobs(self) -> Mapping[str, Job]:
         return {"sweep": self._sweep, "compact": self._compact, "scrub": self._scrub}

@@ -1,1 +1,1 @@
-"""The home's own daemon: it sees puts through after their command has ended."""
+"""The origin role: a home's daemon completes puts after their command has exited."""

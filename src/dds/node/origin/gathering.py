@@ -1,8 +1,8 @@
-"""Which small puts go to the network together, and when: pure, time is passed in.
+"""Decides which small puts are batched together, and when. Pure; time is passed in.
 
-A segment costs the ledger the same whether it holds one post or a thousand, so small puts wait for each other: until the first
-of them has waited its time, until they fill a pack, or until their owner says so. Only what is paid by the same terms can share
-a segment. Source: docs/spec/origin.md, "Small puts go together".
+A segment costs the ledger the same whether it holds one post or a thousand, so small puts are held until the oldest has waited
+long enough, they fill a pack, or the owner flushes them. Only puts with the same payment terms can share a segment.
+Source: docs/spec/origin.md, "Small puts go together".
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
-from dds.storage.block_file import BlockFile
-from dds.storage.origin_jobs import REMOVED, SavedJob
+from dds.storage.node_state.block_file import BlockFile
+from dds.storage.node_state.origin_jobs import REMOVED, SavedJob
 from dds.wire.origin import FAILED, READING, SENDING, OriginPut
 
 

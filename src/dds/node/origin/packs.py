@@ -1,10 +1,11 @@
-"""Small puts on their way to the network together: their blocks in one segment, which the ledger hears of once.
+"""Uploads a batch (pack) of small puts as one segment, which is registered on the ledger once.
 
-Decides when a pack is noted, tried again and forgotten. Its jobs are noted before anything is sent, so that a kill at any
-moment leads to the same segment, not to a second one that is paid for too; then its blocks are stored, then each content is put
-by itself, which costs nothing. Whatever fails is tried again: the owner of these puts was told that they are taken over.
+A pack's jobs are recorded before anything is sent, so a crash at any point leads to the same segment and never to a second paid
+one. Then its blocks are stored, and each object is put separately at no extra cost. Every failure is retried, because these
+puts were already acknowledged.
 
-Does not decide which go together (gathering.py) nor how anything is sent (sending.py). Source: docs/spec/origin.md.
+gathering.py forms the packs, and sending.py uploads them.
+Source: docs/spec/origin.md.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from dds.node.origin.sending import Sending
 from dds.primitives.errors import CorruptError, DDSError, StorageError
 from dds.runtime.logs import event
 from dds.runtime.tasks import cancel_all, gather_all
-from dds.storage.origin_jobs import JobDirectory
+from dds.storage.node_state.origin_jobs import JobDirectory
 from dds.wire.origin import DONE, SENDING, OriginResult
 
 LOOK_S: Final = 5.0  # at the clock on the wall: a process does not notice how long its machine has slept

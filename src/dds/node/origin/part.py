@@ -1,7 +1,7 @@
-"""The origin's interface for the home it belongs to: hand a put over, see how it goes. Source: docs/spec/origin.md.
+"""The origin's interface for its own home: submit a put and follow its progress. Source: docs/spec/origin.md.
 
-Decides who may ask: the holder of the home's identity key, from this machine. A job names a path that the daemon reads with its
-own rights, so nobody else is let in, whatever key he has.
+Only the holder of the home's identity key, on this machine, is admitted, because a job names a path that the daemon reads with
+its own permissions.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class OriginPart(Part):
     def _for_owner(self, handler: Handler) -> Handler:
         async def checked(request: Request) -> Response:
             if request.peer != self.origin.owner or not self.origin.is_own_machine(request.address):
-                return refusal(403, "not-owner", "only the home that this origin belongs to may ask, on the same machine")
+                return refusal(403, "not-owner", "only this origin's own home may send this request, from the same machine")
             return await handler(request)
 
         return checked
@@ -104,11 +104,11 @@ class OriginPart(Part):
 def _put_of(request: Request) -> OriginPut:
     put = decode(request.body, OriginPut, max_bytes=ORIGIN_PUT_BYTES_MAX)
     if not os.path.isabs(put.path) or len(put.path) > PATH_BYTES_MAX or b"\0" in put.path:
-        raise InputError("a put that is handed over names an absolute path")
+        raise InputError("a put submitted to the daemon needs an absolute path")
     return put
 
 
 def _found(report: T | None) -> T:
     if report is None:
-        raise NotFoundError("there is no such job here", hint="it may have been done and dropped: dds node status")
+        raise NotFoundError("no such job", hint="it may have finished and been removed; see: dds node status")
     return report

@@ -1,12 +1,13 @@
-"""The origin daemon's work: takes puts over from its home's command line, and sees them through.
+"""The origin daemon's job queue: takes over puts from its home's command line and completes them.
 
-A job is read once, into a copy of its blocks (storage/block_file.py); from then on nothing depends on the user's files. The
-copy is served and announced at once, sent until every fragment has its receipt, however many tries and restarts that takes,
-kept for a configured time after that, and dropped. One that its owner does not wait for (a *kept* one) was acknowledged once it
-was copied: from then on nothing but a damaged disk makes it fail, and small ones go together (packs.py).
+A job's source is read once into a copy of its blocks (storage/node_state/block_file.py), after which the user's files are not
+needed. The copy is served and announced at once, uploaded until every fragment has a receipt, across retries and restarts, then
+kept for a configured time and deleted. A *kept* job, which its owner does not wait for, is acknowledged once copied; after that
+only disk damage can fail it, and small ones are batched (packs.py).
 
-Decides the order of a job's states, retries, what is bounded. Does not decide how content is sent (sending.py), what the disk
-looks like (storage/origin_jobs.py) nor who may ask (part.py). Source: docs/spec/origin.md.
+Defines job states, retries and limits. Uploading is in sending.py, the disk layout in storage/node_state/origin_jobs.py, and
+authorization in part.py.
+Source: docs/spec/origin.md.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.addresses import is_loopback, parse_ip
 from dds.runtime.logs import event
 from dds.runtime.tasks import cancel_all
-from dds.storage.block_file import BlockFile, BlockFileWriter
-from dds.storage.clock import wall_clock_ms
-from dds.storage.home import NodeConfig
-from dds.storage.origin_jobs import REMOVED, JobDirectory, SavedJob
-from dds.storage.source import SourceOptions, build_dag
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import NodeConfig
+from dds.storage.node_state.block_file import BlockFile, BlockFileWriter
+from dds.storage.node_state.origin_jobs import REMOVED, JobDirectory, SavedJob
+from dds.storage.trees.source import SourceOptions, build_dag
 from dds.transport.dht import DHTNode
 from dds.wire.origin import (
     DONE,
@@ -132,7 +133,7 @@ class Origin:
         class_geometry(put.class_name, put.k, put.m)
         most = KEPT_JOBS_MAX if is_kept else ORIGIN_JOBS_MAX
         if sum(job.saved.is_kept == is_kept for job in self._jobs.values()) >= most:
-            raise LimitError(f"the origin has {most} jobs already", hint="see: dds node status")
+            raise LimitError(f"the origin has reached its limit of {most} jobs", hint="see: dds node status")
         saved = SavedJob(put, self._clock_ms(), is_kept=is_kept)
         job = Job(await asyncio.to_thread(self._directory.create, saved), saved)
         self._begin(job)
@@ -311,6 +312,15 @@ class Origin:
         async with job.saving:
             await asyncio.to_thread(self._directory.save, job.id, job.saved)
 
+    async def _end(self, job: Job, **changes: Any) -> None:
+        """Save a job's last state before reporting it, so that a restart does not take it back."""
+        changes["ended_ms"] = self._clock_ms()
+        async with job.saving:
+            try:
+                await asyncio.to_thread(self._directory.save, job.id, msgspec.structs.replace(job.saved, **changes))
+            finally:
+                job.saved = msgspec.structs.replace(job.saved, **changes)
+
     async def _read(self, job: Job) -> None:
         """Copy the source. The thread's end is always awaited; a stop shows at its next block."""
         put = job.saved.put
@@ -366,7 +376,7 @@ class Origin:
 
     async def _done(self, job: Job, result: OriginResult) -> None:
         job.failure = None
-        await self._save(job, state=DONE, is_enough=True, ended_ms=self._clock_ms(), result=result)
+        await self._end(job, state=DONE, is_enough=True, result=result)
         event(_log, logging.INFO, "job done", job=job.id, content=cid_text(job.content))
 
     async def _send(self, job: Job) -> OriginResult:
@@ -401,7 +411,7 @@ class Origin:
             job.saved = msgspec.structs.replace(job.saved, result=result_here(job.blocks.built, job.saved.put.class_name))
             hint = "put it again"
         await cancel_all(task for task in job.tasks if task is not asyncio.current_task())
-        await self._save(job, state=FAILED, ended_ms=self._clock_ms(), error_code=error.code, error=text, hint=hint)
+        await self._end(job, state=FAILED, error_code=error.code, error=text, hint=hint)
         self._copies.remove(job.id)
         if job.blocks is not None:
             await asyncio.to_thread(job.blocks.close)

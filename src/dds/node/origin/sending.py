@@ -1,7 +1,6 @@
-"""How the origin sends what it has copied: one put, or a pack of small ones.
+"""Uploads the origin's copies: one put, or a pack of small ones.
 
-Decides with which options, and whose money; the order of things is the caller's (puts.py, packs.py), and how content is sent is
-client/write/put.py's.
+Chooses the options and the paying account. puts.py and packs.py order the steps, and client/write/put.py uploads.
 """
 
 from __future__ import annotations
@@ -22,8 +21,8 @@ from dds.node.home.session import HomeSession
 from dds.node.origin.jobs import Job, source_of
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
-from dds.storage.source import BuiltTree
-from dds.storage.standing_terms import StandingTerms
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.trees.source import BuiltTree
 from dds.wire.origin import NOTES_MAX, TEXT_CHARS_MAX, OriginPut, OriginResult
 
 OnEnough = Callable[[OriginResult, Network, list[NodeID]], None]
@@ -58,13 +57,9 @@ class Sending:
     async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:
         """Put one whose blocks `pack` has just stored: its manifest is sent, and nothing is paid for."""
         options = replace(_options(job.saved.put), ack="all", dedup=HOME)
-        desk = self._desk(network, options)
-        if desk is not None:
-            desk.segments = []  # the quote: whoever has no money left can still have what is paid
-        put = await self._new(network, options, desk, job)
-        put.packed = packed
+        put = await self._new(network, options, self._desk(network, options), job)
         geometry = class_geometry(options.class_name, options.k, options.m)
-        return result_message(await put.run(self._source(job), None, job.copy_bytes), geometry.m)
+        return result_message(await put.run_packed(replace(self._source(job), packed_bytes=job.copy_bytes), packed), geometry.m)
 
     async def _new(self, network: Network, options: PutOptions, desk: ContractDesk | None, job: Job | None = None) -> Put:
         def on_progress(progress: Progress) -> None:

@@ -1,11 +1,11 @@
-"""Where the blocks of many small copies lie: one look instead of one in each copy's index, and no open files."""
+"""A combined index of the blocks of many small copies: one lookup instead of one per copy, and no open files."""
 
 from __future__ import annotations
 
 import threading
 
 from dds.primitives.cid import CID
-from dds.storage.block_file import BlockFile
+from dds.storage.node_state.block_file import BlockFile
 
 
 class SmallCopies:

@@ -1,17 +1,17 @@
 """The host of the announce queue: signs, seals and puts what is due, in batches, at a bounded rate.
 
 Decides batching and how fast puts may follow each other. Does not decide when something is due (protocol/announce.py), how the
-queue is kept (storage/announce_queue.py) or what a record looks like (wire/discovery.py).
+queue is kept (storage/node_state/announce_queue.py) or what a record looks like (wire/discovery.py).
 Source: docs/spec/discovery.md, "Announcing"; the rates: docs/why/discovery.md.
 
-The DHT has room for a sample only. It serves older releases and readers that know no index node; everything that a node holds
-is listed in the provider index (provider_lists.py), which hears of news through `on_stored`.
+The DHT has room for only a sample, for older releases and for readers that know no index node. The provider index
+(provider_lists.py) lists everything that a node holds, and learns of changes through `on_stored`.
 
-DHT nodes keep values in memory. When many restart, what was said is gone long before its turn comes again: so now and then a
-few of our own announcements are looked up, and when most are missing, all are said again.
+DHT nodes keep values in memory, so mass restarts lose announcements long before they are due again. A few of this node's
+announcements are therefore looked up periodically, and if most are missing, all are repeated.
 
-What a node let go of is withdrawn when its turn comes: before anything is said, `held` is asked whether that is still so. So
-no path by which the store lets go of something needs to know of announcements, and none can forget them.
+Before an announcement is sent, `held` checks that the node still has the data; otherwise it is withdrawn. So code that deletes
+data need not know about announcements.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.announce import PUTS_PER_S, REPEAT_MS_MAX, Announcement, Lane, Pacer, Schedule, Turn
 from dds.runtime.tasks import cancel_all
-from dds.storage.announce_queue import AnnounceQueue, Queued
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.node_state.announce_queue import AnnounceQueue, Queued
 from dds.transport.dht import DHTNode, ValueType
 from dds.wire.discovery import (
     CONTENT_ANNOUNCE,
@@ -121,6 +121,11 @@ class Announcer(Part):
     def __len__(self) -> int:
         """How many announcements are kept up."""
         return 0 if self._queue is None else len(self._queue)
+
+    @property
+    def rebuilds(self) -> int:
+        """As `AnnounceQueue.rebuilds`."""
+        return 0 if self._queue is None else self._queue.rebuilds
 
     async def start(self) -> None:
         """Take the queue up where it was left, and begin.
@@ -231,7 +236,7 @@ class Announcer(Part):
             try:
                 await self._announce_some(queue, pacer)
             except StorageError as error:
-                log.error("announcing waits: %s", error)
+                log.error("announcements are delayed: %s", error)
                 await asyncio.sleep(AFTER_DISK_ERROR_S)
 
     async def _look_up_loop(self, queue: AnnounceQueue) -> None:
@@ -239,7 +244,7 @@ class Announcer(Part):
         while True:
             try:
                 if await self._is_forgotten(queue):
-                    log.warning("the DHT has lost what was announced: all of it is said again")
+                    log.warning("the DHT lost this node's announcements; announcing everything again")
                     self._say_all_again()
             except DDSError as error:
                 log.warning("cannot look up what was announced: %s", error)

@@ -1,8 +1,8 @@
-"""What a node announces in the DHT, and where its announcements wait: announce.sqlite in the node's directory.
+"""A node's DHT announcements and their queue, announce.sqlite in the node's directory.
 
-Decides what is announced: the fragment indices held of every segment and the contents whose manifests are held, and whether
-that is still so. Does not decide when (protocol/announce.py). News may be a moment behind at a crash, so at every start what
-the store holds is offered to the queue again; what it knows keeps its time.
+The node announces the fragment indices that it holds of each segment, and the objects whose manifests it holds.
+protocol/announce.py schedules them. A crash may lose the newest entries, so at every start the store's holdings are offered to
+the queue again; existing entries keep their due time.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ from dds.primitives.cid import CID, CODEC_NAMES, cid_from_digest
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol.announce import ANNOUNCEMENTS_MAX, Announcement
-from dds.storage.announce_queue import KEPT_PERCENT, AnnounceQueue
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.node_state.announce_queue import KEPT_PERCENT, AnnounceQueue
 from dds.wire.discovery import CONTENT_PROVIDER, SEGMENT_PROVIDER
 
 QUEUE_FILE: Final = "announce.sqlite"
 OLD_STATE_FILE: Final = "announce.state"
 OFFERED_MAX: Final = ANNOUNCEMENTS_MAX * KEPT_PERCENT // 100
+REBUILD_POLL_S: Final = 60.0
 SLICE_PAUSE_S: Final = 0.02  # so that the node serves while it starts
 
 _log: Final = logging.getLogger("dds.announce")
@@ -44,7 +45,7 @@ def open_announce_queue(directory: Path) -> AnnounceQueue:
     try:
         queue.take_over(old, wall_clock_ms())
     except FormatError as error:  # nothing is lost: the store offers all that it holds
-        _log.warning("the old queue %s cannot be read and is put aside: %s", old, error)
+        _log.warning("moved the unreadable old queue %s aside: %s", old, error)
         old.rename(old.with_suffix(".unread"))
     except BaseException:
         queue.close()
@@ -72,28 +73,37 @@ def still_held(store: FragmentStore, announcements: Sequence[Announcement]) -> l
 
 
 class AllHeld(Part):
-    """Offers what the store holds to the announcer, once after the start."""
+    """Offers what the store holds to the announcer, after the start and after each rebuild of its queue."""
 
     def __init__(self, store: FragmentStore, announcer: Announcer) -> None:
         self._store, self._announcer = store, announcer
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"announce": lambda: announce_all_held(self._store, self._announcer)}
+        return {"announce": self._offer}
+
+    async def _offer(self) -> None:
+        while True:
+            rebuilds = self._announcer.rebuilds
+            await announce_all_held(self._store, self._announcer)
+            while self._announcer.rebuilds == rebuilds:  # noqa: ASYNC110 - a thread rebuilds it, and rarely
+                await asyncio.sleep(REBUILD_POLL_S)
 
 
 async def announce_all_held(store: FragmentStore, announcer: Announcer) -> None:
     """As far as the queue has room. Slices of the store come in random order, so holders offer different ones."""
+    if not await asyncio.to_thread(_held_in_slices, store, 0, 255, 1):
+        return
     for first_byte in random.SystemRandom().sample(range(256), 256):
         if (room := OFFERED_MAX - len(announcer)) <= 0:
             return
-        if held := await asyncio.to_thread(_held_in_slice, store, first_byte, room):
+        if held := await asyncio.to_thread(_held_in_slices, store, first_byte, first_byte, room):
             await announcer.offer(held)
             await asyncio.sleep(SLICE_PAUSE_S)
 
 
-def _held_in_slice(store: FragmentStore, first_byte: int, limit: int) -> list[Announcement]:
-    """Manifests and shares whose digest or id begins with this byte."""
-    low, high = (bytes((first_byte,)).ljust(ID_BYTES, fill) for fill in (b"\x00", b"\xff"))
+def _held_in_slices(store: FragmentStore, first: int, last: int, limit: int) -> list[Announcement]:
+    """Manifests and shares whose digest or id begins with a byte from `first` to `last`."""
+    low, high = bytes((first,)).ljust(ID_BYTES, b"\x00"), bytes((last,)).ljust(ID_BYTES, b"\xff")
     held = [
         Announcement(CONTENT_PROVIDER.code, content, "manifest")
         for codec in CODEC_NAMES

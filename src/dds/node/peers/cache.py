@@ -15,8 +15,8 @@ from dds.node.part import Job, Part
 from dds.node.peers.host import PeerHost, wait_for_event
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
-from dds.storage.clock import wall_clock_ms
-from dds.storage.known_nodes import NODES_KEPT_MAX, load_known_nodes, save_known_nodes
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.known_nodes import NODES_KEPT_MAX, load_known_nodes, save_known_nodes
 from dds.wire.discovery import NODE, open_record
 
 SAVE_EVERY_S: Final = 300.0  # a third of a node record's life

@@ -11,7 +11,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.announce import Pacer
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.registered_nodes import assigned_holders
-from dds.storage.reader import FragmentReader
+from dds.storage.fragments.reader import FragmentReader
 
 QUERIES_PER_S: Final = 5.0  # anybody may ask, and each question costs the ledger a query
 QUERIES_BURST: Final = 100
@@ -31,5 +31,5 @@ class LedgerCoHolders:
         if not await asyncio.to_thread(self._store.known, [segment_id]):
             return []
         if not self._pacer.take(time.monotonic(), 1):
-            raise LimitError("this node is asked for holders too often", hint="ask another holder")
+            raise LimitError("too many holder queries to this node", hint="ask another holder")
         return await assigned_holders(self._ledger, segment_id)

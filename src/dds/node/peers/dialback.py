@@ -1,7 +1,7 @@
-"""The host of dialling back: dials a caller where it says it is, and asks others to do the same for this node.
+"""Dial-back: connects to a caller at its claimed address, and asks other nodes to do the same for this one.
 
-Decides deadlines and what is told of a failure. Who may ask, which addresses are tried and who is asked: protocol/dialback.py.
-Each dial is a connection of its own: a pooled one would show that the caller dialled us, not that it can be dialled.
+Sets deadlines and reports failures. protocol/dialback.py decides who may ask, which addresses are tried and which peers are
+asked. Each test uses a new connection, because a pooled one would show only that the caller can reach this node.
 
 Source: docs/spec/wire.md, "Dial-back".
 """
@@ -24,7 +24,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.protocol.dialback import DialbackGate, callers_record, check_transfer, choose_observers, may_dial
 from dds.protocol.peers import Peer, PeerTable
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dialling import Distance
@@ -174,14 +174,14 @@ class DialbackHost(Part):
     def _for_its_own_key(self, route: Route) -> Route:
         async def handle(request: Request) -> Response:
             if request.peer != self._own_id:
-                return refusal(403, "not-yours", "only who holds this node's key may let it test itself")
+                return refusal(403, "not-yours", "only the holder of this node's key may start its self-test")
             return await route.handler(request)
 
         return replace(route, handler=handle)
 
     async def _self_test(self, _request: Request, message: SelfTestRequest) -> SelfTestReply:
         if self._testing:
-            raise LimitError("a self-test is under way already", hint="try again when it has ended")
+            raise LimitError("a self-test is already running", hint="try again when it has ended")
         self._testing = True
         try:
             parts = self._parts
@@ -220,7 +220,7 @@ class DialbackHost(Part):
         nonce = _nonce(request.params["nonce"])
         offer = self._offers.get(nonce)
         if offer is None or offer.observer != request.peer:
-            raise NotFoundError("nothing was offered under this nonce")
+            raise NotFoundError("unknown nonce")
         del self._offers[nonce]
         return Response(200, bytes(offer.byte_count))
 
@@ -280,7 +280,7 @@ def _nonce(text: str) -> bytes:
     except ValueError:
         raw = b""
     if len(raw) != NONCE_BYTES:
-        raise InputError("not a nonce", hint=f"{2 * NONCE_BYTES} hexadecimal digits")
+        raise InputError("invalid nonce", hint=f"{2 * NONCE_BYTES} hexadecimal digits")
     return raw
 
 

@@ -1,4 +1,4 @@
-"""The host of the peer table: says who we are, hears who the others are, probes and swaps peers, all of it seldom.
+"""Runs the peer table: publishes this node's record, receives those of others, and probes and exchanges peers at a low rate.
 
 Decides: how often and how much (PeerHostConfig). Does not judge peers or records (protocol/peers.py), and dials nobody itself:
 probing and peer exchange are callables that the node or client injects. Source: docs/spec/discovery.md, "The peer host".
@@ -36,7 +36,7 @@ from dds.protocol.addresses import (
 )
 from dds.protocol.connectivity import Connectivity
 from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict
-from dds.storage.clock import wall_clock_ms
+from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
 from dds.transport.dht_contact import PINGED_MAX, DhtContact
 from dds.transport.routes import Request, Response, Route
@@ -66,6 +66,7 @@ FetchPeers = Callable[[NodeID], Awaitable[list[bytes]]]  # signed node records; 
 INBOX_MAX = 1024  # records from the DHT that wait to be looked at; more are dropped
 INBOX_BATCH = 32
 JOIN_CONTACTS_MAX = 4  # known peers asked beside the bootstrap nodes
+FREE_SPACE_STEP_PART = 4  # a change of free space by more than this part of it is published at once
 INTRODUCTIONS_MAX = 64  # peers told directly that we joined or moved; the others hear it from them
 
 
@@ -98,7 +99,7 @@ def parse_bootstrap(text: str) -> BootstrapPeer:
     """
     node_id, at, address = text.strip().partition("@")
     if not at:
-        raise InputError(f"not a bootstrap address: {text[:160]!r}", hint="write it as ID@host:port")
+        raise InputError(f"invalid bootstrap address: {text[:160]!r}", hint="write it as ID@host:port")
     try:
         host, port = parse_address(address)
     except FormatError as error:
@@ -149,6 +150,7 @@ class PeerHost(Part):
         self.registered: set[NodeID] = set()  # other nodes on the ledger; kept by rendezvous.py
         self.has_moved = asyncio.Event()  # cleared by rendezvous.py
         self.has_news = asyncio.Event()  # a peer is new, has moved or changed its state; cleared by cache.py
+        self._joining: set[NodeID] = set()  # asked right now: a probe would tell the same, and cost another handshake
         self._inbox: asyncio.Queue[bytes] = asyncio.Queue(INBOX_MAX)
         self._changed = asyncio.Event()
         self._planned = asyncio.Event()
@@ -271,6 +273,13 @@ class PeerHost(Part):
         """Our own description has changed: publish soon."""
         self._changed.set()
 
+    def free_space_is(self, free_bytes: int) -> None:
+        """Every node verifies each record, so a small change waits for the next regular one."""
+        if self._own is not None:
+            low, high = sorted((self._own[0].free_bytes, free_bytes))
+            if high - low > high // FREE_SPACE_STEP_PART:
+                self.changed()
+
     def moved(self) -> None:
         """Our addresses have changed. Nobody can ask us for the new ones, so peers are told directly."""
         now_ms = self._clock_ms()
@@ -352,7 +361,7 @@ class PeerHost(Part):
 
     async def _probe_one(self, node_id: NodeID, slots: asyncio.Semaphore) -> None:
         try:
-            latency_s = await self._ask(node_id, self._probe)
+            latency_s = None if node_id in self._joining else await self._ask(node_id, self._probe)
         finally:
             slots.release()
         if latency_s is not None:
@@ -377,7 +386,9 @@ class PeerHost(Part):
         introduced: set[NodeID] = set()
 
         async def join_through(node_id: NodeID) -> bool:
-            if await self._exchange_with(node_id) is None:
+            learned = await self._exchange_with(node_id)
+            self._joining.discard(node_id)
+            if learned is None:
                 return False
             self.table.probe_now(self._clock_ms(), INTRODUCTIONS_MAX, lambda p: not p.proven and p.node_id not in introduced)
             introduced.update(peer.node_id for peer in self.table)
@@ -387,6 +398,7 @@ class PeerHost(Part):
         while True:
             self._learned.clear()
             contacts = {*(peer.node_id for peer in self._bootstrap), *self._sample(JOIN_CONTACTS_MAX)}
+            self._joining.update(contacts)
             if any(await asyncio.gather(*map(join_through, contacts))):
                 return
             await asyncio.sleep(self._config.bootstrap_retry_s * _jitter())

@@ -1,7 +1,7 @@
 """A storing node as an index node: it keeps other holders' provider lists and answers lookups.
 
 Decides which providers a reply names. Does not decide who keeps which bucket (protocol/providers.py) or what is evicted
-(storage/provider_index.py). Source: docs/spec/discovery.md, "The provider index".
+(storage/node_state/provider_index.py). Source: docs/spec/discovery.md, "The provider index".
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from dds.primitives.units import GIB, MIB
 from dds.protocol.providers import Ring, is_member
 from dds.runtime.supervisor import every
 from dds.runtime.tasks import finished
-from dds.storage.clock import wall_clock_ms
-from dds.storage.provider_index import Listed, ProviderIndex
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.node_state.provider_index import Listed, ProviderIndex
 from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.codec import decode
 from dds.wire.discovery import NODE, open_record

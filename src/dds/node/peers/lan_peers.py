@@ -1,4 +1,4 @@
-"""Nodes on this node's own network: they are asked whom they know, and hear that this one is here."""
+"""LAN discovery for a node: announces it to local nodes and asks them for their peers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dds.client.find.lan import LanPeers
 from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.primitives.ids import NodeID
-from dds.storage.home import NodeConfig
+from dds.storage.homes.home import NodeConfig
 from dds.transport.client import PeerClient
 from dds.transport.lan import LanService
 

@@ -1,8 +1,8 @@
 """Keeps a node's ports mapped at its router, so that a node at home can be dialled.
 
-Decides which way is tried (NAT-PMP, which answers at once or never; then UPnP), for how long a mapping is asked, when it is
-asked for again (a router that was restarted has forgotten it), and which addresses are told. What cannot be had is logged and
-tried again later; the node runs all the same, and is reached over iroh where that is on.
+Tries NAT-PMP, which responds at once or never, and then UPnP. Decides the lease time, when to renew a mapping (a restarted
+router has lost it), and which addresses to advertise. Failures are logged and retried; the node keeps running and is reachable
+over iroh if that is enabled.
 Source: docs/spec/nat.md; RFC 6886, sections 3.3, 3.6 and 3.7.
 """
 
@@ -105,7 +105,7 @@ class PmpRouter:
             await self._gateway().announced()
             self._restarts.clear()  # its seconds alone do not show a restart soon after another
         except (OSError, UnavailableError) as error:
-            log.debug("a router's announcements cannot be heard here: %s", error)
+            log.debug("cannot listen for router announcements: %s", error)
             await asyncio.Event().wait()
 
 
@@ -168,11 +168,11 @@ class PortKeeper:
             try:
                 for mapped in self.mapped:
                     if not await self._router.keeps(mapped):
-                        log.info("the router does not pass port %d on any more: mapping it again", mapped.port.number)
+                        log.info("the router no longer forwards port %d; mapping it again", mapped.port.number)
                         return
                 look_s = LOOK_S
             except DDSError as error:
-                log.info("the router does not say whether it still maps ports: %s", error.message)
+                log.info("cannot check the router's port mappings: %s", error.message)
                 look_s = RENEW_S_MIN  # it may be starting just now
 
     async def _renew(self) -> float:
@@ -193,7 +193,7 @@ class PortKeeper:
             before, self.mapped = _outside(self.mapped), mapped
             self._router, self._retry_s = router, RENEW_S_MIN
             if _outside(mapped) != before:
-                log.info("reached from outside at %s", ", ".join(format_address(e.host, e.external_port) for e in mapped))
+                log.info("externally reachable at %s", ", ".join(format_address(e.host, e.external_port) for e in mapped))
                 self._changed(mapped)
             return max(RENEW_S_MIN, min(each.lifetime_s for each in mapped) / 2)
         if self._router is not None:  # the one that did it so far has failed: look again for any
@@ -225,9 +225,9 @@ def _not_outside(mapped: Sequence[Mapped]) -> str | None:
     for host in {each.host for each in mapped}:
         try:
             if not ipaddress.ip_address(host).is_global:
-                return f"its own outer address {host} is a private one: there is another router before it"
+                return f"its external address {host} is private, so it is behind another router"
         except ValueError:
-            return f"it says that its outer address is {host[:64]!r}"
+            return f"it reports its external address as {host[:64]!r}"
     return None
 
 

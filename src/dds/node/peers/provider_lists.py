@@ -12,6 +12,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import Final
@@ -24,8 +25,13 @@ from dds.primitives.errors import DDSError, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.protocol.providers import Delivery, Outbox
 from dds.runtime.tasks import gather_all
-from dds.storage.clock import wall_clock_ms
-from dds.storage.reader import FragmentReader
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.manifest_anchors import catch_up
+from dds.storage.fragments.pointers import keys_between
+from dds.storage.fragments.reader import FragmentReader
+from dds.storage.node_state.log_store import LogStore
+from dds.wire.annotations import Annotation, Purpose
 from dds.wire.providers import (
     BUCKET_BYTES,
     ENTRY_BYTES,
@@ -44,8 +50,10 @@ log = logging.getLogger("dds.announce")
 ENTRIES_PER_REQUEST: Final = 8192  # a request ends with the list that reaches this
 RUNS_PER_REQUEST_MAX: Final = 1024  # ranges of buckets that are read for one request
 SENT_AT_ONCE: Final = 4
+ANNOTATED_KEYS_MAX: Final = 1 << 18  # between two rounds; they touch nearly every bucket by then
 
 SendLists = Callable[[NodeID, ProviderLists], Awaitable[None]]  # raises RemoteError
+_Source = Callable[[FragmentReader, bytes, bytes], Sequence[tuple[bytes, int]]]  # (identifier, index) between two identifiers
 
 
 @dataclass(frozen=True)
@@ -65,7 +73,7 @@ class SendingPace:
 class ListSender(Part):
     def __init__(
         self,
-        store: FragmentReader,
+        store: FragmentStore,
         index: IndexNode,
         peers: PeerHost,
         send: SendLists,
@@ -74,9 +82,11 @@ class ListSender(Part):
     ) -> None:
         self._store, self._index, self._peers, self._send = store, index, peers, send
         self._pace, self._clock_ms = pace, clock_ms
+        self.logs: LogStore | None = None  # whose posts are listed too
         self._outbox = Outbox()
         self._news = asyncio.Event()
         self._paused_until_s = -inf
+        self._annotated: list[ProviderKey] = []  # new pointers, which the store may not have filed yet
 
     def jobs(self) -> Mapping[str, Job]:
         return {"provider-lists": self._run}
@@ -85,6 +95,12 @@ class ListSender(Part):
         """The store has gained something under this key."""
         self._outbox.changed(bucket_of(key))
         self._news.set()
+
+    def annotated(self, annotation: Annotation) -> None:
+        """The store has gained an annotation. Hooks wait for the daily refresh, because the DHT has them for the first days."""
+        if annotation.purpose is Purpose.BLOCKS and len(self._annotated) < ANNOTATED_KEYS_MAX:
+            self._annotated += annotation.keys
+            self._news.set()
 
     async def _run(self) -> None:
         while True:
@@ -95,6 +111,12 @@ class ListSender(Part):
 
     async def send_due(self) -> None:
         """Send everything that is owed, except to nodes that have just failed."""
+        keys, self._annotated = self._annotated, []
+        is_behind = bool(keys)
+        while is_behind:
+            is_behind = await asyncio.to_thread(catch_up, self._store)
+        for bucket in set(map(bucket_of, keys)):
+            self._outbox.changed(bucket)
         await gather_all([self._work() for _ in range(SENT_AT_ONCE)])
 
     async def _work(self) -> None:
@@ -119,7 +141,7 @@ class ListSender(Part):
 
     async def _deliver(self, delivery: Delivery) -> int:
         """Send one request's worth; the last bucket that it covers."""
-        lists, last_bucket = await asyncio.to_thread(read_lists, self._store, delivery.runs())
+        lists, last_bucket = await asyncio.to_thread(read_lists, self._store, delivery.runs(), self.logs)
         if lists:
             earliest_s = asyncio.get_running_loop().time() - self._pace.credit_s
             self._paused_until_s = max(self._paused_until_s, earliest_s) + self._pace.pause_s(lists)
@@ -132,7 +154,7 @@ class ListSender(Part):
         return last_bucket
 
 
-def read_lists(store: FragmentReader, runs: Iterable[range]) -> tuple[list[ProviderList], int]:
+def read_lists(store: FragmentReader, runs: Iterable[range], logs: LogStore | None = None) -> tuple[list[ProviderList], int]:
     """The lists of the first of these buckets, as many as fit a request, and the last bucket that they cover. May block.
 
     Raises:
@@ -141,7 +163,7 @@ def read_lists(store: FragmentReader, runs: Iterable[range]) -> tuple[list[Provi
     lists: list[ProviderList] = []
     size, last_bucket = 0, 0
     for run in islice(runs, RUNS_PER_REQUEST_MAX):
-        entries, last_bucket = _read_run(store, run)
+        entries, last_bucket = _read_run(store, run, logs)
         for bucket in sorted(each for each in entries if each <= last_bucket):
             lists.append(ProviderList(bucket, b"".join(islice(entries[bucket], LIST_ENTRIES_MAX))))
             size += len(lists[-1].entries)
@@ -152,21 +174,38 @@ def read_lists(store: FragmentReader, runs: Iterable[range]) -> tuple[list[Provi
     return lists, last_bucket
 
 
-def _read_run(store: FragmentReader, run: range) -> tuple[dict[int, dict[bytes, None]], int]:
+def _read_run(store: FragmentReader, run: range, logs: LogStore | None) -> tuple[dict[int, dict[bytes, None]], int]:
     """Distinct entries by bucket, and the last bucket up to which they are complete."""
     entries = defaultdict[bytes, dict[bytes, None]](dict)
     first, last = run[0], run[-1]
-    rows: Sequence[tuple[bytes, int]]
-    for codec in (None, *CODEC_NAMES):
+    sources: list[_Source] = [_shares, *(partial(_contents, codec=codec) for codec in CODEC_NAMES)]
+    if logs is not None:
+        sources += [partial(_posts, logs=logs, codec=codec) for codec in CODEC_NAMES]
+    for source in (*sources, _pointers):
         low = first.to_bytes(BUCKET_BYTES, "big").ljust(ID_BYTES, b"\x00")
         high = last.to_bytes(BUCKET_BYTES, "big").ljust(ID_BYTES, b"\xff")
-        if codec is None:
-            rows = store.shares_between(low, high, LIST_ENTRIES_MAX)
-        else:
-            contents = store.contents_between(cid_from_digest(low, codec), cid_from_digest(high, codec), LIST_ENTRIES_MAX)
-            rows = [(digest_of(content), MANIFEST) for content in contents]
+        rows = source(store, low, high)
         if len(rows) == LIST_ENTRIES_MAX:  # the last bucket is cut off; if it is the first too, its list is full
             last = max(first, bucket_of(rows[-1][0]) - 1)
         for identifier, index in rows:
             entries[identifier[:BUCKET_BYTES]][entry(identifier, index)] = None
     return {bucket_of(prefix): found for prefix, found in entries.items()}, last
+
+
+def _shares(store: FragmentReader, low: bytes, high: bytes) -> Sequence[tuple[bytes, int]]:
+    return store.shares_between(low, high, LIST_ENTRIES_MAX)
+
+
+def _contents(store: FragmentReader, low: bytes, high: bytes, codec: int) -> Sequence[tuple[bytes, int]]:
+    contents = store.contents_between(cid_from_digest(low, codec), cid_from_digest(high, codec), LIST_ENTRIES_MAX)
+    return [(digest_of(content), MANIFEST) for content in contents]
+
+
+def _posts(_store: FragmentReader, low: bytes, high: bytes, logs: LogStore, codec: int) -> Sequence[tuple[bytes, int]]:
+    contents = logs.contents_between(cid_from_digest(low, codec), cid_from_digest(high, codec), LIST_ENTRIES_MAX)
+    return [(digest_of(content), MANIFEST) for content in contents]
+
+
+def _pointers(store: FragmentReader, low: bytes, high: bytes) -> Sequence[tuple[bytes, int]]:
+    """Read last, so that a full list loses only these."""
+    return [(key, MANIFEST) for key in keys_between(store, low, high, LIST_ENTRIES_MAX)]

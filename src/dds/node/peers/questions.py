@@ -1,6 +1,6 @@
-"""The questions that a node asks other nodes: are you there, whom do you know, and keep these provider lists.
+"""The requests that a node sends to its peers: ping, peer exchange and provider lists.
 
-Decides how they are asked. Does not decide whom to ask, when, or what to make of the answer (peers.py, protocol/peers.py).
+host.py and protocol/peers.py choose the peers and the timing, and interpret the responses.
 """
 
 from __future__ import annotations

@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds.node.part import Job, Part
-from dds.primitives.errors import ConfigError, DDSError, FormatError
-from dds.primitives.ids import NodeID
+from dds.primitives.errors import ConfigError, DDSError, FormatError, PeerUnreachable
+from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.protocol.addresses import is_wildcard
 from dds.protocol.peers import PeerTable
 from dds.runtime.supervisor import next_beat
-from dds.storage.home import NodeConfig, load_node_config
+from dds.storage.homes.home import NodeConfig, load_node_config
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
 from dds.wire.discovery import ADDRESSES_MAX, format_address, parse_address
@@ -39,7 +40,7 @@ def checked_addresses(advertised: Sequence[str]) -> list[str]:
     Raises:
         ConfigError: nobody could dial one of them, or there are too many.
     """
-    hint = "advertise HOST:PORT as other machines dial it, an IPv6 address in brackets"
+    hint = "advertise the HOST:PORT that other machines connect to, with an IPv6 address in brackets"
     try:
         addresses = [parse_address(text.lower()) for text in advertised]
     except FormatError as error:
@@ -99,6 +100,25 @@ class NodeReach(Part):
             self._link.serve((_own_address(self._config.host), self._ports()[0]))
             self._client.add_way(self._link.way_to)
 
+    def stranger(self, node: NodeID) -> PeerClient:
+        """A client with a new key that reaches `node` as this node's own client does; not opened yet.
+
+        Raises:
+            PeerUnreachable: no address of the node is known.
+        """
+        peer = self._table.get(node)
+        if peer is None or not peer.addresses:
+            raise PeerUnreachable("no address of this node is known", peer=id_text(node))
+        client = PeerClient(SigningKey(os.urandom(32)), network=self._config.network)
+        client.learn(node, [parse_address(address) for address in peer.addresses])
+        if self._link is not None:
+            client.add_way(self._link.way_to)
+        return client
+
+    def lacks_way_to(self, node: NodeID) -> bool:
+        """Whether `node` says that it is reached over iroh, which this node does not use."""
+        return self._link is None and bool(self._hints(node))
+
     async def stop(self) -> None:
         if self._link is not None:
             await self._link.stop()
@@ -125,7 +145,7 @@ class NodeReach(Part):
             try:
                 self._advertised = checked_addresses(load_node_config(self._config_file).advertised)
             except DDSError as error:
-                log.warning("the changed node.toml is ignored: %s", error.message)
+                log.warning("ignoring the changes to node.toml: %s", error.message)
         self._hosts = self._interfaces() or self._hosts
         if self.addresses() != before:
             log.info("this node is now at %s", ", ".join(self.addresses()))

@@ -17,7 +17,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.registered_nodes import registered_nodes
-from dds.storage.home import NodeConfig, parse_node_address
+from dds.storage.homes.home import NodeConfig, parse_node_address
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE_PATH
 
@@ -59,4 +59,4 @@ class Rendezvous(Part):
                     self._peers.offer(raw, host)
             await self._client.put(host, NODE_PATH, self._peers.own_record(), timeout_s=TIMEOUT_S)
         except DDSError as error:  # it is down or of an older release, or we are not registered yet
-            log.debug("ledger host %s does not take our record: %s", id_text(host), error.message)
+            log.debug("ledger host %s did not accept this node's record: %s", id_text(host), error.message)

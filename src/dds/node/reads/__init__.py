@@ -1,1 +1,1 @@
-"""Reads that are counted, and paid for."""
+"""Metering and payment of reads."""

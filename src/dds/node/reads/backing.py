@@ -1,7 +1,7 @@
-"""What money the ledger shows behind readers' vouchers: deposits, and what was paid from them to this node already.
+"""Reads the funds behind readers' vouchers from the ledger: deposits, and the amounts already paid to this node.
 
-Decides how long an answer holds. Proven by the ledger client; nothing here holds money for this node (docs/spec/ledger.md,
-"Retrieval"). A payer is named by its account, followed by a grant's name where it pays under one.
+Decides how long a result is cached. The ledger client verifies the entries; no funds are reserved for this node
+(docs/spec/ledger.md, "Retrieval"). A payer is identified by its account, followed by the grant's name if it pays under one.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Backings:
             keys.append((PAID, grant_key(name) if grant else own))
         chain, upgrade, *found = await self._ledger.find_many(keys)
         if chain is None:
-            raise UnavailableError("the ledger has no genesis")
+            raise UnavailableError("the ledger has no genesis state")
         self.networks = signed_networks(chain, upgrade)
         at_ms = self._now_ms()
         backings = [

@@ -1,12 +1,12 @@
-"""Keeps a node's accounts of its readers, takes their vouchers, refuses who owes too much.
+"""Meters reads: keeps readers' accounts, accepts their vouchers, and refuses readers that owe too much.
 
     GET  /v1/reading/terms    the node's price, and how the asking reader stands
     POST /v1/reading/voucher  a promise of money, taken when it is genuine, the asker's own, and for this node
 
-Decides which voucher is genuine and whose it is: it must be signed by the key that reads, so that another's, copied from the
-ledger, is worth nothing here. How much money is behind it the ledger says (asked at most once a second a payer; while it is
-away, vouchers of known payers are kept and count as far as it has vouched before). Does not decide what a reader owes
-(protocol/reading_account.py) nor when vouchers are redeemed (redeemer.py). Source: docs/spec/retrieval.md, "Paying for reads".
+A voucher must be signed by the key that reads, so one copied from the ledger is worthless. Its backing is checked on the ledger
+at most once per second per payer. While the ledger is unreachable, vouchers of known payers are kept and count up to the last
+confirmed backing. protocol/reading_account.py computes debts, and redeemer.py redeems vouchers.
+Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from typing import Final, ParamSpec, TypeVar
 
 from dds.node.part import Job, Part
 from dds.node.reads.backing import Backings
-from dds.node.reads.port import OwedRead
+from dds.node.reads.port import Charge, OwedRead, Wanted
 from dds.node.reads.redeemer import Redeemer
+from dds.node.reads.sponsored import SponsoredReads
 from dds.primitives.errors import FormatError, IntegrityError, PaymentRequired, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.primitives.keys import SigningKey
@@ -31,7 +32,7 @@ from dds.primitives.units import KIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.supervisor import next_beat
-from dds.storage.reading_book import HeldVoucher, ReadingBook
+from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
 from dds.wire.vouchers import Grant, Voucher, grant_name, open_grant, open_voucher, stated_networks
@@ -71,6 +72,7 @@ class PaidMeter(Part):
         now_ms: Callable[[], int],
         *,
         redeem_epochs: int,
+        sponsored: SponsoredReads | None = None,
     ) -> None:
         """Opens the book in the node's `home`.
 
@@ -78,7 +80,7 @@ class PaidMeter(Part):
             ConfigError, StorageError
         """
         self._node, self._network, self._policy = NodeID(key.public), network, policy
-        self._pool, self._now_ms = pool, now_ms
+        self._pool, self._now_ms, self._sponsored = pool, now_ms, sponsored
         self._book = ReadingBook(home / BOOK_FILE)
         self._accounts = ReaderAccounts(policy)
         self._accounts.restore(self._book.accounts())
@@ -86,6 +88,16 @@ class PaidMeter(Part):
         self.redeemer = Redeemer(key, network, self._book, ledger, self._backings, self._accounts.cover, pool, redeem_epochs)
 
     # ---- ReadingMeter
+
+    async def payer_of(self, request: Request, wanted: Wanted | None) -> Charge:
+        if self._sponsored is not None and wanted is not None and not isinstance(request, OwedRead):
+            reader, anonymous, now_ms = request.peer or address_block(request.address), request.peer is None, self._now_ms()
+            if not self._accounts.of(reader, now_ms, anonymous=anonymous).free_bytes:
+                is_urgent = not self._accounts.admits(reader, now_ms, anonymous=anonymous)
+                if (charge := await self._sponsored.sponsor_of(wanted(), is_urgent=is_urgent)) is not None:
+                    return charge
+        self.admit(request)
+        return partial(self.served, request)
 
     def admit(self, request: Request) -> None:
         if isinstance(request, OwedRead):
@@ -105,17 +117,17 @@ class PaidMeter(Part):
         price = f"{self._policy.price:,} base units per KiB"
         if anonymous:
             return PaymentRequired(
-                f"what anonymous readers of this address may read for nothing is used up; reading costs {price}",
-                hint="read with a key: it has an allowance of its own and can pay",
+                f"the free allowance for anonymous readers at this address is used up; reading costs {price}",
+                hint="read with a key, which has its own allowance and can pay",
             )
         account = self._accounts.of(reader, self._now_ms())
         unpaid = max(0, account.owed - account.paid)
         per_day = self._policy.free_bytes_per_day
-        wait = f"; {human_bytes(per_day)} a day are free" if per_day else ""
+        wait = f"; {human_bytes(per_day)} per day is free" if per_day else ""
         return PaymentRequired(
-            f"reading here costs {price}{wait}: {format_tokens(unpaid)} are owed and not paid",
+            f"reading from this node costs {price}{wait}: {format_tokens(unpaid)} are unpaid",
             hint="pay with a voucher (POST /v1/reading/voucher; for dds: set reading_deposit in config.toml)"
-            + (f", or come back in {self._patience_s(account):,} s" if per_day else ""),
+            + (f", or try again in {self._patience_s(account):,} s" if per_day else ""),
         )
 
     def _patience_s(self, account: ReaderAccount) -> int:
@@ -169,18 +181,18 @@ class PaidMeter(Part):
             grants[grant_name(grant)] = grant
         voucher, found = open_voucher(message.voucher, networks, grants)
         if voucher.node_id != self._node:
-            raise IntegrityError("a voucher for another node")
+            raise IntegrityError("the voucher is for another node")
         if (found.grantee if found else voucher.payer) != reader:
-            raise IntegrityError("another reader's voucher: it is signed with another key than the one that reads")
+            raise IntegrityError("the voucher is not signed with the reader's key")
         return voucher, found
 
     async def _take(self, reader: NodeID, payer: bytes, voucher: Voucher, grant: Grant | None, message: VoucherRequest) -> None:
         known = self._accounts.of(reader, self._now_ms()).promises.get(payer)
         backing = await self._backings.of(payer, grant, voucher.cumulative)
         if backing is None and known is None:
-            raise UnavailableError("this node cannot ask its ledger about a new payer now", hint="try again in a while")
+            raise UnavailableError("this node cannot verify a new payer with its ledger now", hint="try again later")
         if backing is not None and voucher.epoch > backing.epoch:
-            raise FormatError(f"a voucher of epoch {voucher.epoch}; this is {backing.epoch}")
+            raise FormatError(f"the voucher is for epoch {voucher.epoch}, but the current epoch is {backing.epoch}")
         covered = backing.covered if backing else known.covered if known else 0
         base = known.base if known else backing.paid if backing else 0
         now = self._now_ms()
@@ -194,7 +206,8 @@ class PaidMeter(Part):
     # ---- keeping
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"reading-accounts": self._keep, "redeemer": self.redeemer.run}
+        jobs: dict[str, Job] = {"reading-accounts": self._keep, "redeemer": self.redeemer.run}
+        return jobs if self._sponsored is None else {**jobs, "sponsored-reads": self._sponsored.run}
 
     async def _keep(self) -> None:
         while True:
@@ -215,6 +228,8 @@ class PaidMeter(Part):
         """Save and close. No request may come any more."""
         await self.save()
         self._book.close()
+        if self._sponsored is not None:
+            await self._sponsored.stop()
 
     async def _run(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._pool, partial(work, *args, **kwargs))

@@ -1,11 +1,10 @@
-"""A node counts the reads that it serves: by fragment as they go out, by segment a little later, on disk now and then. An edge
-counts them by content.
+"""Counts the reads that a node serves, per segment; an edge counts them per object. The counts are saved periodically.
 
-Decides when counts are added up and saved, and what a read is: as many bytes as the node's share of the segment has. So a
-reading of all of a segment counts about once at each node that served it, and a glance at one block hardly. Does not decide how
-counts fade (protocol/popularity.py). What was served since the last save is lost by a crash: popularity is no account.
+One read is as many bytes as the node's share of the segment. So a full read of a segment counts about once at each node that
+served it, and a single block barely counts. protocol/popularity.py decays the counts. A crash loses the counts since the last
+save, which is acceptable for statistics.
 
-Serving only adds to a number in memory; which segment a fragment belongs to is looked up later, in a thread.
+Serving only increments a per-fragment counter in memory; a thread maps fragments to segments later.
 Source: docs/spec/tiering.md, "Popularity".
 """
 
@@ -24,9 +23,9 @@ from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.protocol.popularity import CONTENTS_MAX, READ, SEGMENTS_MAX, Popularity
 from dds.runtime.logs import event
-from dds.storage.clock import wall_clock_ms
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.home import write_atomic
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.homes.home import write_atomic
 
 FOLD_EVERY_S: Final = 60.0
 SAVE_EVERY_S: Final = 900.0

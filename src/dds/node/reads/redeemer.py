@@ -1,8 +1,8 @@
-"""A node takes its readers' vouchers to the ledger: in batches, now and then, or when a lot has come together.
+"""Redeems readers' vouchers on the ledger in batches, periodically or when a large amount has accumulated.
 
-Decides when, and which vouchers go: those that the ledger will pay something for now, looked up just before. A batch that is
-refused goes again one by one, so that one bad voucher holds up no other. Afterwards it says what the ledger still shows money
-for: a payer whose deposit is empty loses its credit. Does not decide what is paid (ledger/rules/retrieval.py).
+Sends only vouchers that the ledger would pay for, checked just before. A refused batch is resent one voucher at a time, so a
+bad voucher blocks no other. Afterwards it reports the remaining backing: a payer with an empty deposit loses its credit.
+ledger/rules/retrieval.py computes the payments.
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
@@ -21,7 +21,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
-from dds.storage.reading_book import HeldVoucher, ReadingBook
+from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
 from dds.wire.ledger import BATCH_MAX, RedeemVouchers
 from dds.wire.vouchers import Grant, open_grant, stated_networks
 

@@ -1,15 +1,15 @@
-"""Serves whoever repairs a segment that lies here: after the node's other readers, and for nothing where it is a holder too.
+"""Serves repair reads: at lower priority than other reads, and free of charge to other holders of the segment.
 
     GET /v1/fragments/{root}?for=repair
+    POST /v1/read/repair
 
-The query is the reader's own word, and all that it is sure to get by it is a later turn: while others read, all repairs
-together get so many bytes a second. Whom the ledger names as a holder of the segment reads it without a reading account:
-repairs are what the network owes its contents, and would else stop at what is free a day. So that no holder reads for nothing
-in general, that has a bound of its own: a few times this node's share of the segment, a day, and only of a segment that the
-ledger shows to have lost a holder. A holder that rebuilds its own damaged share has no such loss to show, and gets a small part
-of the common segments a day. What is beyond that is read like anything else.
+A reader declares a repair itself, and the only certain effect is lower priority: while others read, all repairs share a rate
+limit. A holder listed on the ledger reads without an account, because repairs would otherwise stop at the free daily allowance.
+That has its own limit: a few times this node's share of the segment per day, and only if the ledger shows that the segment lost
+a holder. A holder rebuilding its own damaged share has no such loss to show, and gets a small fraction of the common segments
+per day. Anything beyond that is metered normally.
 
-Decides whose turn it is and what is owed. Does not decide what other reads cost (meter.py), nor who repairs (node/repair).
+meter.py meters other reads, and node/repair decides who repairs.
 Source: docs/spec/repair.md, "Reading for a repair".
 """
 
@@ -20,21 +20,24 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, Protocol
 
 from dds.ledger.records import NODES, SEGMENTS, STANDINGS, number_key
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.port import OwedRead
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID
 from dds.primitives.units import MIB
 from dds.protocol.neighbours import NOBODY, Neighbours, Row, row_of
 from dds.protocol.reading_account import DAY_MS
 from dds.runtime.ledger_watch import LedgerPort
-from dds.storage.fragment_store import FragmentStore
+from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.bandwidth import Gate, GateBehind
-from dds.transport.routes import Handler, Request, Response, Route
-from dds.wire.api import FOR_REPAIR
+from dds.transport.payload import Parts
+from dds.transport.routes import Body, Handler, Request, Response, Route
+from dds.wire.api import FOR_REPAIR, FRAME_FIELD_BYTES, READ_PATH, REPAIR_READ_PATH, ReadRequest, frame_sizes
+from dds.wire.codec import decode
 
 BUSY_BYTES_PER_S: Final = 4 * MIB  # that all repairs read here while others do
 LATELY_S: Final = 0.5  # so long after a read its reader may come with the next
@@ -45,6 +48,7 @@ NODES_MAX: Final = 1 << 14  # whose keys are remembered
 LEDGER_TIMEOUT_S: Final = 5.0
 INTACT_SEGMENTS_MIN: Final = 16  # without a loss on the ledger, a holder and day; or, where that is more,
 INTACT_PART: Final = 16  # one in so many of the common segments. A node that lacks more fails its audits, which is a loss
+RANGES_MAX: Final = 64  # of one request of a repair; each is looked up
 STANDINGS_KEPT_S: Final = 60.0
 READS: Final = ("/v1/content/{cid}", "/v1/fragments/{root}", "/v1/read", "/v1/blocks/{cid}")
 
@@ -81,13 +85,15 @@ class LedgerHolders:
         return any(self._keys.get(number) == node for number in numbers)
 
     async def has_loss(self, segment: SegmentID) -> bool:
-        """Whether an index has no holder, or a holder missed its last audit. True too where the ledger cannot be asked."""
+        """Whether an index has no holder, a holder missed its last audit, or a move was leased. True too where the ledger
+        cannot be asked."""
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
                 if await self._lacks(await asyncio.to_thread(self._neighbours.get, segment)):
                     return True
                 (entry,) = await self._ledger.find_many([(SEGMENTS, segment)])
-                return await self._lacks(row_of(segment, entry))
+                is_moving = entry is not None and entry.tiering is not None and entry.tiering.lease is not None
+                return is_moving or await self._lacks(row_of(segment, entry))
         except (DDSError, TimeoutError):
             return True
 
@@ -175,12 +181,17 @@ class Repairs:
 
     def routes(self, routes: Sequence[Route]) -> list[Route]:
         """The same, with repairs behind the others."""
-        return [replace(route, handler=self._ordered(route.handler)) if route.path in READS else route for route in routes]
+        ordered = [replace(route, handler=self._ordered(route.handler)) if route.path in READS else route for route in routes]
+        return ordered + [
+            replace(route, path=REPAIR_READ_PATH, handler=partial(self._repair_ranges, route))
+            for route in routes
+            if route.path == READ_PATH
+        ]
 
     def _ordered(self, handler: Handler) -> Handler:
         async def handle(request: Request) -> Response:
             if "?" + request.query_string == FOR_REPAIR and "root" in request.params:
-                return await self._repair(request, handler)
+                return await self._repair_fragment(request, handler)
             try:
                 return await handler(request)
             finally:
@@ -188,26 +199,47 @@ class Repairs:
 
         return handle
 
-    async def _repair(self, request: Request, handler: Handler) -> Response:
+    async def _repair_fragment(self, request: Request, handler: Handler) -> Response:
+        """What is no fragment here the handler says."""
+        try:
+            root = FragmentRoot(bytes.fromhex(request.params["root"]))
+        except ValueError:
+            root = FragmentRoot(b"")
+        return await self._repair(request, handler, [root], lambda body: [len(body)])
+
+    async def _repair_ranges(self, route: Route, request: Request) -> Response:
+        items = decode(request.body, ReadRequest, max_bytes=route.max_body_bytes).items
+        if len(items) > RANGES_MAX:
+            raise FormatError(f"a repair may ask for at most {RANGES_MAX} ranges at a time")
+
+        def served(body: Body) -> list[int]:
+            head = memoryview(body.parts[0] if isinstance(body, Parts) else body)[: FRAME_FIELD_BYTES * (len(items) + 1)]
+            return [size or 0 for size in frame_sizes(head[FRAME_FIELD_BYTES:], len(body) - len(head))]
+
+        return await self._repair(request, route.handler, [FragmentRoot(item.root) for item in items], served)
+
+    async def _repair(
+        self, request: Request, handler: Handler, roots: Sequence[FragmentRoot], served: Callable[[Body], list[int]]
+    ) -> Response:
+        """Each fragment counts whole. `served`: how many bytes of each an answer has."""
         self._reading += 1
         try:
-            size, share = await asyncio.get_running_loop().run_in_executor(self._pool, self._look, request.params["root"])
+            found = await asyncio.get_running_loop().run_in_executor(self._pool, lambda: list(map(self._look, roots)))
+            size, shares = sum(size for size, _ in found), {share for size, share in found if size}
+            share = shares.pop() if len(shares) == 1 else None  # a repair reads one segment
             if request.peer is not None and share is not None and await self._owes(request.peer, *share, size):
                 request = OwedRead.of(request)
             await self._gate.take(size)
             response = await handler(request)
             if self.popularity is not None and response.status < 300:
-                self.popularity.repaired(FragmentRoot(bytes.fromhex(request.params["root"])), len(response.body))
+                for root, byte_count in zip(roots, served(response.body), strict=True):
+                    self.popularity.repaired(root, byte_count)
             return replace(response, can_wait=True)
         finally:
             self._reading -= 1
 
-    def _look(self, text: str) -> tuple[int, tuple[SegmentID, int] | None]:
-        """Bytes of a fragment, and the share that it is part of; what is no fragment here the handler says."""
-        try:
-            root = FragmentRoot(bytes.fromhex(text))
-        except ValueError:
-            return 0, None
+    def _look(self, root: FragmentRoot) -> tuple[int, tuple[SegmentID, int] | None]:
+        """Bytes of a fragment, and the share that it is part of."""
         found = self._store.find(root) if len(root) == ID_BYTES else None
         if found is None:
             return 0, None

@@ -1,1 +1,1 @@
-"""Automatic repair: by a paid node of the segments that it holds, and by a home's daemon of what the home has stored."""
+"""Automatic repair: a paid node repairs the segments that it holds, and a home's daemon repairs the home's content."""

@@ -1,4 +1,4 @@
-"""Reads from the ledger what protocol/repair/absence.py needs to know who is gone. Decides nothing."""
+"""Reads the ledger entries that protocol/repair/absence.py needs to identify absent nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class AbsenceWatcher:
             return
         chain, params, record = await self.ledger.find_many([(CHAIN, b""), (PARAMS, b""), (EPOCHS, number_key(epoch - 1))])
         if chain is None or params is None:
-            raise UnavailableError("the ledger has no genesis")
+            raise UnavailableError("the ledger has no genesis state")
         self.heard_epoch = epoch
         self.absences.hear(None if chain.epoch > epoch else record, params)
 
@@ -34,5 +34,5 @@ class AbsenceWatcher:
         """Learn which of these nodes are gone now."""
         (params,) = await self.ledger.find_many([(PARAMS, b"")])
         if params is None:
-            raise UnavailableError("the ledger has no genesis")
+            raise UnavailableError("the ledger has no genesis state")
         self.absences.learn(await node_entries(self.ledger, self.absences.wanted(holders)), params)

@@ -11,7 +11,7 @@ from dds.ledger.records import Segment
 from dds.primitives.ids import SegmentID
 from dds.protocol.neighbours import Neighbours, Row, just_before, row_of
 from dds.runtime.tasks import finished
-from dds.storage.holder_files import HolderFiles
+from dds.storage.node_state.holder_files import HolderFiles
 
 NEWCOMERS_MAX: Final = 1 << 17  # segments; the repairer of a further one still gives its manifests to the new holders
 

@@ -28,8 +28,8 @@ from dds.protocol.repair.policy import Urgency, ppm, publisher_repairs, urgency
 from dds.protocol.repair.queue import Entry, RepairQueue
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
-from dds.storage.clock import wall_clock_ms
-from dds.storage.repair_notes import Outcome, RepairBook
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.node_state.repair_notes import Outcome, RepairBook
 
 WORK_EVERY_S: Final = 60.0
 FIRST_S: Final = 10.0
@@ -106,7 +106,7 @@ class HomeRepair(Part):
 
     async def _work_on(self, segment: SegmentID, now_ms: int) -> int:
         """How many fragments were rebuilt."""
-        result, problem = None, "broken off"
+        result, problem = None, "interrupted"
         try:
             result = await self._repair(segment)
             problem = next((row.problem for row in result.contents if row.problem is not None), "")

@@ -1,7 +1,7 @@
-"""What the ledger counts on this node for, all of it: by the pages of its inventory, not by what lies on the disk.
+"""Lists all of this node's assignments from its inventory on the ledger, not from its disk.
 
-An inventory is that of the epoch's beginning, and may change while it is read: what came since is found the next time, and who
-uses this looks at each segment's own entry before he does anything. Decides nothing.
+An inventory dates from the start of the epoch and may change while it is read. Newer assignments appear in the next pass, and
+callers check each segment's own entry before acting.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Whoever takes up a segment gets the manifests that name it, from those who keep them: else a content would lose its manifest
-by and by, though every fragment is replaced.
+"""Copies a segment's manifests to its new holders. Otherwise repairs would replace every fragment but lose the manifest.
 
-Decides who gets which. Does not decide whether it is kept there (keep/service.py).
+Decides which node gets which manifest; keep/service.py decides whether to keep it.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from dds.client.write.committing import takes_manifest
 from dds.node.keep.manifest_exchange import file_all
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.manifest_anchors import anchored
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.manifest_anchors import anchored
 
 
 async def hand_on(

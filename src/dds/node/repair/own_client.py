@@ -1,6 +1,6 @@
-"""A node as a client: it reads from others and gives them fragments, slower than its own readers, and has its own at hand.
+"""The client that a node uses to move fragments, at lower priority than its readers and with direct access to its own store.
 
-For repair, graceful exit and the denylist. Decides nothing about what is moved.
+Used for repair, graceful exit and the denylist; the callers decide what to move.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from dds.client.repair.segment import STRIPES_AT_ONCE
 from dds.primitives.errors import NotFoundError, StorageError
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
-from dds.storage.fragment_store import FragmentStore
-from dds.storage.home import ClientConfig, NodeConfig
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.homes.home import ClientConfig, NodeConfig
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode

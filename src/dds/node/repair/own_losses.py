@@ -1,11 +1,11 @@
-"""A paid node looks after its own shares: it takes up again what it lost and still has, and sees to what its disk has lost.
+"""Recovers a paid node's own shares: takes back lost assignments whose data it still has, and handles data lost from its disk.
 
     the ledger gave its index up, nobody has it yet, and the bytes are here and whole   -> TakeUp
     the ledger counts on it and the share is not here, or is damaged                    -> rebuilt from other nodes, at no loss
          and is still not to be had an epoch later                                   -> ReportLoss: cheaper than being caught
 
-Only when it is sure. A disk that is not mounted looks like one that has lost everything: where more than a few shares are
-missing, or all, nothing is done before the operator has said what it is (storage/lost_word.py).
+An unmounted disk looks like total loss. So if all shares, or more than a few, are missing, nothing is done until the operator
+confirms (storage/node_state/lost_word.py).
 Source: docs/spec/repair.md, "Recovering own shares".
 """
 
@@ -28,7 +28,7 @@ from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import gather_all
-from dds.storage.lost_word import LostWord, forget_lost_word, read_lost_word
+from dds.storage.node_state.lost_word import LostWord, forget_lost_word, read_lost_word
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
 FEW: Final = 16  # shares that may be missing without anybody's word, also where they are more than a tenth
@@ -38,6 +38,7 @@ EPOCH_S_MAX: Final = 3600.0  # between attempts for what is known to be missing:
 FAILED_S: Final = 60.0  # until the ledger is asked again; it may not know this node yet
 ALL_S: Final = 86_400.0  # between looks through everything: at the start, and daily; what rots meanwhile is heard of
 LOOKED_UP_AT_ONCE: Final = 512  # shares, in the store: a page of a large inventory has only a few
+UNLISTED_S: Final = 60.0  # between polls for the epoch whose inventory lists the shares stored just before the start
 REPORTED_AFTER: Final = 2  # epochs in which a share could not be rebuilt: one of them is whole
 
 _log: Final = logging.getLogger("dds.losses")
@@ -58,10 +59,15 @@ class OwnLosses(Part):
         self._is_urgent = False  # some of them are new
         self._failed: dict[Share, int] = {}  # could not be rebuilt since that epoch
         self._number: int | None = None
+        self._has_checked = False
+        self._listed = 0  # shares in the inventory when it was last read
+        self._unlisted_in: int | None = None  # the epoch of the start, if its inventory lacks shares stored since it began
+        self._unchecked = 0  # how many those are, once the operator has declared a loss
 
     def health(self) -> Mapping[str, object]:
-        """Nothing where nothing is missing."""
-        return {"missing": {"shares": len(self.missing), "waits_for_operator": not self.is_sure}} if self.missing else {}
+        """Empty unless shares are missing, or a declared loss includes shares that cannot be checked yet."""
+        missing = {"missing": {"shares": len(self.missing), "waits_for_operator": not self.is_sure}} if self.missing else {}
+        return {**missing, **({"unchecked_shares": self._unchecked} if self._unchecked else {})}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"own-losses": self.run}
@@ -86,11 +92,14 @@ class OwnLosses(Part):
         all_at, again_at, word = now(), now(), read_lost_word(self._root)
         while True:
             is_said = read_lost_word(self._root) != word
-            is_due = now() >= again_at and (self.missing or self._damaged or self._given_up or now() >= all_at)
+            has_work = self.missing or self._damaged or self._given_up or self._unlisted_in is not None
+            is_due = now() >= again_at and (has_work or now() >= all_at)
             if is_said or self._is_urgent or is_due:
                 word, self._is_urgent, is_all = read_lost_word(self._root), False, now() >= all_at
                 try:
-                    again_at = now() + min(EPOCH_S_MAX, await self.look(is_all=is_all))
+                    again_at = now() + min(
+                        await self.look(is_all=is_all), EPOCH_S_MAX if self._unlisted_in is None else UNLISTED_S
+                    )
                     all_at = now() + ALL_S if is_all else all_at
                 except DDSError as error:
                     event(_log, logging.INFO, "what this node has lost is not known now", error=error)
@@ -109,8 +118,14 @@ class OwnLosses(Part):
         if node.status == NodeStatus.FAULTED and node.fault_ppm == params.loss_slash_ppm:  # it was away for too long, no more
             node = await self._return(node)
         await self._take_up(node)
-        if is_all:
+        is_listed_now = self._unlisted_in is not None and chain.epoch > self._unlisted_in
+        if is_all or is_listed_now:
             self.missing |= await self._all_missing(node)
+            if is_listed_now:
+                self._unlisted_in = None
+            elif not self._has_checked and self._listed < node.assignments:
+                self._unlisted_in = chain.epoch
+            self._has_checked = True
         self.missing = await self._still_missing(node, self.missing | self._damaged)
         await self._see_to_losses(node, chain.epoch)
         return float(params.epoch_ms / 1000)
@@ -183,6 +198,7 @@ class OwnLosses(Part):
 
     async def _see_to_losses(self, node: Node, epoch: int) -> None:
         word = read_lost_word(self._root)
+        self._unchecked = 0 if word is None or self._unlisted_in is None else max(0, node.assignments - self._listed)
         self.is_sure = is_sure(len(self.missing), node.assignments) or word is not None or await self._are_few_and_here()
         if not self.is_sure:
             said = "much of what the ledger pays for is not here; dds node lost says how to go on"
@@ -195,7 +211,7 @@ class OwnLosses(Part):
             failed = await self._rebuild_all(wanted)
             self._failed = {share: self._failed.get(share, epoch) for share in failed}
             await self._report([share for share, since in self._failed.items() if epoch >= since + REPORTED_AFTER])
-        if word is not None and not self.missing:
+        if word is not None and not self.missing and self._unlisted_in is None:
             forget_lost_word(self._root)
 
     async def _are_few_and_here(self) -> bool:
@@ -212,6 +228,7 @@ class OwnLosses(Part):
                 missing.update(await self._not_here(shares))
                 shares = []
         missing.update(await self._not_here(shares))
+        self._listed = checked
         event(_log, logging.INFO, "inventory checked", shares=checked, missing=len(missing))
         return missing
 

@@ -37,9 +37,9 @@ from dds.protocol.repair.queue import Entry
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.logs import event
-from dds.storage.clock import wall_clock_ms
-from dds.storage.holder_files import DIRECTORY
-from dds.storage.repair_notes import Outcome, RepairBook
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.node_state.holder_files import DIRECTORY
+from dds.storage.node_state.repair_notes import Outcome, RepairBook
 
 HEARD_PART: Final = 0.85  # of an epoch: the last witnesses have reported on the one before
 HOURS_BUCKETS: Final = tuple(float(seconds) for seconds in (10, 30, 60, 300, 900, 3600, 14_400, 43_200, 86_400, 259_200))
@@ -69,17 +69,19 @@ class NodeRepair(Part):
 
     def _add_metrics(self) -> None:
         metrics = self.node.metrics
-        metrics.gauges("dds_repair_segments", "Segments held here, by how whole they are.", "health", lambda: self.health_now)
-        metrics.gauge("dds_repair_queue", "Segments that this node is to repair now.", lambda: len(self.queue.entries))
-        brake = "Share of the live nodes that fell silent recently; from 0.1 on only urgent segments are repaired."
+        metrics.gauges("dds_repair_segments", "Segments held by this node, by health.", "health", lambda: self.health_now)
+        metrics.gauge("dds_repair_queue", "Segments queued for repair by this node.", lambda: len(self.queue.entries))
+        brake = "Fraction of live nodes that recently became unreachable; at 0.1 or more, only urgent segments are repaired."
         metrics.gauge("dds_repair_silent_ratio", brake, lambda: self.absences.silent_ppm / MILLION)
         self._repairs = metrics.counter("dds_repairs_total", "Repairs of a segment by this node.", "outcome")
-        self._bytes = metrics.counter("dds_repair_bytes_total", "Read, written, and made anew, in repairs.", "what")
+        self._bytes = metrics.counter("dds_repair_bytes_total", "Bytes read, written and rebuilt by repairs.", "what")
         self._detect = metrics.histogram(
-            "dds_repair_detect_seconds", "From a holder's first missed epoch to the queue of this node.", HOURS_BUCKETS
+            "dds_repair_detect_seconds",
+            "Time from a holder's first missed epoch until this node queued the repair.",
+            HOURS_BUCKETS,
         )
         self._took = metrics.histogram(
-            "dds_repair_seconds", "From this node's queue until the segment was whole.", HOURS_BUCKETS
+            "dds_repair_seconds", "Time from queueing a repair until the segment was healthy.", HOURS_BUCKETS
         )
 
     def health(self) -> Mapping[str, object]:
@@ -200,7 +202,7 @@ class NodeRepair(Part):
 
     async def repair(self, entry: Entry) -> SegmentReport | None:
         """None: it is not due any more, or could not even be inspected."""
-        began_ms, found, problem = wall_clock_ms(), None, "broken off"
+        began_ms, found, problem = wall_clock_ms(), None, "interrupted"
         try:
             found = await self._repair_if_due(entry.segment_id)
             problem = "" if found is None else found.problem or ("" if found.is_whole else "some fragments are still missing")

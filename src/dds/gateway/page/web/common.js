@@ -18,7 +18,7 @@ function fill(element, ...children) {
 
 const quiet = (...words) => el("p", { class: "q" }, ...words);
 const button = (words, onclick, kind) => el("button", { type: "button", class: kind, onclick }, words);
-const problem = (error) => el("div", { role: "alert" }, el("p", { class: "bad" }, error.message), error.hint && quiet(error.hint));
+const problem = (error) => el("div", { role: "alert" }, el("p", { class: "bad" }, shown(error.message)), error.hint && quiet(error.hint));
 const count = (number, word) => `${number.toLocaleString("en")} ${word}${number === 1 ? "" : "s"}`;
 const failure = (message, hint) => Object.assign(new Error(message), { hint });
 const pathText = (names) => names.map((name) => "/" + encodeURIComponent(name)).join("");
@@ -37,7 +37,7 @@ function bytesText(bytes) {
 
 // The gateway says what is wrong in one line, and what to do in a second.
 const refusal = (status, text) => Object.assign(failure(...text.trim().split("\n")), { status });
-const unreachable = () => failure("The gateway does not answer.", "See whether it runs, then try again.");
+const unreachable = () => failure("The gateway is not responding.", "Check that it is running, then try again.");
 
 async function request(address, options) {
   const response = await fetch(address, options).catch(() => Promise.reject(unreachable()));
@@ -70,14 +70,15 @@ function decoded(name) {
 
 // As people paste it: CID, CID#KEY/path, CID/path#KEY, dds://, ipfs://, or a gateway's address.
 function readLink(text) {
-  const [address, behind = ""] = text.trim().replace(/^["'<]|["'>]$/g, "").split(/(?:#|%23(?=\w{52}))(.*)/s);
+  const pasted = text.replace(/=?\r?\n[> \t]*|[\u00ad\u200b]/g, "").trim().replace(/^["'<]|["'>]$/g, "");
+  const [address, behind = ""] = pasted.split(/(?:#|%23(?=\w{52}))(.*)/s);
   const found = /\b(Qm[1-9A-HJ-NP-Za-km-z]{44}|b[a-z2-7]{58}|B[A-Z2-7]{58})\b[^/?]*([^?]*)/.exec(address);
-  if (!found) throw failure("This names no ContentID.", "A ContentID looks like bafy… or Qm…");
-  const [key, ...inner] = behind.split("/");
+  if (!found) throw failure("This link contains no ContentID.", "A ContentID looks like bafy… or Qm…");
+  const [key, ...inner] = behind.replace(/\?[\w-]+=.*/s, "").split("/"); // without tracking parameters
   const host = /^(https?:\/\/)(?:\w{59}\.ipfs\.)?([^/]+)/.exec(address);
   return {
     content: found[1].startsWith("B") ? found[1].toLowerCase() : found[1],
-    key: key.replace(/[.,;:!?)]+$/, "").toLowerCase(),
+    key: key.replace(/\W.*/s, "").toLowerCase(),
     names: [...found[2].split("/"), ...inner].filter(Boolean).map(decoded),
     gateway: host ? host[1] + host[2] : "",
   };

@@ -7,10 +7,11 @@ const BLOCKS_KEPT_MAX = 48;
 const DEPTH_MAX = 64; // of the nodes of one file or directory
 const AHEAD_BLOCKS = 3;
 const NONCE_BYTES = 12, PIECE_EXTRA_BYTES = 28, TABLE_BYTES_MAX = 65 << 20;
+const FOOTER_BYTES = { 1: 4, 2: 64 }; // by private format
 const BASE32 = "abcdefghijklmnopqrstuvwxyz234567";
 const BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
 
-const malformed = () => failure("This content was made wrongly, or is no file or directory.");
+const malformed = () => failure("This content is malformed, or is not a file or directory.");
 const utf8 = (bytes) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
 const numbers = (bytes) => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 const bits = (values, width) => Array.from(values, (value) => value.toString(2).padStart(width, "0")).join("");
@@ -27,7 +28,7 @@ function cidOf(text) {
 async function checked(cid, block) {
   const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", block));
   if (digest.every((byte, at) => byte === cid[4 + at])) return block;
-  throw failure("These are not the bytes that the ContentID names.", "Nothing of them is shown. Try another gateway.");
+  throw failure("These are not the bytes that the ContentID names.", "They were discarded. Try another gateway.");
 }
 
 // A protobuf message: the values of each field by its number, as numbers or bytes.
@@ -148,9 +149,10 @@ async function cipherOf(key) {
 }
 
 // The plain DAG that `file` of `outer` has encrypted.
-async function decrypted(outer, file, key) {
-  const decrypt = await cipherOf(key), tail = file.size - 4;
-  const tableBytes = numbers(await outer.read(file, tail, file.size)).getUint32(0);
+async function decrypted(outer, file, key, version) {
+  const decrypt = await cipherOf(key), tail = file.size - FOOTER_BYTES[version];
+  const footer = await outer.read(file, tail, file.size);
+  const tableBytes = numbers(version === "1" ? footer : await decrypt(footer)).getUint32(0);
   if (tableBytes > TABLE_BYTES_MAX) throw malformed();
   const plain = await decrypt(await outer.read(file, tail - tableBytes, tail)), view = numbers(plain);
   const blocks = view.getUint32(36), first = 42 + view.getUint16(40);
@@ -168,7 +170,7 @@ async function decrypted(outer, file, key) {
 
 async function openContent({ gateway, content, key }) {
   if (!crypto.subtle) {
-    throw failure("Browsers check and decrypt only over HTTPS, on localhost, or in a page on your disk.", "Save this reader, open the file, and paste the link there.");
+    throw failure("Browsers can verify and decrypt only over HTTPS, on localhost, or from a local file.", "Save this reader, open the file, and paste the link there.");
   }
   const outer = new Tree({ cid: cidOf(content), start: 0 }, async ({ cid, start, size }) => {
     const response = await request(`${gateway}/page/blocks/${content}/${cidText(cid)}?start=${start}&size=${size ?? ""}`);
@@ -177,9 +179,9 @@ async function openContent({ gateway, content, key }) {
   const { kind, links } = await outer.node(outer.root);
   const version = kind === "directory" && links.length === 1 && /^dds-private-([1-9]\d{0,3})-[0-9a-f]{48}$/.exec(links[0].name)?.[1];
   if (!version) return outer;
-  if (version !== "1") throw failure("A newer dds has encrypted this content.", "Open it at a newer gateway.");
+  if (!FOOTER_BYTES[version]) throw failure("This content was encrypted by a newer version of DDS.", "Open it through a newer gateway.");
   if (!/^[a-z2-7]{52}$/.test(key)) {
-    throw failure("This content is private, and its key is missing or cut off.", "Open the whole link, with # and the 52 characters behind it.");
+    throw failure("This content is private, and its key is missing or cut off.", "Open the whole link, including # and the 52 characters after it.");
   }
-  return decrypted(outer, await outer.node(links[0]), key);
+  return decrypted(outer, await outer.node(links[0]), key, version);
 }

@@ -52,7 +52,7 @@ function streamed(tree, node, headers, failed) {
 }
 
 async function whole(tree, node, type, said = el("div")) {
-  if (node.size > WHOLE_BYTES_MAX) throw failure("This file is too large for this page.", "dds get LINK fetches it.");
+  if (node.size > WHOLE_BYTES_MAX) throw failure("This file is too large for this page.", "Download it with: dds get LINK");
   const parts = [], bar = el("progress", { max: node.size || 1, value: 0, "aria-label": "Fetching" });
   fill(said, bar);
   for await (const piece of tree.pieces(node)) {
@@ -98,7 +98,7 @@ async function drawFile(place, tree, node, name) {
     place.append(el(kind, { class: "whole", controls: "", preload: "metadata", "aria-label": name, onerror, src }));
   } else {
     const text = textOf(await tree.read(node, 0, Math.min(node.size, TEXT_BYTES_MAX)));
-    if (text) place.append(el("pre", null, text), node.size > TEXT_BYTES_MAX ? quiet("This is its beginning.") : "");
+    if (text) place.append(el("pre", null, text), node.size > TEXT_BYTES_MAX ? quiet("Only the beginning is shown.") : "");
   }
 }
 
@@ -166,7 +166,7 @@ async function drawDirectory(place, tree, entries, addressOf) {
 
 function drawQuestion(place) {
   const link = el("input", { "aria-label": "Link", placeholder: "bafy…#key", required: "", autocomplete: "off", spellcheck: "false" });
-  const gateway = el("input", { "aria-label": "Gateway", placeholder: "Gateway: that of the link, or http://localhost:8080" });
+  const gateway = el("input", { "aria-label": "Gateway", placeholder: "Gateway (default: the link's, or http://localhost:8080)" });
   const open = () => {
     const found = readLink(link.value);
     if (!isOnDisk) return location.assign(readerAddress(found, found.names));
@@ -176,7 +176,7 @@ function drawQuestion(place) {
     showAgain();
   };
   fill(place, el("h1", null, "Open a link"), form(open, link, isOnDisk && gateway, el("button", { class: "main" }, "Open")),
-    quiet("Every block is checked here against the ContentID. The key of a private link is sent to no server."));
+    quiet("Your browser verifies every block against the ContentID. The key of a private link is never sent to a server."));
 }
 
 async function drawReader(place) {
@@ -190,7 +190,7 @@ async function drawReader(place) {
   const trail = [tree.name || link.content, ...names];
   const step = (name, at) => (at === names.length ? shown(name) : [el("a", { href: addressOf(names.slice(0, at)) }, shown(name)), " / "]);
   fill(place, el("h1", null, trail.map(step)),
-    el("p", { class: "good" }, tree.isPrivate ? "Private: checked and decrypted in this browser." : "Checked in this browser against its ContentID."));
+    el("p", { class: "good" }, tree.isPrivate ? "Private: verified and decrypted in this browser." : "Verified in this browser against its ContentID."));
   if (names.length && isPicture(names.at(-1), node)) place.append(await neighbours(tree, names, addressOf));
   if (node.kind === "directory" && !node.links.length) place.append(quiet("This folder is empty."));
   else if (node.kind === "directory") await drawDirectory(place, tree, sortedEntries(tree, node), (name) => addressOf([...names, name]));

@@ -2,11 +2,15 @@
 
 const FILES_AT_ONCE = 4;
 const PROGRESS_MS = 300;
+const TYPING_MS = 400; // after the last key of a site's name
 
 const token = () => sessionStorage.getItem("token");
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const askHome = async (path, method = "GET") =>
   (await request(`/page/home/${path}`, { method, headers: { Authorization: `Bearer ${token()}` } })).json();
+const sentences = (lines) => lines.map((line) => el("p", null, shown(line)));
+const termChoice = (onchange) => el("select", { onchange }, ["30 days", "1 year", "5 years"].map((each) => el("option", null, each)));
+const siteNames = el("datalist", { id: "sites" });
 const uploads = el("div"); // outlives the view: they go on while a person looks at the network
 
 // Not by fetch, which tells no progress. Without a file it is a directory.
@@ -38,12 +42,13 @@ async function filesBelow(entry, above = []) {
   return found.flat();
 }
 
-function shareRow(link) {
-  const href = `${location.origin}/ipfs/${link}`;
-  const field = el("input", { readonly: "", value: href, "aria-label": "Link to share", onfocus: () => field.select() });
-  const copy = button("Copy", () => navigator.clipboard.writeText(href).then(() => fill(copy, "Copied"), () => field.focus()));
-  return el("div", { class: "row" }, field, navigator.clipboard && copy, el("a", { href, target: "_blank" }, "Open"));
+function copyRow(text, label, ...more) {
+  const field = el("input", { readonly: "", value: text, "aria-label": label, onfocus: () => field.select() });
+  const copy = button("Copy", () => navigator.clipboard.writeText(text).then(() => fill(copy, "Copied"), () => field.focus()));
+  return el("div", { class: "row" }, field, navigator.clipboard && copy, more);
 }
+
+const shareRow = (path, label = "Link to share") => copyRow(location.origin + path, label, el("a", { href: path, target: "_blank" }, "Open"));
 
 // One card, from the first byte to the link.
 class Upload {
@@ -52,9 +57,11 @@ class Upload {
   stop = new AbortController();
   cancel = button("Cancel", () => this.end());
   who = el("select", { onchange: () => this.attempt(this.quote) },
-    el("option", { value: "public" }, "Everybody"), el("option", { value: "private" }, "Only with the link"));
-  term = el("select", { onchange: () => this.attempt(this.quote) }, ["30 days", "1 year", "5 years"].map((each) => el("option", null, each)));
-  choices = el("div", { class: "row", hidden: "" }, el("label", null, "Readers ", this.who), el("label", null, "Paid for ", this.term));
+    el("option", { value: "public" }, "Everyone"), el("option", { value: "private" }, "Only with the link"));
+  term = termChoice(() => this.attempt(this.quote));
+  site = el("input", { list: "sites", placeholder: "optional, such as blog", maxlength: 63, autocapitalize: "none", spellcheck: "false", oninput: () => this.typed() });
+  siteChoice = el("label", { class: "wide" }, "Site name ", this.site);
+  choices = el("div", { class: "row", hidden: "" }, el("label", null, "Readers ", this.who), el("label", null, "Paid for ", this.term), this.siteChoice);
   quoting = Promise.resolve();
 
   constructor(name) {
@@ -73,7 +80,7 @@ class Upload {
   static async takeUp() {
     for (const [id, told] of Object.entries(await askHome("uploads"))) {
       const upload = Object.assign(new Upload(told.name ?? "files"), { path: `uploads/${id}` });
-      if (told.state === "receiving") upload.show("Not all of it has reached the gateway.", upload.cancel);
+      if (told.state === "receiving") upload.show("The upload was interrupted.", upload.cancel);
       else upload.attempt(() => upload.follow(told));
     }
   }
@@ -100,7 +107,7 @@ class Upload {
   }
 
   async send() {
-    const bar = this.bar("Sending to the gateway…", this.items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0));
+    const bar = this.bar("Uploading to the gateway…", this.items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0));
     this.path = `uploads/${(await askHome("uploads", "POST")).upload}`;
     const left = this.items.values();
     await Promise.all(Array.from({ length: FILES_AT_ONCE }, async () => {
@@ -109,27 +116,41 @@ class Upload {
     await this.quote("as-before");
   }
 
+  // The quote on show, and any on its way, are for another name.
+  typed() {
+    this.show("Getting a quote…", this.cancel);
+    this.quoting = this.quoting.catch(() => {});
+    clearTimeout(this.typing);
+    this.typing = setTimeout(() => this.stop.signal.aborted || this.attempt(this.quote), TYPING_MS);
+  }
+
   // One after the other, and only the last can be accepted: what is stored is what the choices show.
   async quote(who = this.who.value) {
-    this.show("Asking for the price…", this.cancel);
-    const ask = () => askHome(`${this.path}/${who}?term=${encodeURIComponent(this.term.value)}`, "POST");
-    const asked = (this.quoting = this.quoting.then(ask, ask)), told = await asked;
+    this.show("Getting a quote…", this.cancel);
+    clearTimeout(this.typing);
+    this.siteChoice.hidden = who === "private";
+    const query = new URLSearchParams({ term: this.term.value, site: who === "public" ? this.site.value.trim() : "" });
+    const ask = () => askHome(`${this.path}/${who}?${query}`, "POST");
+    const asked = (this.quoting = this.quoting.then(ask, ask));
+    const told = await asked.catch((error) => asked === this.quoting && Promise.reject(error));
     if (asked === this.quoting) this.offer(told);
   }
 
   offer(told) {
-    const store = button(told.private ? "Store privately" : "Publish", () => this.attempt(this.store), "main");
+    const store = button(told.private ? "Store privately" : told.site ? `Publish as ${told.site}` : "Publish", () => this.attempt(() => this.store(told.quote)), "main");
     this.choices.hidden = false;
     this.who.value = told.private ? "private" : "public";
     this.term.value = told.asked_term;
+    this.siteChoice.hidden = told.private;
+    this.site.value = told.site;
     this.show(`${bytesText(told.size)}: ${told.cost ? `at most ${told.cost} for ${told.term}` : "free on this network"}.`,
-      told.error && problem(told.error), told.notes.map((note) => quiet(note)), el("div", { class: "row" }, store, this.cancel));
+      sentences(told.extra), told.error && problem(told.error), sentences(told.effects), told.notes.map((note) => quiet(note)), el("div", { class: "row" }, store, this.cancel));
   }
 
-  async store() {
+  async store(quote) {
     this.choices.hidden = this.wasBegun = true;
     this.show("Storing on the network…", el("progress", { "aria-label": "Storing", tabindex: -1 }));
-    await this.follow(await askHome(`${this.path}/store`, "POST"));
+    await this.follow(await askHome(`${this.path}/store?quote=${quote}`, "POST"));
   }
 
   async follow(told) {
@@ -147,8 +168,11 @@ class Upload {
   }
 
   stored(told, words = "") {
-    this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`, shareRow(told.link),
-      told.private && quiet("All who get this link can read it, for good."));
+    this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}${told.address ? ", not counting the address" : ""}` : ""}.`,
+      told.address ? [sentences(told.lines), shareRow(`${told.address}/`)] : shareRow(`/ipfs/${told.link}`),
+      told.private && quiet("Anyone with this link can read the content. Access cannot be revoked."));
+    const dismiss = button("Dismiss", () => (this.card.remove(), main.focus({ preventScroll: true })));
+    this.card.prepend(el("div", { class: "row top" }, this.card.firstChild, el("div", { class: "actions" }, dismiss)));
     dispatchEvent(new Event("stored"));
   }
 
@@ -159,7 +183,7 @@ class Upload {
     main.focus({ preventScroll: true });
     if (told.state === "stored") return this.stored(told, "Too late to cancel. ");
     if (!this.wasBegun) return this.card.remove();
-    this.show("Storing had begun: nodes may have some or all of it. If it shows in the list below, dds rm ends it.");
+    this.show("Storing had already started, so nodes may hold some or all of it. If it appears below, you can remove it there.");
     dispatchEvent(new Event("stored"));
   }
 }
@@ -173,7 +197,7 @@ function dropZone() {
     };
     return [button(words, () => input.click()), input];
   };
-  const zone = el("div", { class: "drop" }, el("p", null, "Drop files or a folder here. You see the price before anything is stored."),
+  const zone = el("div", { class: "drop" }, el("p", null, "Drop files or a folder here. You see the price first, and can publish them as a site."),
     el("div", { class: "row" }, chooser("Choose files", "multiple"), chooser("Choose a folder", "webkitdirectory")));
   zone.ondragover = (event) => (event.preventDefault(), zone.classList.add("over"));
   zone.ondragleave = () => zone.classList.remove("over");

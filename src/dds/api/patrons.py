@@ -1,0 +1,72 @@
+"""The Python clients' methods that pay for anybody's content: argument checks around client/pay/patronage.py.
+
+That module loads the ledger's rules, so each function imports it when it is called.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+from dds.api.results import Endowed, Sponsorship
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.ids import id_text, parse_id
+from dds.primitives.money import parse_tokens
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+
+
+def _units(amount: object) -> int:
+    if isinstance(amount, bool) or not isinstance(amount, str | int):
+        raise InputError("amount must be a string or an integer", hint='"0.5" is in tokens, 500 in base units')
+    return parse_tokens(amount) if isinstance(amount, str) else amount
+
+
+async def sponsor(
+    client: Client, content: CID, amount: object, over: str, max_price: int | None, edges: Sequence[str], edge_share: int
+) -> Sponsorship:
+    from dds.client.pay import patronage
+    from dds.ledger.records import NUMBERS
+
+    if type(edge_share) is not int or (max_price is not None and type(max_price) is not int):
+        raise InputError("max_price and edge_share must be integers")
+    units, ledger, numbers = _units(amount), client.ledger(), []
+    for text in [edges] if isinstance(edges, str) else edges:
+        if (entry := await ledger.find(NUMBERS, parse_id(text, "NodeID"))) is None:
+            raise NotFoundError(f"node {text} is not registered on the ledger")
+        numbers.append(entry.number)
+    found = await client.parts_of(content)
+    body = await patronage.sponsoring(
+        ledger, found, units, over=over, price_max=max_price, edges=numbers, edges_percent=edge_share
+    )
+    await ledger.submit(client.network.key, body)
+    return await sponsorship(client, content)
+
+
+async def sponsorship(client: Client, content: CID) -> Sponsorship:
+    from dds.client.pay import patronage
+
+    return Sponsorship(**asdict(await patronage.sponsorship(client.ledger(), client.network.key.public, content)))
+
+
+async def stop_sponsoring(client: Client, content: CID) -> Sponsorship:
+    from dds.client.pay import patronage
+
+    ledger, key = client.ledger(), client.network.key
+    return Sponsorship(**asdict(await patronage.stop(ledger, key.public, content, lambda body: ledger.submit(key, body))))
+
+
+async def endow(client: Client, content: CID, amount: object) -> Endowed:
+    from dds.client.pay import patronage
+    from dds.ledger.records import ENDOWMENTS
+    from dds.ledger.rules.content_endowments import endowed_contract_id
+
+    units, ledger = _units(amount), client.ledger()
+    body = await patronage.endowing(client.network, ledger, await client.parts_of(content), units)
+    await ledger.submit(client.network.key, body)
+    contract = endowed_contract_id(content, body.parts)
+    (pool,) = await ledger.find_many([(ENDOWMENTS, contract)])
+    return Endowed(cid_text(content), id_text(contract), pool.given, pool.spent, pool.pool)

@@ -1,0 +1,1 @@
+"""Commands that set up and diagnose a home, its services and its network."""

@@ -1,0 +1,276 @@
+"""`dds doctor`: find problems with this machine, home, network and node, and say how to fix them."""
+
+from __future__ import annotations
+
+import platform
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds import __version__
+from dds.apps.cli.admin.version import LIBRARIES
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.checks import Check, Grade, exit_code_of
+from dds.apps.cli.common.session import Session, command, printable, run_async
+from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
+from dds.primitives.errors import DDSError
+from dds.primitives.units import GIB, human_bytes
+
+if TYPE_CHECKING:
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.homes.home import ClientConfig, Home
+
+PYTHON_MIN: Final = (3, 11)
+RELEASED_UNIX_S: Final = 1_735_689_600  # 2025-01-01: a clock before it is wrong
+CLOCK_FAR_UNIX_S: Final = 4_102_444_800  # 2100-01-01
+DISK_FREE_BYTES_MIN: Final = GIB
+LEDGER_TIMEOUT_S: Final = 15.0
+LAN_TIMEOUT_S: Final = 5.0
+LAN_GRACE_S: Final = 1.0  # for others, once a first node has answered
+LAN_SHOWN_MAX: Final = 8
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(doctor)
+
+
+def doctor(
+    session: Session,
+    node: Annotated[
+        str | None,
+        typer.Option("--node", metavar="DIR", help="Check only the node in DIR, or a devnet node such as node-03."),
+    ] = None,
+) -> None:
+    """Diagnose problems with this machine, home, node and network.
+
+    Exits with status 1 if a check fails, or with status 4 if the only failure is that the node is unreachable.
+    """
+    checks: list[Check] = []
+    for check in examine(session) if node is None else examine_one(session, node):
+        if check.name == "witnesses" and any(check.found == each.found for each in checks):
+            continue  # the node's checks and the network's both raise this alarm
+        checks.append(check)
+        if not session.json:
+            session.line(f"{check.grade:<5} {check.name:<10} {check.found}")
+            if check.todo and check.grade != "ok":
+                session.line(f"      {'':<10} -> {check.todo}")
+    code = exit_code_of(checks)
+    if session.json:
+        session.result({"ok": code == exits.OK, "checks": checks}, "")
+    if code != exits.OK:
+        raise typer.Exit(code)
+
+
+def examine(session: Session) -> Iterator[Check]:
+    """All checks, cheap ones first; a check that cannot be made because another failed is left out."""
+    from dds.apps.cli.admin.doctor_node import examine_node
+    from dds.storage.homes.home import NodeHome
+
+    yield check_python()
+    yield check_libraries()
+    yield check_clock(time.time())
+    try:
+        home = session.open_home()
+    except DDSError as error:
+        yield Check("home", "fail", error.message, error.hint or "")
+        return
+    yield Check("home", "ok", str(home.root))
+    if NodeHome(home.root).config_file.exists() and not home.config_file.exists():  # a node's own directory, as in a devnet
+        yield from examine_node(session, NodeHome(home.root), must_run=False)
+        return
+    yield from check_keys(home)
+    yield check_disk(home)
+    yield from check_contents(home)
+    yield from check_node(session, home)
+    yield from check_network(home)
+
+
+def examine_one(session: Session, node: str) -> Iterator[Check]:
+    """The machine, and one node on it."""
+    from dds.apps.cli.admin.doctor_node import examine_node, find_node
+
+    yield check_python()
+    yield check_libraries()
+    yield check_clock(time.time())
+    yield from examine_node(session, find_node(session, node), must_run=True)
+
+
+def check_python() -> Check:
+    found = f"Python {platform.python_version()} on {platform.system()} {platform.machine()}"
+    if sys.version_info < PYTHON_MIN:
+        return Check("python", "fail", found, "DDS needs Python 3.11 or newer")
+    return Check("python", "ok", found)
+
+
+def check_libraries() -> Check:
+    from importlib import metadata
+
+    missing = []
+    for name in LIBRARIES:
+        try:
+            metadata.version(name)
+        except metadata.PackageNotFoundError:
+            missing.append(name)
+    if missing:
+        return Check("versions", "fail", "missing: " + ", ".join(missing), "reinstall dds with its dependencies")
+    return Check("versions", "ok", f"dds {__version__} with " + ", ".join(f"{n} {metadata.version(n)}" for n in LIBRARIES))
+
+
+def check_clock(now_unix_s: float) -> Check:
+    """Records and receipts expire, so a clock that is years off makes everything look stale."""
+    shown = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(min(max(0.0, now_unix_s), 2.0**35)))
+    if not RELEASED_UNIX_S <= now_unix_s < CLOCK_FAR_UNIX_S:
+        return Check("clock", "fail", shown, "set the system clock, for example with NTP")
+    return Check("clock", "ok", shown)
+
+
+def check_keys(home: Home) -> Iterator[Check]:
+    from dds.apps.cli.admin.doctor_node import check_key_file
+
+    for path in (home.identity_file, home.node.key_file):
+        if path.exists():
+            yield check_key_file(path)
+
+
+def check_disk(home: Home) -> Check:
+    free = shutil.disk_usage(home.root).free
+    found = f"{human_bytes(free)} free in {home.root}"
+    if free < DISK_FREE_BYTES_MIN:
+        return Check("disk", "warn", found, f"uploads need temporary space; keep {human_bytes(DISK_FREE_BYTES_MIN)} free")
+    return Check("disk", "ok", found)
+
+
+def check_contents(home: Home) -> Iterator[Check]:
+    """What this home has noted of what it has stored. Asks only the ledger, whether it still knows that."""
+    from dds.client.pay.care import troubles
+    from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
+    from dds.storage.disk.clock import wall_clock_ms
+    from dds.storage.disk.database import damaged_copies
+
+    if not home.catalog_file.exists():
+        return
+    try:
+        with Catalog(home.catalog_file) as catalog:
+            run_async(note_lost_contents(home, catalog))
+            found = troubles(catalog, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
+    except DDSError as error:
+        yield Check("contents", "fail", error.message, error.hint or "")
+        return
+    if kept := damaged_copies(home.catalog_file):
+        found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
+        yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")
+    urgent = [each for each in found if each.todo]  # the others are for whoever wants to know: dds daemon status
+    if not urgent:
+        yield Check("contents", "ok", "no stored object needed attention at the last check")
+        return
+    first = next((each for each in urgent if each.code == "unregistered"), urgent[0])
+    more = len({each.content for each in urgent}) - 1
+    others = f"; {more:,} more in 'dds list'" if more else ""
+    grade: Grade = "fail" if first.code == "unregistered" else "warn"
+    yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
+
+
+async def note_lost_contents(home: Home, catalog: Catalog) -> None:
+    """Note which contents the ledger has lost. If it does not answer, another check says so."""
+    import asyncio
+    from contextlib import suppress
+
+    from dds.client.pay.home_terms import note_unregistered, read_books
+    from dds.runtime.ledger_client import open_ledger
+
+    config, needs = home.client_config(), catalog.terms.needs()
+    if config.ledger and needs:
+        publisher, segments = home.identity().public, [segment for each in needs.values() for segment in each]
+        with suppress(DDSError, TimeoutError):
+            async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
+                await note_unregistered(ledger, catalog, publisher, needs, await read_books(ledger, publisher, segments))
+
+
+def check_node(session: Session, home: Home) -> Iterator[Check]:
+    """The home's own node, if there is one."""
+    from dds.apps.cli.admin.doctor_node import examine_node
+
+    if home.node.config_file.exists():
+        yield from examine_node(session, home.node, must_run=False)
+
+
+def check_network(home: Home) -> Iterator[Check]:
+    """config.toml, then whom it names."""
+    from dds.apps.cli.admin.doctor_network import examine_network
+
+    try:
+        config = home.client_config()
+    except DDSError as error:
+        yield Check("config", "fail", error.message, error.hint or f"edit {home.config_file}")
+        return
+    yield Check("config", "ok", f"network {config.network}, {len(config.bootstrap)} bootstrap nodes")
+    if config.lan:
+        yield _guarded("lan", lambda: check_lan(config))
+    is_joined, checks = run_async(examine_network(home, config))
+    if config.bootstrap or not config.lan:
+        yield _guarded("bootstrap", lambda: check_bootstrap(config, is_joined=is_joined))
+    yield from checks
+    if config.ledger:
+        yield _guarded("hosts", lambda: check_ledger_hosts(config))
+
+
+def _guarded(name: str, check: Callable[[], Check]) -> Check:
+    try:
+        return check()
+    except DDSError as error:
+        return Check(name, "fail", error.message, error.hint or "")
+
+
+def check_bootstrap(config: ClientConfig, *, is_joined: bool = False) -> Check:
+    """Every bootstrap node is dialled, and must prove its NodeID. `is_joined`: the home gets in, if only by others."""
+    from dds.apps.cli.common.peer import health_of
+    from dds.storage.homes.home import parse_node_address
+
+    if not config.bootstrap:
+        return Check("bootstrap", "fail", "no bootstrap nodes", "add bootstrap = [...] to config.toml")
+    targets = [parse_node_address(text) for text in config.bootstrap]
+    said = run_async(health_of(config.network, targets))
+    bad = [text for text, answer in zip(config.bootstrap, said, strict=True) if isinstance(answer, DDSError)]
+    found = f"{len(said) - len(bad)} of {len(said)} nodes respond"
+    if not bad:
+        return Check("bootstrap", "ok", found)
+    first = next(answer.message for answer in said if isinstance(answer, DDSError))
+    grade: Grade = "warn" if is_joined or len(bad) < len(said) else "fail"
+    return Check("bootstrap", grade, f"{found}; {bad[0]}: {first}", "start them, or remove them from config.toml")
+
+
+def check_lan(config: ClientConfig) -> Check:
+    """Who says on the local network that it is there, and who of them answers under its NodeID."""
+    found, answered = run_async(_look_on_lan(config))
+    shown = f"{len(answered)} of {len(found)} discovered nodes respond" + "".join(
+        f"; {each}" for each in answered[:LAN_SHOWN_MAX]
+    )
+    if answered:
+        return Check("lan", "ok", shown)
+    todo = "check that a node on the local network has lan = true in node.toml, and that no firewall blocks UDP port 5353"
+    return Check("lan", "warn" if config.bootstrap else "fail", shown, todo)
+
+
+async def _look_on_lan(config: ClientConfig) -> tuple[list[str], list[str]]:
+    """Everybody found, and who answered, as NODEID@host:port."""
+    import asyncio
+
+    from dds.client.find.lan import LanPeers
+    from dds.primitives.ids import id_text
+    from dds.transport.client import PeerClient
+    from dds.wire.discovery import format_address
+
+    async with PeerClient(None, network=config.network) as client:
+        lan = LanPeers(client, config.network, config.lan_host, lambda _record, _sender: None)
+        lan.start()
+        try:
+            if await lan.wait_for_first(LAN_TIMEOUT_S):
+                await asyncio.sleep(LAN_GRACE_S)
+            shown = {find.node_id: f"{id_text(find.node_id)}@{format_address(*find.addresses[0])}" for find in lan.found}
+            return list(shown.values()), [shown[node] for node in lan.answered if node in shown]
+        finally:
+            await lan.stop()

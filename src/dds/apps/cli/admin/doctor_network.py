@@ -1,0 +1,115 @@
+"""The network checks of `dds doctor`: joins the network like any command, and reports how much of it this home sees."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import suppress
+from typing import Final
+
+from dds.apps.cli.common.checks import Check
+from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
+from dds.apps.cli.common.witness_health import read_witness_health
+from dds.client.find.network import Network, open_network
+from dds.ledger.records import CHAIN, PARAMS
+from dds.placement.sizing import NODES_MIN
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID
+from dds.primitives.keys import SEED_BYTES, SigningKey
+from dds.protocol.connectivity import knows_too_few
+from dds.runtime.registered_nodes import SAMPLE_MAX, registered_nodes
+from dds.storage.homes.home import ClientConfig, Home
+from dds.storage.homes.known_nodes import load_known_nodes
+from dds.transport.dht import KEY_BYTES, ValueType
+from dds.wire.api import PEERS_MAX
+from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX
+
+DHT_TIMEOUT_S: Final = 8.0
+
+
+async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[Check]]:
+    """Whether any node answers, and the checks."""
+    key, remembered = SigningKey(os.urandom(SEED_BYTES)), load_known_nodes(home.known_nodes_file)
+    try:
+        async with open_network(key, config, remembered=remembered) as network:
+            if network.known_nodes():
+                checks = [await check_nodes(network, config), await check_dht(network)]
+                if network.answered and (network.is_small or home.catalog_file.exists()):  # a large one always has some down
+                    checks += await check_responding(network, config)
+                return bool(network.answered), checks + await check_quorum(network, config)
+            reason = "no node is known"
+    except DDSError as error:
+        reason = error.message
+    return False, [
+        Check("dht", "fail", f"cannot join the network: {reason}", "add a running node to `bootstrap` in config.toml")
+    ]
+
+
+async def check_nodes(network: Network, config: ClientConfig) -> Check:
+    """The nodes that this home hears of, against those on the ledger."""
+    known = set(network.known_nodes())
+    if not config.ledger or len(known) >= PEERS_MAX:  # one exchange names no more
+        return Check("nodes", "ok", f"{len(known)} known")
+    try:
+        registered = await registered_nodes(network.ledger(config.ledger_access))
+    except DDSError as error:
+        found = f"{len(known)} known, but cannot be compared with the ledger: {error.message}"
+        return Check("nodes", "warn", found, "reading works; storing needs a running ledger host")
+    count = len(known.intersection(registered))
+    found = f"{count} of {len(registered)} registered nodes are known"
+    if knows_too_few(count, len(registered)):
+        return Check(
+            "nodes",
+            "fail",
+            found,
+            "the others are down, or the bootstrap nodes are isolated; run 'dds doctor' on those machines",
+        )
+    if len(registered) < NODES_MIN:
+        todo = f"a put needs {NODES_MIN} nodes; invite more: dds network invite --gift 200"
+        return Check("nodes", "warn", found, todo)
+    return Check("nodes", "ok", found)
+
+
+async def check_responding(network: Network, config: ClientConfig) -> list[Check]:
+    """A warning if nodes are down. Peers and the ledger go on listing a dead node for hours, so each is contacted."""
+    nodes = network.storing_nodes()[:SAMPLE_MAX]
+    if config.ledger and len(network.known_nodes()) < PEERS_MAX:
+        with suppress(DDSError):  # check_nodes reports that
+            nodes = await registered_nodes(network.ledger(config.ledger_access))
+
+    async def responds(node: NodeID) -> bool:
+        try:
+            await network.client.get(node, NODE_PATH, max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
+        except DDSError:
+            return False
+        return True
+
+    silent = (await asyncio.gather(*map(responds, nodes))).count(False)
+    found = f"no response from {silent} of {len(nodes)} nodes, so content may be at risk"
+    return [Check("nodes", "warn", found, "check your objects with 'dds list', and the nodes with 'dds top'")] if silent else []
+
+
+async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
+    """An alarm if the witnesses judge no epochs. That the ledger cannot be asked is reported by other checks."""
+    if not config.ledger:
+        return []
+    try:
+        ledger = network.ledger(config.ledger_access)
+        chain, params = await ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
+        alarm = (await read_witness_health(ledger, params, chain.epoch)).alarm(params)
+    except DDSError:
+        return []
+    return [] if alarm is None else [alarm]
+
+
+async def check_dht(network: Network) -> Check:
+    """A value is put on the DHT, and another node must take it."""
+    started_s = time.monotonic()
+    dht = await network.dht(DHT_TIMEOUT_S if network.answered else 0.0)
+    if dht is not None and await dht.put(os.urandom(KEY_BYTES), b"dds doctor", ValueType.NODE, timeout_s=DHT_TIMEOUT_S):
+        return Check("dht", "ok", f"stored a test value in {time.monotonic() - started_s:.2f} s")
+    todo = "allow UDP in the firewall; until then put and get work, but lookups are slower and puts deduplicate less"
+    if not network.answered:
+        todo = "no node responds over TCP either; check this machine's connection"
+    return Check("dht", "fail", "no node accepted a test value over UDP", todo)

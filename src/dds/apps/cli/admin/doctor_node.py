@@ -1,0 +1,334 @@
+"""The node checks of `dds doctor`: requirements, standing on the ledger, and reachability from outside.
+
+A running node is queried with its own key and asks other nodes to connect back (docs/spec/wire.md, "Dial-back"). The ledger is
+read with proofs. Nothing is changed.
+"""
+
+from __future__ import annotations
+
+import shutil
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Any, Final
+
+from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, Check, Grade
+from dds.apps.cli.common.node_home import start_hint
+from dds.apps.cli.common.session import Session, fields, run_async
+from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
+from dds.apps.cli.nodes.node_lost import check_store_of
+from dds.apps.cli.nodes.node_rollback import check_rollback
+from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
+from dds.apps.cli.nodes.requirements import Requirements, requirements_of
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.errors import ConfigError, DDSError
+from dds.primitives.ids import NodeID, id_text
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+    from dds.primitives.keys import SigningKey
+    from dds.storage.homes.home import NodeConfig, NodeHome
+    from dds.wire.dialback import Observation, SelfTestReply
+
+CLOCK_WARN_MS: Final = 2_000
+CLOCK_FAIL_MS: Final = 60_000  # records from the future are refused, and receipts expire
+TRANSFER_BYTES: Final = 1 << 20  # that one observer may fetch, to measure
+SHORT_CHARS: Final = 12
+
+
+@dataclass(frozen=True, slots=True)
+class Patient:
+    """The node that is looked at."""
+
+    files: NodeHome
+    config: NodeConfig
+    key: SigningKey
+    names: dict[str, str]  # NodeID -> what a devnet calls it
+
+
+def find_node(session: Session, text: str) -> NodeHome:
+    """A node's directory, a home with a node in it, or the name of one of this home's devnet.
+
+    Raises:
+        ConfigError: no node there.
+    """
+    from dds.storage.homes.home import Home, NodeHome, home_path
+
+    path = Path(text).absolute()
+    named = home_path(session.home) / "devnet" / "nodes" / text
+    for node in (NodeHome(path), Home(path).node, NodeHome(named)):
+        if node.config_file.exists():
+            return node
+    raise ConfigError(
+        f"there is no node in {path}", hint="give the directory that contains node.toml, or a devnet node such as node-03"
+    )
+
+
+def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterator[Check]:
+    """All checks of one node, cheap ones first. `must_run`: somebody asked for this node by name."""
+    from dds.runtime import processes
+    from dds.storage.homes.home import load_node_config
+    from dds.storage.homes.keyfile import load_key
+
+    try:
+        config = load_node_config(files.config_file)
+        yield Check(
+            "node", "ok", f"{config.name}, {'+'.join(config.roles)}, region {config.region}, operator {config.operator}"
+        )
+        yield check_key_file(files.key_file)
+        patient = Patient(files, config, load_key(files.key_file), _devnet_names(session, files))
+    except DDSError as error:
+        yield Check("node", "fail", error.message, error.hint or f"edit {files.config_file}")
+        return
+    params, ledger = _ledger_checks(patient)
+    least = requirements_of(params)
+    yield from check_capacity(config, least)
+    runs = bool(processes.find([files.root]))
+    health = _health(patient) if runs else None
+    yield from check_store_of(files, config, health)
+    yield from check_disk_of(files, config, health)
+    yield from check_ports(config, runs=runs)
+    yield from ledger
+    if alarm := check_rollback(files.root, health or {}):
+        yield alarm
+    yield from check_peers(health or {})
+    if runs:
+        yield from check_outside(patient, least)
+    else:
+        yield Check(SERVES, "fail" if must_run else "warn", "the node is not running", start_hint(session, files))
+
+
+def check_key_file(path: Path) -> Check:
+    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o600
+    if mode & 0o077:
+        return Check("key", "fail", f"{path} is readable by other users (mode {mode:04o})", f"chmod 600 {path}")
+    return Check("key", "ok", f"{path} is readable only by its owner")
+
+
+# -- what it must bring -----------------------------------------------------------------------------------------------------
+
+
+def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
+    """Space and bandwidth as they are declared."""
+    if not STORAGE_ROLES.isdisjoint(config.roles):
+        text = f"offers {human_bytes(config.capacity_bytes)}; minimum {human_bytes(least.capacity_bytes_min)}"
+        small = config.capacity_bytes < least.capacity_bytes_min
+        yield Check("capacity", "fail" if small else "ok", text, "raise capacity_bytes in node.toml" if small else "")
+    for name, cap in (("upload", config.upload_bytes_per_s), ("download", config.download_bytes_per_s)):
+        if 0 < cap < least.bandwidth_bytes_per_s_min:
+            text = f"{name} is capped at {human_bytes(cap)}/s; minimum {human_bytes(least.bandwidth_bytes_per_s_min)}/s"
+            yield Check("bandwidth", "fail", text, f"raise {name}_bytes_per_s in node.toml")
+
+
+def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object] | None) -> Iterator[Check]:
+    """Whether the disk has what the node still promises: a running node says how much of its capacity is free."""
+    said = health.get("free_bytes") if health else None
+    promised = said if isinstance(said, int) else config.capacity_bytes
+    free = shutil.disk_usage(files.store_dir if files.store_dir.exists() else files.root).free
+    text = (
+        f"{human_bytes(free)} free on the disk; {human_bytes(promised)} of the node's "
+        f"{human_bytes(config.capacity_bytes)} is still unused"
+    )
+    if free >= promised:
+        yield Check("disk", "ok", text)
+    elif health is None and files.store_dir.exists():
+        yield Check(
+            "disk",
+            "warn",
+            f"{text} (data already stored is not subtracted while the node is stopped)",
+            "start the node for an exact figure",
+        )
+    else:
+        yield Check("disk", "fail", text, f"lower capacity_bytes in {files.config_file}, or free disk space")
+
+
+def check_ports(config: NodeConfig, *, runs: bool) -> Iterator[Check]:
+    if runs:
+        yield Check("ports", "ok", f"listening on TCP {config.host}:{config.port} and UDP {config.host}:{config.dht_port}")
+        return
+    for kind, port in (("TCP", config.port), ("UDP", config.dht_port)):
+        if port:
+            yield check_port(config.host, port, kind)
+
+
+def check_port(host: str, port: int, kind: str) -> Check:
+    """Whether a port of this machine could be bound now."""
+    import socket
+
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_STREAM if kind == "TCP" else socket.SOCK_DGRAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == "TCP")
+        try:
+            probe.bind((host, port))
+        except OSError as error:
+            return Check("ports", "fail", f"{kind} {host}:{port}: {error.strerror}", "free the port, or change node.toml")
+    return Check("ports", "ok", f"{kind} {host}:{port} is free")
+
+
+# -- the ledger -------------------------------------------------------------------------------------------------------------
+
+
+def _ledger_checks(patient: Patient) -> tuple[Params | None, list[Check]]:
+    if not patient.config.ledger:
+        return None, []
+    try:
+        found = run_async(_read_ledger(patient))
+        return found.params, found.checks + ([check_ledger_hosts(patient.config)] if patient.config.ledger_hosts else [])
+    except DDSError as error:
+        return None, [
+            Check(
+                "ledger",
+                "fail",
+                f"cannot query the ledger: {error.message}",
+                error.hint or "check that the ledger host is running",
+            )
+        ]
+
+
+async def _read_ledger(patient: Patient) -> NodeStanding:
+    from dds.runtime.ledger_client import open_ledger
+
+    async with open_ledger(patient.config.ledger_access, network=patient.config.network) as ledger:
+        return await read_standing(ledger, patient.config, patient.key.public)
+
+
+# -- from outside -----------------------------------------------------------------------------------------------------------
+
+
+def _health(patient: Patient) -> dict[str, object] | None:
+    """What the running node says of itself; None if it does not answer."""
+    from dds.apps.cli.common.peer import health_of
+    from dds.storage.homes.home import parse_host_port
+
+    state = patient.files.read_state()
+    if state is None:
+        return None
+    target = (NodeID(patient.key.public), *parse_host_port(state.address))
+    said = run_async(health_of(patient.config.network, [target]))[0]
+    return None if isinstance(said, DDSError) else said
+
+
+def check_peers(health: dict[str, Any]) -> Iterator[Check]:
+    """What a running node reports of its connection to the network. An older release reports nothing."""
+    for problem in health.get("problems", ()):
+        yield Check(PEERS, "fail", problem["found"], problem["todo"], {"code": problem["code"]})
+    if health.get("problems") == []:
+        found = f"{health['peers_answering']} of {health['peers']} known nodes have responded"
+        yield Check(PEERS, "ok", found if health["peers"] else "this is the only node so far")
+
+
+def check_outside(patient: Patient, least: Requirements) -> Iterator[Check]:
+    """How other nodes see this one: reachability, clock, speed, and how they rate it."""
+    from dds.protocol.addresses import is_loopback
+
+    state = patient.files.read_state()
+    if state is None:
+        yield Check(SERVES, "fail", "the node is still starting", "try again in a moment")
+        return
+    try:
+        reply = run_async(_self_test(patient, state.address))
+    except DDSError as error:
+        yield Check(SERVES, "fail", f"the node's self-test failed: {error.message}", error.hint or "see node.log")
+        return
+    yield Check(SERVES, "ok", f"at {state.address}, knows {reply.peers} nodes")
+    rows = observed_rows(reply, patient.names)
+    if is_loopback(patient.config.host) and set(patient.config.roles) == {"origin"} and all(r.grade != "ok" for r in rows):
+        todo = "no action needed, unless others should read `--ack local` content from it: then set `host` in node.toml"
+        yield Check(OUTSIDE, "warn", "this home's daemon listens on this machine only", todo)
+    else:
+        yield from rows
+        yield from _outside_verdict(reply, rows)
+    yield from check_clock_skew([each.clock_skew_ms for each in reply.observations if each.reply is not None])
+    yield from check_speed(reply, least)
+
+
+async def _self_test(patient: Patient, address: str) -> SelfTestReply:
+    from dds.node.peers.dialback import ask_self_test
+    from dds.storage.homes.home import parse_host_port
+    from dds.transport.client import PeerClient
+    from dds.wire.dialback import OBSERVERS_MAX, SelfTestRequest
+
+    node = NodeID(patient.key.public)
+    async with PeerClient(patient.key, network=patient.config.network) as client:
+        client.learn(node, [parse_host_port(address)])
+        return await ask_self_test(client, node, SelfTestRequest(OBSERVERS_MAX, TRANSFER_BYTES))
+
+
+def observed_rows(reply: SelfTestReply, names: dict[str, str]) -> list[Check]:
+    """One check per observer. Once any has reached the node, those that did not respond are left out: peers remember a node
+    for a while after it was removed, and its absence says nothing about this one."""
+    rows = [(each, observed(each, names)) for each in reply.observations]
+    is_reached = any(row.grade == "ok" for _, row in rows)
+    return [row for each, row in rows if each.reply is not None or not is_reached]
+
+
+def observed(seen: Observation, names: dict[str, str]) -> Check:
+    """`seen from region-2 by node-07: reachable, 81 ms, 40.0 MiB/s, healthy`."""
+    who = id_text(seen.node_id)
+    head = f"seen from {seen.region} by {names.get(who, who[:SHORT_CHARS])}: "
+    if seen.reply is None:
+        return Check(OUTSIDE, "warn", f"{head}no response: {seen.problem}", "try again later", fields(seen))
+    reached = [address for address in seen.reply.seen if not address.problem]
+    if not reached:
+        problems = "; ".join(f"{each.address} {each.problem}" for each in seen.reply.seen) or "the node advertises no address"
+        todo = "open the port, or correct `advertised`: dds node set --advertise"
+        return Check(OUTSIDE, "warn", f"{head}not reachable: {problems}", todo, fields(seen))
+    best = min(reached, key=lambda address: address.round_trip_us)
+    speed = max(address.bytes_per_s for address in reached)
+    parts = ["reachable", f"{best.round_trip_us / 1000:.3g} ms"]
+    parts += [f"{human_bytes(speed)}/s"] if speed else []
+    parts.append(seen.reply.health or "not rated yet")
+    return Check(OUTSIDE, "ok", head + ", ".join(parts), "", fields(seen))
+
+
+def _outside_verdict(reply: SelfTestReply, rows: list[Check]) -> Iterator[Check]:
+    """Nobody who looked reached it: that is what fails. One observer's failure may be its own."""
+    if not rows:
+        yield Check(
+            OUTSIDE,
+            "warn",
+            "the node knows no peer that could test it",
+            "check bootstrap in node.toml, then wait and try again",
+        )
+    looked = [each.reply for each in reply.observations if each.reply is not None]
+    if rows and not looked:
+        yield Check(OUTSIDE, "fail", f"none of {len(rows)} nodes responded", "check this machine's connection")
+    if looked and all(address.problem for said in looked for address in said.seen):
+        todo = "open the port in the firewall or router, or correct `advertised`: dds node set --advertise"
+        yield Check(OUTSIDE, "fail", f"none of the {len(looked)} nodes that tried could reach this node", todo)
+
+
+def check_clock_skew(skews_ms: list[int]) -> Iterator[Check]:
+    """Against the middle one of the observers' clocks."""
+    if not skews_ms:
+        return
+    skew_ms = round(median(skews_ms))
+    text = f"{abs(skew_ms) / 1000:.1f} s {'behind' if skew_ms > 0 else 'ahead of'} the clocks of {len(skews_ms)} nodes"
+    grade: Grade = "ok" if abs(skew_ms) <= CLOCK_WARN_MS else "warn" if abs(skew_ms) <= CLOCK_FAIL_MS else "fail"
+    yield Check("clock", grade, text, "" if grade == "ok" else "set the system clock, for example with NTP")
+
+
+def check_speed(reply: SelfTestReply, least: Requirements) -> Iterator[Check]:
+    """The fastest that anybody measured: one connection, its round trip counted in."""
+    rates = [address.bytes_per_s for each in reply.observations if each.reply is not None for address in each.reply.seen]
+    best = max(rates, default=0)
+    if not best:
+        return
+    text = f"{human_bytes(best)}/s measured from outside; minimum {human_bytes(least.bandwidth_bytes_per_s_min)}/s"
+    slow = best < least.bandwidth_bytes_per_s_min
+    yield Check("bandwidth", "fail" if slow else "ok", text, "use a faster connection, or reduce other traffic" if slow else "")
+
+
+def _devnet_names(session: Session, files: NodeHome) -> dict[str, str]:
+    """What a devnet calls its nodes, if the node is one of its, or the session's home has one."""
+    from dds.devnet.devnet import Devnet
+    from dds.storage.homes.home import Home, home_path
+
+    for root in (files.root.parent.parent.parent, home_path(session.home)):
+        devnet = Devnet(Home(root))
+        if devnet.exists:
+            return {member.id: member.name for member in devnet.members()}
+    return {}

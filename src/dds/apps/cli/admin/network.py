@@ -1,0 +1,216 @@
+"""`dds network`: found a network, invite others, join one. Source: docs/manual/network.md."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.ledger_session import WalletOption, YesOption, with_ledger
+from dds.apps.cli.common.session import Session, command, command_hint, group, run_async
+from dds.apps.cli.money.wallet import positive_tokens
+from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.ids import id_text
+from dds.primitives.money import format_tokens
+
+if TYPE_CHECKING:
+    from dds.client.find.invitations import Survey
+    from dds.storage.homes.home import Home
+    from dds.wire.invitation import Invitation
+
+LEDGER_PORT: Final = 4000
+SUPPLY: Final = "1000000"
+GIFTS_MAX: Final = 100
+
+AdvertiseOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="HOST[:PORT]", help="DNS name or IP address that other machines connect to. [default: this machine's address]"
+    ),
+]
+PortOption = Annotated[int | None, typer.Option(min=1, max=65_535, help="The node's TCP and UDP port. [default: 4001]")]
+CapacityOption = Annotated[str | None, typer.Option(metavar="SIZE", help="Disk space that the node offers. [default: 20GiB]")]
+RegionOption = Annotated[str | None, typer.Option(help="Region that this machine is in. [default: local]")]
+OperatorOption = Annotated[
+    str | None, typer.Option(help="Operator name; use the same one on all your machines. [default: the account]")
+]
+
+
+def app() -> typer.Typer:
+    """The `network` group."""
+    made = group("network", "Create a network, invite others, or join one.")
+    for run in (create, invite, join):
+        command(made)(run)
+    return made
+
+
+def create(
+    session: Session,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the new network.")],
+    advertise: AdvertiseOption = None,
+    port: PortOption = None,
+    ledger_port: Annotated[int, typer.Option(min=1, max=65_535, help="The ledger's TCP port.")] = LEDGER_PORT,
+    capacity: CapacityOption = None,
+    region: RegionOption = None,
+    operator: OperatorOption = None,
+    supply: Annotated[
+        str, typer.Option(metavar="AMOUNT", help="Initial token supply in ECHO, credited to your account.")
+    ] = SUPPLY,
+) -> None:
+    """Create a network and print an invitation.
+
+    Starts the ledger and the first paid node in the background. Safe to repeat. If this home already hosts a ledger, such as a
+    replicated one, the network uses that ledger.
+    """
+    from dds.apps.cli.admin.network_ledger import run_ledger
+    from dds.apps.cli.admin.network_node import NodeOptions, label, plan_node, run_node
+
+    name, units = label("the network's name", name), positive_tokens(supply)
+    home = session.open_home(create=True)
+    planned = plan_node(session, home, name, NodeOptions(advertise, port, capacity, region, operator))
+    run_ledger(session, home, planned, ledger_port, units)
+    node = run_node(session, home, planned, yes=True)
+    session.say(
+        "storing requires at least three nodes; to invite more, run: "
+        f"{command_hint('network invite --gift 200 --count 2', session)}"
+    )
+    _print(session, _invitation(session, home), node=node)
+
+
+def invite(
+    session: Session,
+    gift: Annotated[
+        str | None,
+        typer.Option(
+            metavar="AMOUNT",
+            help="Amount in ECHO for the first person to use the invitation. A node's stake is a little over 100.",
+        ),
+    ] = None,
+    count: Annotated[int, typer.Option(min=1, max=GIFTS_MAX, help="Number of invitations, each with its own gift.")] = 1,
+    wallet: WalletOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Print a new invitation to this home's network.
+
+    Any member can invite. An unclaimed gift stays in a wallet of this home; see 'dds wallet list'.
+    """
+    from msgspec.structs import replace as with_fields
+
+    from dds.apps.cli.money.gifts import fund_gifts, gift_wallet
+
+    if gift is None and session.given & {"count", "wallet"}:
+        raise InputError(
+            "--count and --wallet require --gift", hint="any number of people can use an invitation without a gift"
+        )
+    amount = 0 if gift is None else positive_tokens(gift)
+    invitation = _invitation(session, session.open_home())
+    if not amount:
+        _print(session, invitation)
+        return
+    for key in with_ledger(session, lambda desk: fund_gifts(desk, amount, count, yes=yes), wallet=wallet):
+        _print(session, with_fields(invitation, gift=key.seed), gift=amount, wallet=gift_wallet(key))
+    session.say(f"send each invitation privately: the first person to use it gets {format_tokens(amount)}")
+
+
+def join(
+    session: Session,
+    words: Annotated[
+        list[str], typer.Argument(metavar="INVITATION", help="An invitation from any member. Use - for standard input.")
+    ],
+    node: Annotated[
+        bool, typer.Option("--node", help="Also start a storage node, check that it is reachable, and stake for it.")
+    ] = False,
+    advertise: AdvertiseOption = None,
+    port: PortOption = None,
+    capacity: CapacityOption = None,
+    region: RegionOption = None,
+    operator: OperatorOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Join a network with an invitation.
+
+    This connects the home for reading and storing. With --node it also runs a storage node that earns tokens. Join again with a
+    newer invitation to update the home's addresses.
+    """
+    from dds.apps.cli.admin.network_node import NodeOptions, existing_node, label, node_key, plan_node, run_node, update_node
+    from dds.client.find.invitations import merged, require_same_network, survey
+    from dds.storage.homes.home import ClientConfig, write_client_config
+
+    if not node and (stray := session.given & {"advertise", "port", "capacity", "operator"}):
+        raise InputError(f"--{min(stray)} requires --node", hint="add --node")
+    invitation, home = _read(words), session.open_home(create=True)
+    known, daemon = home.client_config() if home.config_file.exists() else ClientConfig(invitation.network), existing_node(home)
+    run_async(require_same_network(known, invitation))
+    if daemon is not None:
+        run_async(require_same_network(daemon, invitation))
+    known = replace(known, region=label("--region", region or known.region))
+    options = NodeOptions(advertise, port, capacity, region, operator)
+    planned = plan_node(session, home, invitation.network, options) if node else None
+    found, own = run_async(survey(invitation), verbose=session.verbose), node_key(home).public if daemon else b""
+    write_client_config(home.config_file, merged(known, found, own))
+    if daemon is not None and planned is None:
+        update_node(session, home, merged(daemon, found, own))
+    data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
+    data["node"] = None if planned is None else run_node(session, home, planned, yes=yes)
+    session.result(data, f"joined {invitation.network}" + (" with a storage node" if node else ""))
+
+
+def _read(words: list[str]) -> Invitation:
+    from dds.primitives.edited import decode_lenient
+    from dds.wire.invitation import TEXT_CHARS_MAX, parse_invitation
+
+    if words == ["-"]:
+        return parse_invitation(decode_lenient(sys.stdin.buffer.read(4 * TEXT_CHARS_MAX)))  # up to 4 bytes per character
+    return parse_invitation("".join(words))
+
+
+def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> dict[str, object]:
+    """Claim the gift and report the balance. A reader needs no ledger."""
+    from dds.apps.cli.money.gifts import balance_of, claim_gift
+
+    seed, account = found.invitation.gift, id_text(home.identity().public)
+    if not found.ledger_hosts:
+        problem = "the ledger is not responding: this home can read, but cannot store or stake"
+        if found.invitation.ledger_hosts and (seed or is_needed):
+            raise UnavailableError(problem, hint="repeat the command when the ledger is back; a gift stays valid until then")
+        if found.invitation.ledger_hosts:
+            session.say(f"warning: {problem}")
+        return {"gift": 0, "balance": None}
+    gift = with_ledger(session, lambda desk: claim_gift(desk, seed)) if seed else 0
+    balance = with_ledger(session, lambda desk: balance_of(desk, desk.key))
+    if seed:
+        session.say(
+            f"received a gift of {format_tokens(gift)}"
+            if gift
+            else "the invitation's gift has already been claimed, here or elsewhere"
+        )
+    session.say(f"account {account} has {format_tokens(balance)}")
+    if not (balance or is_needed):
+        session.say(f"storing costs tokens; ask a member to run: dds wallet send {account} AMOUNT")
+    return {"gift": gift, "balance": balance}
+
+
+def _invitation(session: Session, home: Home) -> Invitation:
+    from dds.client.find.invitations import is_local, write_invitation
+    from dds.storage.homes.known_nodes import load_known_nodes
+
+    made = run_async(write_invitation(home.client_config(), load_known_nodes(home.known_nodes_file)), verbose=session.verbose)
+    if any(contacts and is_local(contacts) for contacts in (made.nodes, made.ledger_hosts)):
+        session.say("warning: the invitation contains loopback addresses, so it works on this machine only")
+    return made
+
+
+def _print(session: Session, invitation: Invitation, **more: object) -> None:
+    from dds.wire.invitation import invitation_text
+
+    text = invitation_text(invitation)
+    data = {
+        "invitation": text,
+        "network": invitation.network,
+        "genesis": invitation.genesis and invitation.genesis.hex(),
+        "ledger_hosts": list(map(str, invitation.ledger_hosts)),
+        "nodes": list(map(str, invitation.nodes)),
+    }
+    session.result({**data, **more}, text)

@@ -1,0 +1,230 @@
+"""The paid node that `dds network create` and `dds network join --node` set up: configuration, start, reachability, stake.
+
+Every step may be repeated, so a command that failed is simply run again. A node registers only after it has started and was
+not found unreachable: the default geometry counts on every registered node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import socket
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dds.apps.cli.admin.doctor_node import check_port
+from dds.apps.cli.common.ledger_session import with_ledger
+from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.apps.cli.nodes.node_init import dialled_host, local_address
+from dds.apps.cli.nodes.node_join import Terms, join_ledger
+from dds.apps.cli.nodes.node_standing import tell_missing
+from dds.ledger.records import NUMBERS
+from dds.ledger_host.endpoint import choose_endpoint
+from dds.node.peers.dialback import ask_self_test
+from dds.placement.roles import STORAGE_ROLES
+from dds.placement.subnet import subnet_of
+from dds.primitives.errors import ConfigError, DDSError, InputError, UnavailableError
+from dds.primitives.ids import NodeID, id_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.units import human_bytes
+from dds.runtime.services import node_service
+from dds.storage.disk.config_file import checked
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import (
+    Home,
+    Label,
+    NodeConfig,
+    Role,
+    load_node_config,
+    private_directory,
+    write_client_config,
+    write_node_config,
+)
+from dds.storage.homes.keyfile import load_or_create_key
+from dds.transport.client import PeerClient
+from dds.transport.interfaces import interface_addresses
+from dds.wire.dialback import OBSERVERS_MAX, AddressSeen, SelfTestRequest
+
+NODE_PORT: Final = 4001  # TCP and UDP
+ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 - others have to reach a storage node
+DUAL_STACK: Final = "::"
+NO_SUBNET: Final = "local"  # all private addresses count as one subnet
+MEETING_POLL_S: Final = 0.2
+MEETING_POLLS_MAX: Final = 100
+OPERATOR_CHARS: Final = 12  # of the account, where no operator is named
+ROLES: Final[tuple[Role, ...]] = ("origin", "ssn", "witness")  # "origin" makes it the home's daemon too
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions:
+    """None keeps what the node has, or takes the default."""
+
+    advertise: str | None = None
+    port: int | None = None
+    capacity: str | None = None
+    region: str | None = None
+    operator: str | None = None
+
+
+def existing_node(home: Home) -> NodeConfig | None:
+    return load_node_config(home.node.config_file) if home.node.config_file.exists() else None
+
+
+def node_key(home: Home) -> SigningKey:
+    private_directory(home.node.root)
+    return load_or_create_key(home.node.key_file, home.node.store_dir)
+
+
+def plan_node(session: Session, home: Home, network: str, options: NodeOptions) -> NodeConfig:
+    """The node's configuration, not written yet.
+
+    Raises:
+        InputError, ConfigError: an option is malformed, or a port is taken.
+    """
+    before = existing_node(home)
+    config = before or NodeConfig("node", network)
+    if config.network != network:
+        raise ConfigError(f"the node in {home.root} belongs to network {config.network!r}", hint="choose another --home")
+    is_new = before is None or STORAGE_ROLES.isdisjoint(before.roles)
+    if is_new:
+        operator = id_text(home.identity().public)[:OPERATOR_CHARS]
+        config = replace(config, roles=tuple(sorted({*config.roles, *ROLES})), operator=operator, port=NODE_PORT)
+    if is_new or options.advertise or options.port:
+        config = _with_address(config, options)
+    config = replace(
+        config,
+        capacity_bytes=config.capacity_bytes if options.capacity is None else session.size(options.capacity),
+        region=label("--region", options.region or config.region),
+        operator=label("--operator", options.operator or config.operator),
+    )
+    if before is None or before.port != config.port:
+        require_free_port(config.host, config.port, "--port", ("TCP", "UDP"))
+    if is_new and (free := shutil.disk_usage(home.root).free) < config.capacity_bytes:
+        session.say(
+            f"warning: the node offers {human_bytes(config.capacity_bytes)}, but its disk has only {human_bytes(free)} free"
+        )
+    return config
+
+
+def public_host(config: NodeConfig) -> str:
+    """The name or address at which others reach this machine."""
+    if config.advertised:
+        return parse_host_port(config.advertised[0])[0]
+    return dialled_host(config.host)
+
+
+def _with_address(config: NodeConfig, options: NodeOptions) -> NodeConfig:
+    """Without an advertised address, the node publishes and follows those of its interfaces."""
+    port, host = options.port or config.port, ALL_INTERFACES
+    if advertise := (options.advertise or (public_host(config) if config.advertised else "")).lower():
+        names_port = "]:" in advertise or advertise.count(":") == 1
+        endpoint = choose_endpoint(None, (options.port or 0) if names_port else port, advertise)
+        config, host, port = replace(config, advertised=(endpoint.advertised,)), endpoint.host, endpoint.port
+    own = interface_addresses(DUAL_STACK)
+    addresses = _resolve(public_host(config)) if advertise else own
+    if not addresses:
+        raise InputError("this machine has no network address", hint="to try it on this machine alone: --advertise 127.0.0.1")
+    if host == ALL_INTERFACES and any(":" in address for address in own):
+        host = DUAL_STACK
+    return replace(config, host=host, port=port, dht_port=port, subnet=next(filter(None, map(subnet_of, addresses)), NO_SUBNET))
+
+
+def _resolve(host: str) -> list[str]:
+    """IPv4 addresses first."""
+    try:
+        return [str(found[4][0]) for found in sorted(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))]
+    except (OSError, UnicodeError):
+        raise InputError(f"cannot resolve {host}", hint="pass this machine's DNS name or IP address to --advertise") from None
+
+
+def label(what: str, text: str) -> str:
+    try:
+        return str(checked(text, Label))
+    except InputError as error:
+        raise InputError(f"{what}: {error.message}") from None
+
+
+def require_free_port(host: str, port: int, option: str, kinds: tuple[str, ...] = ("TCP",)) -> None:
+    for kind in kinds:
+        if (check := check_port(host, port, kind)).grade == "fail":
+            raise ConfigError(f"cannot listen on {check.found}", hint=f"choose another port with {option}")
+
+
+def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) -> dict[str, object]:
+    """Configure, start and register the node on the network that the home is connected to; returns its JSON description."""
+    known, key, before = home.client_config(), node_key(home), existing_node(home)
+    others = tuple(each for each in known.bootstrap if not each.startswith(id_text(key.public)))
+    config = replace(planned, ledger=known.ledger, ledger_hosts=known.ledger_hosts, ledger_genesis=known.ledger_genesis)
+    config = replace(config, bootstrap=others or config.bootstrap)
+    is_moved = before is not None and (before.capacity_bytes, before.region) != (config.capacity_bytes, config.region)
+    if is_moved and known.ledger and with_ledger(session, lambda desk: desk.client.find(NUMBERS, key.public)):
+        raise InputError(
+            "the node is already registered with a different capacity or region",
+            hint="omit those options; to change the capacity, run: dds node set --capacity SIZE",
+        )
+    own = f"{id_text(key.public)}@{local_address(config.host, config.port)}"
+    update_node(session, home, config)
+    write_client_config(home.config_file, replace(known, bootstrap=(own, *others)))
+    pid = node_service(home).start()
+    session.say(f"the node is running on TCP and UDP port {config.port}; log: {home.node.log_file}")
+    if not others and config.subnet == NO_SUBNET:
+        session.say(f"note: {public_host(config)} is not a public address; for members elsewhere, repeat with --advertise")
+    if others:
+        _require_reachable(session, config, run_async(_dial_back(config, key)))
+    data: dict[str, object] = {"id": key.public, "pid": pid, "port": config.port}
+    if config.ledger:
+        standing = join_ledger(session, Terms(yes=yes))
+        tell_missing(session, standing)
+        data |= standing.to_dict()
+    session.say(f"next: start it at boot: {command_hint('service install', session)}")
+    session.say(f"next: back up its keys and your tokens: {command_hint('key backup FILE', session)}")
+    return data
+
+
+def update_node(session: Session, home: Home, config: NodeConfig) -> None:
+    """Write node.toml, and restart a running node that has learned something new."""
+    before, service = existing_node(home), node_service(home)
+    write_node_config(home.node.config_file, config)
+    if before is None or _unordered(before) == _unordered(config):
+        return
+    if unit := service.unit():
+        session.say(f"next: apply the new settings: systemctl restart {unit} (with --user for a user unit)")
+    elif service.stop():
+        service.start()
+        session.say("the node was restarted with the new settings")
+
+
+def _unordered(config: NodeConfig) -> NodeConfig:
+    hosts = tuple(sorted(config.ledger_access.hosts))
+    return replace(config, ledger="", ledger_hosts=hosts, bootstrap=tuple(sorted(config.bootstrap)))
+
+
+def _require_reachable(session: Session, config: NodeConfig, seen: list[AddressSeen]) -> None:
+    """Observers dial only the address that a request came from. A public address that they did not try may still work.
+
+    Raises:
+        UnavailableError: it is unreachable.
+    """
+    if config.iroh or any(not each.problem for each in seen):
+        return
+    if failed := [each for each in seen if config.subnet == NO_SUBNET or not each.problem.startswith("not tried")]:
+        raise UnavailableError(
+            f"other nodes cannot reach this one at {failed[0].address} ({failed[0].problem}); nothing was staked",
+            hint=f"open or forward TCP and UDP port {config.port}, then repeat the command with --advertise PUBLIC_ADDRESS;"
+            " 'dds node join' stakes without this check",
+        )
+    session.say(f"warning: no other node has confirmed that this one is reachable; check: {command_hint('doctor', session)}")
+
+
+async def _dial_back(config: NodeConfig, key: SigningKey) -> list[AddressSeen]:
+    """What other nodes find when they dial this one. A node that has just started has yet to meet them."""
+    node = NodeID(key.public)
+    async with PeerClient(key, network=config.network) as client:
+        client.learn(node, [parse_host_port(local_address(config.host, config.port))])
+        with suppress(DDSError):
+            for _ in range(MEETING_POLLS_MAX):
+                if observed := (await ask_self_test(client, node, SelfTestRequest(OBSERVERS_MAX, 0))).observations:
+                    return [address for each in observed if each.reply is not None for address in each.reply.seen]
+                await asyncio.sleep(MEETING_POLL_S)
+    return []

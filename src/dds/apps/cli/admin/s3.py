@@ -1,0 +1,263 @@
+"""`dds s3`: serve the home's buckets through the S3 API, manage access keys, and publish a bucket as a site."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import typer
+
+from dds.apps.cli.admin.gateway import HostOption, browser_name, is_loopback
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.session import Session, command, group, printable, with_client
+from dds.apps.cli.content.publish import tell_publication
+from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.results import PutOptions
+    from dds.client.sites.sites import Publication
+    from dds.s3.core.rights import AccessKey
+    from dds.s3.keys import Keys
+    from dds.wire.buckets import Object
+
+PORT: Final = 8090  # not the usual 9000, which PeerTube takes
+REGION: Final = "us-east-1"
+SAVE_WAIT_S: Final = 30.0  # for a running server to put a revocation on the network
+SAVE_POLL_S: Final = 0.1
+LOOKUP_S: Final = 15.0  # for the names of the buckets
+
+ClassOption = Annotated[ClassName, typer.Option("--class", help="Storage class, as for 'dds put'.")]
+KOption = Annotated[int | None, typer.Option("-k", help="Data fragments per stripe (class custom).")]
+MOption = Annotated[int | None, typer.Option("-m", help="Parity fragments per stripe (class custom).")]
+NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The key's name or access key ID.")]
+
+
+def app() -> typer.Typer:
+    """The `s3` group."""
+    made, keys = group("s3", "Serve encrypted buckets to S3 clients."), group("key", "Manage the S3 server's access keys.")
+    command(made)(run)
+    command(made)(publish)
+    command(keys)(add)
+    command(keys, "list")(list_keys)
+    command(keys)(show)
+    command(keys)(revoke)
+    made.add_typer(keys)
+    return made
+
+
+def _options(class_name: str, k: int | None, m: int | None, term: str, max_price: str) -> PutOptions:
+    options = put_options(class_name, k, m, "fixed", "all", hidden=False, dedup="network")
+    return replace(options, term=term, price_max=parse_price_max(max_price))
+
+
+def run(
+    session: Session,
+    host: HostOption = "127.0.0.1",
+    port: Annotated[int, typer.Option("--port", metavar="PORT", min=0, max=65535, help="0 picks a free port.")] = PORT,
+    domain: Annotated[
+        list[str] | None,
+        typer.Option("--domain", metavar="NAME", help="A DNS name of this server; BUCKET.NAME then addresses a bucket."),
+    ] = None,
+    hide_keys: Annotated[
+        bool, typer.Option("--hide-keys", help="Do not print the default key, for output that is logged.")
+    ] = False,
+    term: TermOption = "",
+    max_price: MaxPriceOption = "",
+    class_name: ClassOption = "auto",
+    k: KOption = None,
+    m: MOption = None,
+) -> None:
+    """Serve the S3 API until interrupted.
+
+    Prints the endpoint and the default access key. Storage is paid from the home's wallet without asking. Starting a second
+    server with the same identity stops the first.
+    """
+    options = _options(class_name, k, m, term, max_price)
+
+    def warn(warning: str) -> None:
+        if session.json:
+            session.result({"warning": warning}, "")
+        else:
+            print(printable(f"warning: {warning}"), file=sys.stderr, flush=True)
+
+    async def work(client: Client) -> None:
+        from dds.s3.hosting import Settings, hosting
+
+        async with hosting(client, Settings(host, (port,), domain or (), options)) as hosted:
+            endpoint, key = f"http://{browser_name(host)}:{hosted.port}", None if hide_keys else hosted.default_key
+            data = {"endpoint": endpoint, "host": host, "port": hosted.port, "region": REGION}
+            data |= {"access_key_id": key and key.id, "secret_access_key": key and key.secret}
+            lines = [f"AWS_ENDPOINT_URL={endpoint}", f"AWS_DEFAULT_REGION={REGION}", *(_credentials(key) if key else ())]
+            session.result(data, lines)
+            session.say("serving the S3 API; press Ctrl-C to stop")
+            if hosted.store.is_writer and hosted.store.turn > 1:
+                session.say("took over the existing buckets; any other server with this identity now stops")
+            if not is_loopback(host):
+                session.say("this is plain HTTP: put a TLS proxy in front of it unless you trust the network")
+            await hosted.supervise(warn)
+
+    with_client(session, work)
+
+
+def publish(
+    session: Session,
+    bucket: Annotated[str, typer.Argument(metavar="BUCKET", help="The bucket.")],
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="Your name for the site. [default: the bucket's]")] = "",
+    prefix: Annotated[str, typer.Option("--prefix", metavar="PREFIX", help="Publish only the keys below it, without it.")] = "",
+    public_only: Annotated[bool, typer.Option("--public-only", help="Leave out objects whose ACL is not public.")] = False,
+    term: TermOption = "",
+    max_price: MaxPriceOption = "",
+    class_name: ClassOption = "auto",
+    k: KOption = None,
+    m: MOption = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Publish private objects and accept the quote without asking.")
+    ] = False,
+) -> None:
+    """Publish a snapshot of a bucket as a site.
+
+    Stores an unencrypted copy that anyone can read, and prints its /ipns/ address. Asks first if any of the objects is not
+    public-read. A running server is not disturbed. See also: dds site --help.
+    """
+    options = _options(class_name, k, m, term, max_price)
+    confirm = quote_prompt(session, accept=yes, question="Publish it for anyone to read?")
+
+    async def work(client: Client) -> Publication:
+        from dds.client.buckets.publishing import files_of, publish_bucket
+        from dds.client.buckets.store import open_store
+        from dds.s3.core import acl, metadata
+
+        def is_public(found: Object) -> bool:
+            return acl.allows(metadata.acl_of(found.meta), "READ", is_signed=False)
+
+        async with open_store(client, read_only=True) as store:
+            if private := 0 if public_only else sum(not is_public(found) for _, found in files_of(store, bucket, prefix)):
+                _confirm_private(session, private, yes=yes)
+            return await publish_bucket(
+                client,
+                store,
+                bucket,
+                name or bucket,
+                prefix,
+                include=lambda _, found: not public_only or is_public(found),
+                options=options,
+                confirm=confirm,
+            )
+
+    tell_publication(session, with_client(session, work))
+
+
+def _confirm_private(session: Session, count: int, *, yes: bool) -> None:
+    text = f"the site is an unencrypted copy that anyone can read, and includes {counted(count, 'object')} without public-read"
+    if not yes and (session.json or not sys.stdin.isatty()):
+        raise InputError(text, hint="pass --yes to publish everything, or --public-only to leave those out")
+    session.say(f"warning: {text}")
+    if not yes:
+        ask_yes(f"Publish {counted(count, 'private object')}?", abort=True)
+
+
+def add(
+    session: Session,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Your name for the key, such as the program that uses it.")],
+    rights: Annotated[
+        Literal["read", "write", "full"],
+        typer.Option(help="read: get and list. write: also put and delete. full: also configure and delete buckets."),
+    ] = "write",
+    bucket: Annotated[
+        list[str] | None, typer.Option("--bucket", metavar="BUCKET", help="Limit the key to this bucket; repeatable.")
+    ] = None,
+) -> None:
+    """Create an access key and print it. A running server accepts it at once.
+
+    Warns if a bucket does not exist.
+    """
+    from dds.s3.core.rights import Rights
+    from dds.storage.disk.clock import wall_clock_ms
+
+    key = _keys(session).add(name, Rights(rights), bucket or (), wall_clock_ms())
+    missing = _missing_buckets(session, key.buckets) if key.buckets else []
+    _print_key(session, key, missing_buckets=missing)
+    if missing is None:
+        session.say("warning: cannot check now whether the buckets exist")
+    for each in missing or ():
+        creator = "a key with more rights" if key.rights == Rights.READ else "this key"
+        session.say(f"warning: there is no bucket named {each}; check the name, or create it with {creator}")
+
+
+def _missing_buckets(session: Session, names: Sequence[str]) -> list[str] | None:
+    """None if the network does not tell in time. Keys can be added without it."""
+
+    async def work(client: Client) -> list[str]:
+        import asyncio
+
+        from dds.client.buckets.store import open_store
+
+        async with asyncio.timeout(LOOKUP_S), open_store(client, read_only=True) as store:
+            return sorted(set(names) - store.buckets().keys())
+
+    try:
+        return with_client(session, work)
+    except (DDSError, TimeoutError):
+        return None
+
+
+def list_keys(session: Session) -> None:
+    """List the access keys, without their secrets."""
+    keys = _keys(session).active()
+    width = max((len(key.name) for key in keys), default=0)
+    lines = [f"{key.name:<{width}}  {key.id}  {key.rights:<5}  {', '.join(key.buckets) or 'all buckets'}" for key in keys]
+    if keys or session.json:
+        session.result({"keys": [_fields(key) for key in keys]}, lines)
+    else:
+        session.say("no access keys; 'dds s3 run' creates one, or restores those of an earlier machine")
+
+
+def show(session: Session, name: NameArgument) -> None:
+    """Print an access key with its secret."""
+    _print_key(session, _keys(session).named(name))
+
+
+def revoke(session: Session, name: NameArgument) -> None:
+    """Revoke an access key and the URLs that it has signed.
+
+    Applies at once on this machine. If a server runs here, waits until it has saved the revocation on the network.
+    """
+    keys = _keys(session)
+    key, deadline = keys.revoke(name), time.monotonic() + SAVE_WAIT_S
+    while key.id in keys.unsaved() and keys.is_served() and time.monotonic() < deadline:
+        time.sleep(SAVE_POLL_S)
+    is_saved = key.id not in keys.unsaved()
+    session.result({**_fields(key), "revoked": True, "on_network": is_saved}, f"revoked {key.name} ({key.id})")
+    if not is_saved:
+        todo = "keep the server here running until it has saved it" if keys.is_served() else "run 'dds s3 run' here to save it"
+        session.say(f"warning: the network does not have this revocation yet, so other machines accept the key; {todo}")
+
+
+def _keys(session: Session) -> Keys:
+    from dds.s3.keys import Keys
+
+    return Keys(session.open_home())
+
+
+def _fields(key: AccessKey) -> dict[str, object]:
+    return {
+        "name": key.name,
+        "access_key_id": key.id,
+        "rights": key.rights,
+        "buckets": key.buckets,
+        "created_ms": key.created_ms,
+    }
+
+
+def _credentials(key: AccessKey) -> list[str]:
+    return [f"AWS_ACCESS_KEY_ID={key.id}", f"AWS_SECRET_ACCESS_KEY={key.secret}"]
+
+
+def _print_key(session: Session, key: AccessKey, **more: object) -> None:
+    session.result({**_fields(key), "secret_access_key": key.secret, **more}, _credentials(key))

@@ -1,0 +1,125 @@
+"""`dds service`: start and stop this home's ledger host and node, or write systemd units for them."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.session import Session, command, command_hint, group
+from dds.primitives.errors import ConfigError, InputError
+
+if TYPE_CHECKING:
+    from dds.runtime.services import Service
+
+
+def app() -> typer.Typer:
+    """The `service` group."""
+    made = group("service", "Run the node and ledger in the background or under systemd.")
+    for run in (start, stop, install):
+        command(made)(run)
+    return made
+
+
+def start(session: Session) -> None:
+    """Start the node and ledger host in the background.
+
+    Safe to repeat.
+    """
+    pids = {service.name: service.start() for service in _services(session)}
+    session.result({"pids": pids}, [f"the {name} is running, pid {pid}" for name, pid in pids.items()])
+
+
+def stop(session: Session) -> None:
+    """Stop the node and ledger host.
+
+    Safe to repeat.
+    """
+    stopped = [service.name for service in reversed(_services(session)) if service.stop()]
+    session.result({"stopped": stopped}, [f"the {name} has stopped" for name in stopped] or "nothing was running")
+
+
+def install(
+    session: Session,
+    system: Annotated[
+        bool | None,
+        typer.Option(
+            "--system/--user", help="Write system units or user units. [default: --system for root, otherwise --user]"
+        ),
+    ] = None,
+    directory: Annotated[
+        Path | None,
+        typer.Option("--dir", metavar="DIR", help="Directory to write the units to. [default: systemd's unit directory]"),
+    ] = None,
+    name: Annotated[
+        str | None, typer.Option(help="Name the units dds-NAME-node and dds-NAME-ledger. [default: the network's name]")
+    ] = None,
+    force: Annotated[bool, typer.Option("--force", help="Overwrite existing units that differ.")] = False,
+) -> None:
+    """Write systemd units that start the node and ledger at boot.
+
+    Also prints the commands that enable them.
+    """
+    from dds.runtime.services import unit_text
+    from dds.storage.disk.config_file import checked
+    from dds.storage.homes.home import Label
+
+    services, is_system = _services(session), os.geteuid() == 0 if system is None else system
+    label = checked(name or session.open_home().client_config().network, Label)
+    folder = (directory or _unit_directory(is_system=is_system)).absolute()
+    units: dict[Path, str] = {}
+    for service in services:
+        path = folder / f"dds-{label}-{service.name}.service"
+        units[path] = unit_text(service, path.name, user=_user() if is_system else None, after=[each.name for each in units])
+    _write(units, force=force)
+    systemctl = "systemctl --user" if not is_system else "sudo systemctl" if os.geteuid() else "systemctl"
+    steps = [
+        command_hint("service stop", session),
+        f"{systemctl} enable --now {shlex.join(str(path) if directory else path.name for path in units)}",
+        *([] if is_system else ["loginctl enable-linger"]),
+    ]
+    session.result({"units": list(map(str, units)), "next": steps}, list(map(str, units)))
+    for step in steps:
+        session.say(f"next: {step}")
+
+
+def _write(units: dict[Path, str], *, force: bool) -> None:
+    try:
+        for path, text in units.items():
+            if not force and path.exists() and path.read_bytes() != text.encode():
+                raise InputError(f"{path} exists and differs", hint="replace it with --force, or choose another --name")
+        for path, text in units.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(text.encode())
+    except OSError as error:
+        raise ConfigError(f"cannot write {error.filename}: {error.strerror}", hint="write them elsewhere: --dir DIR") from None
+
+
+def _unit_directory(*, is_system: bool) -> Path:
+    if is_system:
+        return Path("/etc/systemd/system")
+    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "systemd" / "user"
+
+
+def _user() -> str:
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return str(os.geteuid())
+
+
+def _services(session: Session) -> list[Service]:
+    from dds.runtime.services import services_of
+    from dds.storage.homes.home import setup_hint
+
+    home = session.open_home()
+    if found := services_of(home):
+        return found
+    raise ConfigError(
+        f"{home.root} has neither a node nor a ledger",
+        hint=setup_hint(home.root, "set one up: dds network join INVITATION --node, or dds daemon start"),
+    )

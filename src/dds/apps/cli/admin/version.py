@@ -1,0 +1,41 @@
+"""`dds version`."""
+
+from __future__ import annotations
+
+import platform
+from typing import Final
+
+import typer
+
+from dds import __version__
+from dds.apps.cli.common.session import Session, command
+from dds.primitives.lanes import KERNEL
+
+LIBRARIES: Final = ("aiohttp", "httptools", "uvloop", "opendht", "pyeclib", "zstandard", "PyNaCl", "msgspec")
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(version)
+
+
+def version(session: Session) -> None:
+    """Print the version.
+
+    With --verbose, also prints the versions of Python and the main libraries.
+    """
+    libraries = {name: _installed(name) for name in LIBRARIES} if session.json or session.verbose else {}
+    data = {"dds": __version__, "python": platform.python_version(), "platform": platform.platform(), "libraries": libraries}
+    lines = [f"dds {__version__}"]
+    if session.verbose:
+        lines += [f"python {data['python']} on {data['platform']}", *(f"{name} {text}" for name, text in libraries.items())]
+        lines.append(f"fragment hashing: {KERNEL.name}")
+    session.result(data | {"hashing": KERNEL.name}, "\n".join(lines))
+
+
+def _installed(name: str) -> str:
+    from importlib import metadata
+
+    try:
+        return metadata.version(name)
+    except metadata.PackageNotFoundError:
+        return "missing"

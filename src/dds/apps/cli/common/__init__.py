@@ -1,0 +1,1 @@
+"""What commands share: options, sessions, exit codes, prompts and formatting."""

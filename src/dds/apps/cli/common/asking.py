@@ -1,0 +1,33 @@
+"""Asks a yes/no question at the terminal, pausing any progress bar. A signal ends the command."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import threading
+from contextlib import ExitStack, redirect_stdout
+
+import typer
+
+from dds.apps.cli.common import exits
+
+
+def ask_yes(question: str, *, abort: bool = False) -> bool:
+    """Yes or no. With `abort` a no ends the command."""
+    with ExitStack() as stack:
+        if sys.stderr.isatty():
+            from dds.apps.cli.common.bar import out_of_the_way
+
+            stack.enter_context(out_of_the_way())
+        # typer writes the prompt's last character to standard output. A running bar replaces both streams, so it stops first.
+        stack.enter_context(redirect_stdout(sys.stderr))
+        if threading.current_thread() is threading.main_thread():  # an event loop that waits here sees to no signal
+            for number in (signal.SIGINT, signal.SIGTERM):
+                if signal.getsignal(number) != signal.SIG_IGN:
+                    stack.callback(signal.signal, number, signal.signal(number, _end))
+        return typer.confirm(question, abort=abort, err=True)
+
+
+def _end(number: int, _frame: object) -> None:
+    print(file=sys.stderr)
+    raise exits.Interrupted if number == signal.SIGINT else typer.Exit(exits.TERMINATED)

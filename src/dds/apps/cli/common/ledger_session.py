@@ -1,0 +1,363 @@
+"""What the ledger commands share: opening the ledger, wallets, resolving accounts, nodes and contracts, and sending.
+
+A wallet is a key, and its public half is the account. The home's identity signs unless --wallet names another. Arguments are
+resolved before anything is signed, and results are reported from the ledger's reply.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+
+import typer
+
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.session import Session, command_hint, fields, plain, run_async
+from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
+from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
+
+if TYPE_CHECKING:
+    from dds.ledger.events import Event
+    from dds.ledger.params import Params
+    from dds.ledger.records import Chain, Contract, Node, Table, V
+    from dds.primitives.keys import SigningKey
+    from dds.runtime.ledger_client import LedgerClient, TxDone
+    from dds.storage.homes.home import Home, NodeConfig
+    from dds.wire.ledger import AnyBody
+
+T = TypeVar("T")
+WALLET_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
+JOURNAL_DIR: Final = "sent"  # in the home: what commands sent to the ledger and do not know the end of
+IDENTITY: Final = "identity"  # how the home's own key is called where a wallet is named
+LEDGER_HINT: Final = "add ledger = \"NODEID@host:port\" to config.toml, or host one on this machine with 'dds ledger run'"
+HINTS: Final = {  # by the rule's code
+    "insufficient-balance": "check the balance with: dds wallet show",
+    "no-such-account": "an account is created by the first transfer to it; show yours with: dds wallet show",
+    "bad-nonce": "another command is sending from this account; try again",
+    "not-the-operator": "if a wallet of this home is the operator, pass --wallet NAME; list them with: dds wallet list",
+}
+
+UNSETTLED_HINT: Final = (
+    "the transaction may still complete; repeat the same command within 20 hours to finish it without paying twice"
+)
+UNSEEN: Final = "if it is mistyped rather than new, the tokens are lost"
+REPEATED: Final = "The interrupted transaction completed. Running the command again sends a new one."
+
+WalletOption = Annotated[
+    str | None, typer.Option("--wallet", metavar="NAME", help="Wallet to use. [default: the home's identity]")
+]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+
+
+def wallet_file(home: Home, name: str) -> Path:
+    """
+    Raises:
+        InputError: not a name.
+    """
+    if not WALLET_NAME.fullmatch(name) or name == IDENTITY:
+        raise InputError(
+            f"invalid wallet name: {name[:64]!r}",
+            hint=f"use up to 63 letters a to z, digits, '.', '_' and '-'; {IDENTITY!r} is reserved",
+        )
+    return home.wallets_dir / f"{name}.key"
+
+
+def wallet_key(home: Home, name: str | None) -> SigningKey:
+    """The key of a wallet; without a name the home's identity, made at first use.
+
+    Raises:
+        InputError: not a name.
+        ConfigError: no such wallet, or a key file that others can read.
+    """
+    if name is None:
+        return home.identity()
+    from dds.storage.homes.keyfile import load_key
+
+    path = wallet_file(home, name)
+    if not path.exists():
+        raise ConfigError(f"there is no wallet {name!r} in {home.root}", hint=f"create it with: dds wallet new --wallet {name}")
+    return load_key(path)
+
+
+def wallets(home: Home) -> list[str]:
+    """The names of the home's wallets, in order; its identity is not among them."""
+    return sorted(path.stem for path in home.wallets_dir.glob("*.key")) if home.wallets_dir.is_dir() else []
+
+
+def ledger_home(session: Session) -> Home:
+    """The session's home, connected to a ledger.
+
+    Raises:
+        ConfigError: it is connected to no network, or names no ledger.
+    """
+    home = session.open_home()
+    if not home.client_config().ledger:
+        raise ConfigError(f"{home.root} names no ledger", hint=LEDGER_HINT)
+    return home
+
+
+@dataclass(frozen=True)
+class Desk:
+    """One command's dealings with the ledger."""
+
+    session: Session
+    home: Home
+    client: LedgerClient
+    wallet: str | None = None
+
+    @cached_property
+    def key(self) -> SigningKey:
+        """Who signs."""
+        return wallet_key(self.home, self.wallet)
+
+    async def params(self) -> Params:
+        from dds.ledger.records import PARAMS
+
+        found = await self.client.find(PARAMS)
+        assert found is not None, "genesis puts them there"
+        return found
+
+    async def chain(self) -> Chain:
+        from dds.ledger.records import CHAIN
+
+        found = await self.client.find(CHAIN)
+        assert found is not None, "genesis puts it there"
+        return found
+
+    async def find_many(self, table: Table[V], identifiers: Sequence[bytes]) -> list[V | None]:
+        """The entries of one table, in the order asked; None: proven to be absent."""
+        return await self.client.find_many([(table, identifier) for identifier in identifiers])
+
+    def account(self, text: str) -> bytes:
+        """As `account_named`, of this command's home."""
+        return account_named(self.home, text)
+
+    async def is_unseen(self, text: str, account: bytes) -> bool:
+        """Whether `text` spells an account that the ledger has never seen: a new one, or a letter is wrong."""
+        from dds.ledger.records import ACCOUNTS
+
+        return len(text) == ID_TEXT_CHARS and await self.client.find(ACCOUNTS, account) is None
+
+    async def payout(self, text: str | None) -> bytes:
+        """Whom a node's pay goes to; the operator where nobody is named."""
+        if text is None:
+            return self.key.public
+        account = self.account(text)
+        if await self.is_unseen(text, account):
+            self.session.say(f"warning: the ledger has never seen the account {id_text(account)}: {UNSEEN}")
+        return account
+
+    async def node(self, text: str) -> Node:
+        """A node: its NodeID, its number on the ledger, or its name in this home's devnet.
+
+        Raises:
+            InputError: none of these.
+            NotFoundError: the ledger does not know it.
+        """
+        from dds.ledger.records import NODES, NUMBERS, number_key
+
+        number: int | None = int(text) if text.isascii() and text.isdigit() and len(text) < 8 else None
+        if number is None:
+            entry = await self.client.find(NUMBERS, node_id_of(self.home, text))
+            number = None if entry is None else entry.number
+        found = None if number is None else await self.client.find(NODES, number_key(number))
+        if found is None:
+            raise NotFoundError(
+                f"node {text} is not registered on the ledger",
+                hint="register it with 'dds stake register', or list nodes with 'dds market asks'",
+            )
+        return found
+
+    async def contract(self, text: str) -> tuple[bytes, Contract]:
+        """A contract: its id, or the class of one of the wallet's own; "custom" or "small" will do for its only such one.
+
+        Raises:
+            InputError: neither, or the class of several.
+            NotFoundError: there is none.
+        """
+        from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
+        from dds.ledger.records import CONTRACTS, contract_id
+
+        identifier = parse_id(text, "contract") if len(text) == ID_TEXT_CHARS else contract_id(self.key.public, text)
+        found = await self.client.find(CONTRACTS, identifier)
+        if found is None and text in (CUSTOM_CLASS, SMALL_CLASS) and (only := await self._only_contract(text)) is not None:
+            return only
+        if found is None:
+            raise NotFoundError(
+                f"there is no contract {text}",
+                hint=f"list contracts with: {command_hint('contract list', self.session)}; open one with: dds "
+                "contract open CLASS",
+            )
+        return identifier, found
+
+    async def _only_contract(self, class_name: str) -> tuple[bytes, Contract] | None:
+        found = [each for each in await self.contracts(self.key.public) if each[1].class_name.startswith(f"{class_name}-")]
+        if len(found) > 1:
+            names = ", ".join(sorted(record.class_name for _, record in found))
+            raise InputError(f"you have {len(found)} contracts of class {class_name}", hint=f"choose one: {names}")
+        return found[0] if found else None
+
+    async def contracts(self, publisher: bytes) -> list[tuple[bytes, Contract]]:
+        """The publisher's contracts, one a class."""
+        from dds.ledger.records import CONTRACTS
+
+        identifiers = await self.contract_ids(publisher)
+        found = zip(identifiers, await self.find_many(CONTRACTS, identifiers), strict=True)
+        return [(identifier, record) for identifier, record in found if record is not None and record.publisher == publisher]
+
+    async def contract_ids(self, publisher: bytes) -> list[bytes]:
+        """The contracts that this account may have: of each class, of the geometries that this home has stored in, those that
+        it has opened, and what the ledger's host still tells that it paid into."""
+        from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SMALL_CLASS, SMALL_GEOMETRIES, contract_class
+        from dds.ledger.records import contract_id
+        from dds.storage.client_state.catalog import Catalog
+        from dds.storage.client_state.standing_terms import StandingTerms
+
+        names = [*CLASSES, CUSTOM_CLASS, *(contract_class(SMALL_CLASS, *each) for each in SMALL_GEOMETRIES)]
+        if self.home.catalog_file.exists():
+            with Catalog(self.home.catalog_file) as catalog:
+                names += [contract_class(CUSTOM_CLASS, k, m) for k, m in sorted(catalog.geometries())]
+        own = [contract_id(publisher, name) for name in names]
+        paid = [row.event.contract async for row in self.client.all_events(account=publisher) if row.event.contract]
+        return list(dict.fromkeys([*own, *paid, *StandingTerms(self.home.terms_dir).contracts()]))
+
+    async def send(self, body: AnyBody, key: SigningKey | None = None) -> TxDone:
+        """Sign, send, wait until it is final. What an equal command sent that was cut off in this is not sent a second time.
+        `key`: somebody else's than the wallet's, such as the node's own.
+
+        Raises:
+            LedgerRefused: the rules say no; where something can be done about it, the hint says what.
+            RemoteError: the ledger's host cannot be had.
+        """
+        with self._hinting():
+            done = await self.left(lambda left: left == body, key)
+            return done or await self.client.submit(key or self.key, body)
+
+    async def left(self, is_same: Callable[[AnyBody], bool], key: SigningKey | None = None) -> TxDone | None:
+        """What a command did that was cut off, where it sent such a body; says so."""
+        with self._hinting():
+            done = await self.client.repeat(key or self.key, is_same)
+        if done is not None:
+            self.session.say(REPEATED)
+        return done
+
+    @contextmanager
+    def _hinting(self) -> Iterator[None]:
+        """What can be done about an error."""
+        try:
+            yield
+        except LedgerRefused as error:
+            raise LedgerRefused(error.refusal, error.message, hint=error.hint or HINTS.get(error.refusal)) from None
+        except DDSError as error:
+            if self.client.is_unsettled:
+                error.hint = UNSETTLED_HINT
+            raise
+
+
+def account_named(home: Home, text: str) -> bytes:
+    """An account: its id, the name of a wallet of this home, or `identity` for the home's own.
+
+    Raises:
+        InputError: none of these.
+    """
+    if len(text) == ID_TEXT_CHARS:
+        return parse_id(text, "account")
+    if text == IDENTITY or has_wallet(home, text):
+        return wallet_key(home, None if text == IDENTITY else text).public
+    raise InputError(
+        f"not an account or a wallet of this home: {text[:64]!r}", hint="an account has 52 characters; see: dds wallet list"
+    )
+
+
+def has_wallet(home: Home, name: str) -> bool:
+    return WALLET_NAME.fullmatch(name) is not None and name != IDENTITY and wallet_file(home, name).exists()
+
+
+def node_id_of(home: Home, text: str) -> bytes:
+    """A NodeID's text, or the name of a node in the home's devnet.
+
+    Raises:
+        InputError: neither.
+    """
+    if len(text) == ID_TEXT_CHARS:
+        return parse_id(text, "NodeID")
+    from dds.devnet.devnet import Devnet
+
+    devnet = Devnet(home)
+    members = {member.name: member.id for member in devnet.members()} if devnet.exists else {}
+    if text not in members:
+        raise InputError(
+            f"not a node: {text[:64]!r}",
+            hint="a NodeID has 52 characters"
+            + (f"; this home's devnet has {min(members)} to {max(members)}" if members else ""),
+        )
+    return parse_id(members[text], "NodeID")
+
+
+def with_ledger(
+    session: Session,
+    use: Callable[[Desk], Coroutine[Any, Any, T]],
+    *,
+    wallet: str | None = None,
+    node: NodeConfig | None = None,
+) -> T:
+    """Open the home's ledger for one command, or the one that pays `node`, whatever the home names."""
+    home = ledger_home(session) if node is None else session.open_home()
+    if wallet is not None:
+        wallet_key(home, wallet)  # fails with its hint before anything heavy is imported
+    from dds.runtime.ledger_client import open_ledger
+
+    config = home.client_config() if node is None else node
+
+    async def work() -> T:
+        async with open_ledger(config.ledger_access, network=config.network, journal=home.root / JOURNAL_DIR) as client:
+            return await use(Desk(session, home, client, wallet))
+
+    return run_async(work(), verbose=session.verbose)
+
+
+def confirm(session: Session, question: str, *, yes: bool) -> None:
+    """Ask before money moves; a machine and a closed terminal say --yes.
+
+    Raises:
+        InputError: nobody is there to ask.
+        typer.Abort: the answer was no.
+    """
+    import sys
+
+    if yes:
+        return
+    if session.json or not sys.stdin.isatty():
+        raise InputError("this command moves tokens and needs confirmation", hint="pass --yes to confirm")
+    ask_yes(question, abort=True)
+
+
+def told(session: Session, done: TxDone, text: str, **data: object) -> None:
+    """Print what a transaction did: `text` for people; its id, height and events with `data` for machines."""
+    session.result(
+        {
+            **data,
+            "tx": plain(done.tx_id),
+            "height": done.height,
+            "events": [event_data(event) for event in done.events],
+            "repeated": done.is_repeated,
+        },
+        text,
+    )
+    session.detail(f"transaction {id_text(done.tx_id)} in block {done.height}")
+
+
+def credited(done: TxDone, account: bytes) -> int:
+    """What a transaction brought to an account."""
+    return sum(event.delta for event in done.events if event.account == account)
+
+
+def event_data(event: Event) -> dict[str, object]:
+    """An event as JSON has it: what it does not speak of is left out."""
+    empty = {"account": "", "contract": "", "segment": "", "evidence": "", "detail": "", "node": -1, "index": -1}
+    return {name: value for name, value in fields(event).items() if name not in empty or value != empty[name]}

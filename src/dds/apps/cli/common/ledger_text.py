@@ -1,0 +1,123 @@
+"""Formats prices, durations and tables for people. JSON output has the raw integers.
+
+Tables are as wide as their rows: a terminal may wrap a line, but nothing is cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Final
+
+from dds.ledger.months import month_epochs as month_epochs
+from dds.ledger.months import month_price as month_price
+from dds.primitives.amounts import YEAR_MS
+from dds.primitives.amounts import duration_text as duration_text
+from dds.primitives.errors import InputError
+from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, parse_tokens, short_tokens, without_commas
+from dds.primitives.money import about_tokens as about_tokens
+from dds.primitives.text import printable
+from dds.primitives.units import GIB, MIB
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+
+TIB: Final = GIB << 10
+YEARS_TOLD_MAX: Final = 1_000  # of an estimate: who says more knows nothing
+YEARS_FROM: Final = 10  # they are told as whole ones
+
+
+def table(head: Sequence[str], rows: Sequence[Sequence[object]], right: Collection[int] = ()) -> str:
+    """Rows under a heading; the columns whose numbers are in `right` are aligned to the right. Thousands of rows are quick."""
+    from rich.cells import cell_len  # a Chinese character takes two places
+
+    lines = [tuple(head), *(tuple(printable(str(cell)) for cell in row) for row in rows)]
+    sizes = [tuple(map(cell_len, line)) for line in lines]
+    widths = [max(column) for column in zip(*sizes, strict=True)]
+    return "\n".join(
+        "  ".join(
+            " " * (widths[at] - size) + cell if at in right else cell + " " * (widths[at] - size)
+            for at, (cell, size) in enumerate(zip(line, taken, strict=True))
+        ).rstrip()
+        for line, taken in zip(lines, sizes, strict=True)
+    )
+
+
+def facts(pairs: Sequence[tuple[str, object]]) -> str:
+    """`name   value` lines, the values in one column."""
+    width = max((len(name) for name, _ in pairs), default=0)
+    return "\n".join(f"{name:<{width}}  {value}".rstrip() for name, value in pairs)
+
+
+def signed_tokens(amount: int, *, exact: bool = True) -> str:
+    """A credit (+) or a debit (-)."""
+    return "+" * (amount > 0) + (format_tokens(amount) if exact else short_tokens(amount))
+
+
+def span_text(epochs: int, params: Params) -> str:
+    """`720` epochs of one hour -> `720 epochs (30 d)`."""
+    return f"{epochs:,} epoch{'' if epochs == 1 else 's'} ({duration_text(epochs * params.epoch_ms)})"
+
+
+def about_span(epochs: int, params: Params) -> str:
+    """An estimate of how long something lasts, no more exact than it is."""
+    span_ms = epochs * params.epoch_ms
+    if span_ms >= YEARS_TOLD_MAX * YEAR_MS:
+        return f"more than {YEARS_TOLD_MAX:,} years"
+    if span_ms >= YEARS_FROM * YEAR_MS:
+        return f"about {span_ms // YEAR_MS:,} years"
+    return f"about {duration_text(span_ms)}"
+
+
+def epoch_date(epoch: int, params: Params) -> str:
+    """When an epoch begins, in this machine's time: what is paid for before it is paid until then."""
+    from dds.protocol.terms import epoch_begins_ms
+    from dds.runtime.dates import date_text
+
+    return date_text(epoch_begins_ms(params, epoch))
+
+
+def parse_span(text: str, params: Params) -> int:
+    """A term in epochs of this ledger: see `parse_term`.
+
+    Raises:
+        InputError: not a span of time, or none at all.
+    """
+    from dds.protocol.quote import parse_term
+
+    return parse_term(text, params.epoch_ms)
+
+
+def price_text(price: int, params: Params) -> str:
+    """A price as the ledger has it, and as people compare it."""
+    month = about_tokens(month_price(price, TIB, params))
+    return f"{price:,} base units per MiB-epoch ({month} per TiB of fragments for 30 days)"
+
+
+def parse_price(text: str, params: Params) -> int:
+    """`1325` base units per MiB-epoch, or `1.5 ECHO`: tokens per TiB of fragments and 30 days, floored to the ledger's unit.
+
+    Raises:
+        InputError: neither.
+    """
+    bare = text.strip()
+    if not bare.upper().endswith(SYMBOL):
+        bare = without_commas(bare)
+    if bare.isascii() and bare.isdigit() and len(bare) <= 18:
+        return int(bare)
+    if not bare.upper().endswith(SYMBOL):
+        raise InputError(
+            f"invalid price: {text[:40]!r}",
+            hint="give a whole number of base units per MiB-epoch, or tokens per TiB of fragments for 30 days, "
+            f"such as '1.5 {SYMBOL}'",
+        )
+    price = parse_tokens(bare.upper()) * MIB // (TIB * month_epochs(params))
+    if price > AMOUNT_MAX:
+        raise InputError(f"the price is too large: {text[:40]!r}")
+    return price
+
+
+def ppm_text(ppm: int) -> str:
+    """`998500` -> `99.85 %`."""
+    whole, part = divmod(ppm, 10_000)
+    fraction = f".{part:04d}".rstrip("0") if part else ""
+    return f"{whole}{fraction} %"

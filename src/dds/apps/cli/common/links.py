@@ -1,0 +1,106 @@
+"""Parses ContentIDs as people give them: pasted links, and paths that can be read in two ways."""
+
+from __future__ import annotations
+
+import glob
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dds.apps.cli.common.session import Session, printable, run_async, with_client
+from dds.client.links import Link, parse_link
+from dds.client.named_links import find_name
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+
+
+def find_link(session: Session, text: str, below: str = "") -> Link:
+    """What a link leads to, or what lies `below` that. Where its path has several readings, the first that exists is taken,
+    and the user is told if that is not the most literal one.
+
+    Raises:
+        InputError: it names no content, or there is nothing at the path.
+    """
+    try:
+        link = parse_link(resolved(session, text))
+    except InputError:
+        if not (named := objects_named(session, text)):
+            raise
+        raise InputError(
+            f"{printable(text[:80])} is a name in your list, but this command takes a ContentID",
+            hint=f"the newest object of that name is {cid_text(named[0])}",
+        ) from None
+    paths = [join_path(path, below) for path in link.paths]
+    path = paths[0] if len(paths) == 1 else run_async(_first_path(session, link, paths), verbose=session.verbose)
+    if path != paths[0]:
+        session.say(f"{paths[0]!r} does not exist; using {path or '/'!r}")
+    return Link(link.cid, path, filename="" if below else link.filename, spelled=link.spelled, key=link.key)
+
+
+def objects_named(session: Session, text: str) -> list[CID]:
+    """Those that have this name in the home's catalog, the newest first. Asks nobody."""
+    from dds.client.log.listing import notes_of_posts
+    from dds.storage.client_state.catalog import Catalog
+
+    name = text.rstrip("/")
+    with suppress(DDSError):
+        path = session.open_home().catalog_file
+        if name and name.isprintable() and path.exists():
+            with Catalog(path) as catalog:
+                notes = [*notes_of_posts(catalog.posts.unpacked()), *catalog.named(glob.escape(name))]
+            notes.sort(key=lambda note: -note.put_ms)
+            return list(dict.fromkeys(note.cid for note in notes if note.name == name))
+    return []
+
+
+def resolved(session: Session, text: str) -> str:
+    """A link with the address of a site replaced by its present ContentID; any other text as it is."""
+    named = find_name(text)
+    if named is None:
+        return text
+    return with_client(replace(session, quiet=True), lambda client: client.heads.names.follow(named))
+
+
+async def _first_path(session: Session, link: Link, paths: list[str]) -> str:
+    home = session.open_home()
+    home.client_config()  # fails with its hint before anything heavy is imported
+    from dds.client.client import open_client
+
+    client: Client
+    async with open_client(home) as client:
+        return await client.first_path(link.cid, paths, link.key or client.keys.key_of)
+
+
+def split_content(text: str, path: str = "") -> tuple[CID, str]:
+    """`CONTENTID/a/b` and `--path c` -> the ContentID and `a/b/c`; empty and `.` parts are dropped.
+
+    Raises:
+        InputError: not a ContentID, or a path with `..`.
+    """
+    link = parse_link(text)
+    return link.cid, join_path(link.path, path)
+
+
+def whole_content(text: str) -> CID:
+    """
+    Raises:
+        InputError: it names no content, or a part of one.
+    """
+    cid, path = split_content(text)
+    if path:
+        raise InputError("this command takes a ContentID without a path", hint=f"use {cid_text(cid)} for the whole object")
+    return cid
+
+
+def join_path(path: str, below: str) -> str:
+    """
+    Raises:
+        InputError: it has `..` in it.
+    """
+    parts = [part for part in f"{path}/{below}".split("/") if part not in ("", ".")]
+    if ".." in parts:
+        raise InputError("a path inside content cannot contain '..'")
+    return "/".join(parts)

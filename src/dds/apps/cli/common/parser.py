@@ -1,0 +1,105 @@
+"""typer's side of the command line: the program, its groups and its commands. Loaded only when needed (shortcut.py)."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Annotated, Any, Protocol, TypeVar
+
+import typer
+
+from dds import __version__
+from dds.apps.cli.common.declarations import parameters_of
+from dds.apps.cli.common.help_pages import CommandGroup
+
+F = TypeVar("F", bound=Callable[..., None])
+CommonOptions = Callable[..., object]  # (the session so far or None, the options) -> the session
+
+
+class Command(Protocol):
+    """See session.py."""
+
+    function: Callable[..., None]
+
+    def parameters(self, typer: object) -> list[inspect.Parameter]: ...
+
+    def run(self, outer: Any, values: Mapping[str, Any], given: frozenset[str]) -> None: ...
+
+
+def program(help_text: str, epilog: str, headings: Mapping[str, Sequence[str]], common: CommonOptions) -> typer.Typer:
+    """Without commands yet. `headings`: their names by section of the help."""
+
+    class Program(CommandGroup):
+        sections = headings
+
+    made = typer.Typer(
+        name="dds",
+        cls=Program,
+        help=help_text,
+        epilog=epilog,
+        no_args_is_help=True,
+        rich_markup_mode=None,
+        pretty_exceptions_enable=False,
+        context_settings={"help_option_names": ["-h", "--help"]},
+    )
+    _take_common_options(made, common, *parameters_of(_version_option, typer))
+    return made
+
+
+def group(name: str, help_text: str, common: CommonOptions) -> typer.Typer:
+    made = typer.Typer(name=name, cls=CommandGroup, help=help_text, no_args_is_help=True, rich_markup_mode=None)
+    _take_common_options(made, common)
+    return made
+
+
+def add_command(app: typer.Typer, name: str, command: Command, *, hidden: bool) -> None:
+    def invoke(ctx: typer.Context, **values: Any) -> None:
+        command.run(ctx.find_root().obj, values, _given(ctx, values))
+
+    invoke.command = command  # type: ignore[attr-defined]  # for `commands_of`
+    invoke.__doc__ = command.function.__doc__
+    app.command(name, hidden=hidden)(_taking(invoke, command.parameters(typer)))
+
+
+def commands_of(app: typer.Typer) -> dict[str, Any]:
+    """By name; a group is such a mapping itself."""
+    groups = [each.typer_instance for each in app.registered_groups if each.typer_instance]
+    commands = {str(each.name): getattr(each.callback, "command", None) for each in app.registered_commands}
+    return commands | {str(each.info.name): commands_of(each) for each in groups}
+
+
+def _take_common_options(app: typer.Typer, common: CommonOptions, *others: inspect.Parameter) -> None:
+    def callback(ctx: typer.Context, **values: Any) -> None:
+        values.pop("version", None)
+        root = ctx.find_root()
+        root.obj = common(root.obj, **values)
+
+    app.callback()(_taking(callback, [*parameters_of(common, typer), *others]))
+
+
+def _taking(function: F, parameters: Iterable[inspect.Parameter]) -> F:
+    """Declare that it takes the context and these."""
+    context = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+    named = [item.replace(kind=inspect.Parameter.KEYWORD_ONLY) for item in (context, *parameters)]
+    function.__signature__ = inspect.Signature(named)  # type: ignore[attr-defined]  # typer reads it
+    function.__annotations__ = {item.name: item.annotation for item in named}  # newer typers read these
+    return function
+
+
+def _given(ctx: typer.Context, names: Iterable[str]) -> frozenset[str]:
+    sources = {name: ctx.get_parameter_source(name) for name in names}
+    return frozenset(name for name, source in sources.items() if source is not None and source.name == "COMMANDLINE")
+
+
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        print(f"dds {__version__}")
+        raise typer.Exit
+
+
+def _version_option(
+    session: object,
+    version: Annotated[
+        bool, typer.Option("--version", help="Print the version and exit.", callback=_print_version, is_eager=True)
+    ] = False,
+) -> None: ...

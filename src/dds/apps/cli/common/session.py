@@ -1,0 +1,324 @@
+"""What all commands share: the options --home, --json and --verbose, and output.
+
+Standard output carries only results: text, or with --json one object per line. Messages and progress go to standard error.
+Commands print through `Session`, which escapes terminal control characters. Heavy libraries are imported where they are used,
+so that `dds --help` stays fast.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+import inspect
+import json
+import os
+import shlex
+import signal
+import sys
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.declarations import parameters_of
+from dds.primitives.amounts import is_decimal_size, minutes_warning, parse_rate
+from dds.primitives.amounts import parse_size as parse_size
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import ConfigError
+from dds.primitives.ids import ID_BYTES, id_text
+from dds.primitives.text import printable as printable
+from dds.primitives.text import printable_lines
+from dds.primitives.units import CID_BYTES, human_bytes
+
+if TYPE_CHECKING:
+    import typer
+
+    from dds.client.client import Client
+    from dds.client.results import Progress
+    from dds.storage.homes.home import Home
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """One run of a command."""
+
+    home: Path | None = None
+    json: bool = False
+    verbose: bool = False
+    quiet: bool = False  # of commands that can be: no messages but errors
+    given: frozenset[str] = frozenset()  # the command's own parameters that were written out, and not left to their defaults
+    bytes_per_s_max: int = 0  # --limit-rate; 0: none
+    is_warm: ClassVar[bool] = False  # in the process that the daemon keeps for commands (warm.py)
+
+    def open_home(self, *, create: bool = False) -> Home:
+        """
+        Raises:
+            ConfigError: not to be used, or not there and not to be created.
+        """
+        from dds.storage.homes.home import Home, home_path, setup_hint
+
+        path = home_path(self.home)
+        if not create and not path.exists():
+            raise ConfigError(f"{path} is not connected to a network: the directory does not exist", hint=setup_hint(path))
+        return Home.open(path)
+
+    def result(self, data: object, text: str | Sequence[str], *, exact: str | None = None) -> None:
+        """Print a result: `data` for machines, `text` for people; given as lines, nothing in one of them can begin another.
+        `exact` is for the program at the other end of a pipe, which gets names as they are; a terminal never does."""
+        if self.json:
+            print(json.dumps(plain(data)), flush=True)
+        elif exact is None or sys.stdout.isatty():
+            print(printable_lines(text) if isinstance(text, str) else "\n".join(map(printable, text)), flush=True)
+        else:
+            sys.stdout.flush()
+            sys.stdout.buffer.write(os.fsencode(exact) + b"\n")
+            sys.stdout.flush()
+
+    def line(self, text: str) -> None:
+        """One line of a result for people, where it comes bit by bit."""
+        print(printable(text), flush=True)
+
+    def say(self, text: str) -> None:
+        """A message of one line for people; a machine has it in its JSON."""
+        if not (self.json or self.quiet):
+            print(printable(text), file=sys.stderr, flush=True)
+
+    def size(self, text: str) -> int:
+        """A size from the command line. What GB and GiB mean is told where the difference matters.
+
+        Raises:
+            InputError: not a size.
+        """
+        size = parse_size(text)
+        if is_decimal_size(text):
+            self.say(f"{text.strip()} is {size:,} bytes, {human_bytes(size)}")
+        return size
+
+    def detail(self, text: str) -> None:
+        if self.verbose:
+            self.say(text)
+
+
+def plain(value: object) -> object:
+    """A JSON-ready form of results: dataclasses and the wire's structs become objects, identifiers their text."""
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if (names := getattr(value, "__struct_fields__", None)) and not isinstance(value, type):  # without importing msgspec
+        return {name: plain(getattr(value, name)) for name in names}
+    match value:
+        case bytes() if len(value) == CID_BYTES:
+            return cid_text(CID(value))
+        case bytes() if len(value) == ID_BYTES:
+            return id_text(value)
+        case bytes():
+            return value.hex()
+        case dict():
+            return {str(key): plain(item) for key, item in value.items()}
+        case list() | tuple():
+            return [plain(item) for item in value]
+        case _:
+            return value
+
+
+def fields(result: object) -> dict[str, object]:
+    """A result dataclass or record as a JSON-ready object."""
+    made = plain(result)
+    assert isinstance(made, dict)
+    return made
+
+
+class Command:
+    """A command's function. `transfers`: it moves stored data, and takes --limit-rate."""
+
+    def __init__(self, function: Callable[..., None], *, transfers: bool) -> None:
+        self.function, self._transfers = function, transfers
+
+    def parameters(self, typer: object) -> list[inspect.Parameter]:
+        """Its own and the common ones; see `parameters_of`."""
+        rate = parameters_of(_rate_option, typer) if self._transfers else ()
+        return [*parameters_of(self.function, typer), *rate, *parameters_of(common_options, typer)]
+
+    def run(self, outer: Session | None, values: Mapping[str, Any], given: frozenset[str]) -> None:
+        """`outer`: the common options before the command's name. `given`: the parameters that were written out."""
+        own = dict(values)
+        told = common_options(outer, own.pop("home"), own.pop("json"), own.pop("verbose"))
+        try:
+            rate = parse_rate(own.pop("limit_rate", 0))
+            if warning := minutes_warning(own.get("term") or ""):
+                told.say(f"warning: {warning}")
+            self.function(dataclasses.replace(told, given=given.intersection(own), bytes_per_s_max=rate), **own)
+        except KeyboardInterrupt:  # both would be dealt with by typer, in its own way
+            raise exits.Interrupted from None
+        except BrokenPipeError:
+            raise exits.ReaderGone from None
+
+
+def command(
+    app: typer.Typer | dict[str, Command], name: str | None = None, *, hidden: bool = False, transfers: bool = False
+) -> Callable[[Callable[..., None]], None]:
+    """Register `run(session, ...)` as a command: its own parameters as typer reads them, and the common options.
+
+    `transfers`: it moves stored data, and takes --limit-rate. A dictionary collects commands without loading typer.
+    """
+
+    def register(run: Callable[..., None]) -> None:
+        if isinstance(app, dict):
+            app[name or run.__name__] = Command(run, transfers=transfers)
+        else:
+            from dds.apps.cli.common import parser
+
+            parser.add_command(app, name or run.__name__, Command(run, transfers=transfers), hidden=hidden)
+
+    return register
+
+
+def group(name: str, help_text: str) -> typer.Typer:
+    """A group of commands, which takes the common options too."""
+    from dds.apps.cli.common import parser
+
+    return parser.group(name, help_text, common_options)
+
+
+def common_options(
+    outer: Session | None,
+    home: Annotated[
+        Path | None,
+        typer.Option(
+            "--home", metavar="DIR", help="Home directory, which holds keys and settings. [default: $DDS_HOME or ~/.dds]"
+        ),
+    ] = None,
+    json: Annotated[bool, typer.Option("--json", help="Print results and errors as JSON.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Print more detail.")] = False,
+) -> Session:
+    """They may stand before and after each word of a command's name. `outer`: those further left."""
+    outer = outer or Session()
+    return Session(home or outer.home, json or outer.json, verbose or outer.verbose)
+
+
+def _rate_option(
+    session: Session,
+    limit_rate: Annotated[
+        str,
+        typer.Option(
+            "--limit-rate",
+            metavar="RATE",
+            show_default=False,
+            help="Limit the transfer rate in each direction, for example 500k, 1.5MB/s or 2Mbit.",
+        ),
+    ] = "0",
+) -> None: ...
+
+
+def show_log(*, verbose: bool) -> None:
+    """With --verbose, what the parts log goes to standard error; else an operation's result says what matters of it."""
+    import logging
+
+    from dds.runtime.logs import TOLD, PlainLines
+
+    root = logging.getLogger()
+    if not root.handlers:
+        handler = logging.StreamHandler() if verbose else logging.NullHandler()
+        handler.setFormatter(PlainLines())
+        root.addHandler(handler)
+        root.setLevel(logging.INFO)
+    told = logging.getLogger(TOLD)
+    if not (verbose or told.handlers):
+        lines = logging.StreamHandler()
+        lines.setFormatter(PlainLines("note: %(message)s"))
+        told.addHandler(lines)
+
+
+def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
+    """Run a coroutine to its end; SIGINT and SIGTERM cancel it, so that its clean-up is done before the process ends."""
+    import asyncio
+
+    import uvloop
+
+    show_log(verbose=verbose)
+    terminated = False
+
+    async def cancellable() -> T:
+        task = asyncio.current_task()
+        assert task is not None
+
+        def on_terminate() -> None:
+            nonlocal terminated
+            terminated = True
+            task.cancel()
+
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, on_terminate)
+        return await work
+
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(cancellable())
+    except asyncio.CancelledError:
+        if not terminated:
+            raise
+        import typer
+
+        raise typer.Exit(exits.TERMINATED) from None
+
+
+def with_client(
+    session: Session, use: Callable[[Client], Coroutine[Any, Any, T]], *, region: str | None = None, grant: bytes = b""
+) -> T:
+    """Open the home's client for one command, in `region` instead of the configured one; `grant`: a sponsor's, for reading."""
+    home = session.open_home()
+    home.client_config()  # fails with its hint before anything heavy is imported
+    with _loading():
+        from dds.client.client import open_client
+
+    async def work() -> T:
+        async with open_client(home, region=region, grant=grant, via_daemon=Session.is_warm) as client:
+            client.network.client.limit_rate(session.bytes_per_s_max)
+            return await use(client)
+
+    result = run_async(work(), verbose=session.verbose)
+    if not (session.json or session.quiet):
+        from dds.apps.cli.common.ends_notice import tell_ends
+
+        tell_ends(home, command_hint("renew --all", session))
+    return result
+
+
+@contextmanager
+def _loading() -> Iterator[None]:
+    """Modules are no garbage, and the collector would go through them again and again."""
+    if "dds.client.client" in sys.modules or not gc.isenabled():
+        yield
+        return
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@contextmanager
+def progress_on(session: Session) -> Iterator[Callable[[Progress], None]]:
+    """Where an operation reports its progress: a bar when standard error is a terminal, else only what it waits for."""
+    if session.json or session.quiet or not sys.stderr.isatty():
+        told: set[str] = set()
+
+        def tell(progress: Progress) -> None:
+            if progress.phase == "waiting" and progress.detail and progress.detail not in told:
+                told.add(progress.detail)
+                session.say(progress.detail)
+
+        yield tell
+        return
+    from dds.apps.cli.common.bar import ProgressBar
+
+    with ProgressBar() as bar:
+        yield bar.show
+
+
+def command_hint(words: str, session: Session) -> str:
+    """A command for this home, to be shown to a person."""
+    return f"dds {words}" + (f" --home {shlex.quote(str(session.home))}" if session.home is not None else "")

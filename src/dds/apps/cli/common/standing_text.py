@@ -1,0 +1,198 @@
+"""Describes a node's standing on the ledger: vetting, uptime, bond, collateral and price.
+
+The rules themselves are in dds.ledger (rules/standing.py, rules/weights.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dds.apps.cli.common.checks import Check
+from dds.apps.cli.common.ledger_text import ppm_text, price_text, span_text
+from dds.primitives.money import MILLION, mul_div_ceil, short_tokens
+from dds.primitives.text import counted
+from dds.primitives.units import GIB, human_bytes
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+    from dds.ledger.records import Node, Operator, Seat, Standing
+
+REFUSING_SHOWN_PPM = 10_000  # less is a faded trace, and no reason for a warning
+TIB = GIB << 10
+HAND_OVER = "the node hands over its shares while it runs; to start now, run in its home: dds node leave"
+
+
+def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: int) -> str:
+    """`vetted`, or what of it is done: `3 of 10 audits, 7 of 10 epochs`."""
+    from dds.ledger.records import Standing
+    from dds.ledger.rules.standing import is_vetted
+
+    found = standing or Standing()
+    if is_vetted(node, found, params, epoch):
+        return "vetted"
+    passed = min(found.passed, params.vetted_audits)
+    there = min(epoch - node.registered_epoch, params.vetted_epochs)
+    return f"{passed} of {params.vetted_audits} audits, {there} of {params.vetted_epochs} epochs"
+
+
+def uptime_ppm(standing: Standing | None, params: Params, epoch: int) -> tuple[int, int]:
+    """The share of judged windows in which the node passed something, and how many windows were judged; 10^6 of none."""
+    from dds.ledger.records import Standing
+    from dds.ledger.rules.standing import windows_seen
+
+    passed, judged = windows_seen(standing or Standing(), params, epoch)
+    return (passed * 1_000_000 // judged if judged else 1_000_000), judged
+
+
+def is_leaving(node: Node) -> bool:
+    """Whether it takes nothing new: for good, or as long as its operator wants it to leave."""
+    from dds.ledger.records import NodeStatus
+
+    return node.status == NodeStatus.RETIRING or (node.status == NodeStatus.ACTIVE and node.term_epochs_max == 0)
+
+
+def standing_checks(
+    node: Node, standing: Standing | None, operator: Operator | None, offered_bytes: int, params: Params, epoch: int, price: int
+) -> list[Check]:
+    """What the ledger holds against a node, and for it. `offered_bytes`: by all storage nodes of its operator together."""
+    if is_leaving(node):  # it needs no bond, pool or price for anything new
+        return [_status(node), _score(standing, params)]
+    return [
+        _status(node),
+        *_offline(standing, params),
+        _vetting(node, standing, params, epoch),
+        _score(standing, params),
+        *_serving(standing),
+        _uptime(standing, params, epoch),
+        _bond(operator, offered_bytes, params, epoch),
+        _pool(node),
+        _ask(node, params, price),
+    ]
+
+
+def _status(node: Node) -> Check:
+    from dds.ledger.records import NodeStatus
+
+    text = f"node {node.number}, {'+'.join(node.roles)}, {counted(node.assignments, 'share')}"
+    match NodeStatus(node.status):
+        case NodeStatus.ACTIVE if is_leaving(node):
+            todo = "check the progress with: dds node leave --status"
+            return Check("ledger", "warn", f"{text}; the node is leaving and accepts no new data", todo)
+        case NodeStatus.ACTIVE:
+            return Check("ledger", "ok", text)
+        case NodeStatus.RETIRING:
+            todo = "withdraw its collateral: dds stake drain NODE all" if node.pool_free else ""
+            if node.assignments:
+                todo = f"keep it running: {HAND_OVER}"
+            return Check("ledger", "warn", f"{text}; the node is leaving and accepts no new data", todo)
+        case NodeStatus.FAULTED:
+            todo = "once it holds no shares, reactivate it with: dds stake ask NODE --capacity SIZE"
+            return Check("ledger", "fail", f"{text}; faulted: {node.fault_reason}", todo)
+
+
+def _offline(standing: Standing | None, params: Params) -> list[Check]:
+    from dds.ledger.rules.standing import is_offline
+
+    if standing is None or not is_offline(standing, params):
+        return []
+    text = f"the ledger marked the node offline after {span_text(standing.silent, params)} without a heartbeat or passed audit"
+    return [Check("online", "fail", text, "keep it running: it is selected again after its next heartbeat or passed audit")]
+
+
+def seat_checks(node: Node, seat: Seat | None, params: Params, epoch: int) -> list[Check]:
+    """Of a witness that has lost its seat."""
+    from dds.ledger.rules.seats import WITNESS_ROLE, is_unseated
+
+    if seat is None or WITNESS_ROLE not in node.roles or not is_unseated(seat, params):
+        return []
+    when = f"in {span_text(seat.barred_until - epoch, params)}" if seat.barred_until > epoch else "with its next heartbeat"
+    todo = f"keep it running and check node.log; it regains its seat {when}"
+    return [Check("seat", "warn", "the node stopped reporting as a witness and is excluded from committees", todo)]
+
+
+def _vetting(node: Node, standing: Standing | None, params: Params, epoch: int) -> Check:
+    text = vetting_text(node, standing, params, epoch)
+    if text == "vetted":
+        return Check("vetting", "ok", text)
+    share = ppm_text(params.unvetted_share_ppm)
+    return Check(
+        "vetting", "warn", f"{text}; until then, unvetted nodes together receive {share} of new data", "keep it running"
+    )
+
+
+def _score(standing: Standing | None, params: Params) -> Check:
+    from dds.ledger.records import Standing
+    from dds.ledger.rules.standing import score_ppm
+
+    found = standing or Standing()
+    text = f"{ppm_text(score_ppm(found, params))}; passed {found.passed:,} of {found.judged:,} audits"
+    if found.missed_in_row:
+        todo = "check that the node is reachable and its disk is fast enough; see node.log"
+        return Check("score", "warn", f"{text}; {found.missed_in_row} missed in a row", todo)
+    return Check("score", "ok", text)
+
+
+def serving_text(standing: Standing | None) -> str:
+    """The serving score, and what it does to the node."""
+    from dds.ledger.rules.serving import serving_ppm
+
+    if standing is None or not standing.refusing_ppm:
+        return "100 %; no majority of the witnesses has reported refused reads"
+    score = serving_ppm(standing)
+    weight = ppm_text(score * score // MILLION)
+    return f"{ppm_text(score)}; witnesses could not read from the node, so it has {weight} of its weight for new data"
+
+
+def _serving(standing: Standing | None) -> list[Check]:
+    if standing is None or standing.refusing_ppm < REFUSING_SHOWN_PPM:
+        return []
+    todo = "check that readers can reach it, and that read_debt_bytes_max is not 0; the score recovers within days"
+    return [Check("serving", "warn", serving_text(standing), todo)]
+
+
+def _uptime(standing: Standing | None, params: Params, epoch: int) -> Check:
+    share, judged = uptime_ppm(standing, params, epoch)
+    least, window = ppm_text(params.downtime_suspend_ppm), span_text(params.downtime_window_epochs, params)
+    text = f"passed an audit in {ppm_text(share)} of {judged} windows of {window}; minimum {least}"
+    if share < params.downtime_suspend_ppm:
+        return Check("uptime", "fail", f"suspended: {text}", "keep it running; old windows expire over time")
+    return Check("uptime", "ok", text)
+
+
+def _bond(operator: Operator | None, offered_bytes: int, params: Params, epoch: int) -> Check:
+    if operator is None or operator.bond == 0:
+        return Check(
+            "bond", "fail", "the operator has no bond, so the node is never selected", "dds stake bond AMOUNT --region NAME"
+        )
+    if operator.jailed_until > epoch:
+        left = span_text(operator.jailed_until - epoch, params)
+        return Check("bond", "fail", f"the operator is jailed for another {left}", "wait; to see why, run: dds explain ACCOUNT")
+    need = max(params.bond_min, mul_div_ceil(offered_bytes, params.bond_need_per_tib, TIB))
+    text = f"{short_tokens(operator.bond)} bonded, {short_tokens(need, up=True)} required for {human_bytes(offered_bytes)}"
+    if operator.bond < need:
+        return Check(
+            "bond",
+            "warn",
+            f"{text}; the node is selected proportionally less often",
+            "add to the bond with 'dds stake bond AMOUNT', or offer less space",
+        )
+    return Check("bond", "ok", text)
+
+
+def _pool(node: Node) -> Check:
+    text = f"{short_tokens(node.pool_free)} free, {short_tokens(node.pool_locked)} locked for shares"
+    if node.pool_free == 0:
+        return Check("pool", "fail", f"{text}; new shares need free collateral", "dds stake fund NODE AMOUNT")
+    return Check("pool", "ok", text)
+
+
+def _ask(node: Node, params: Params, price: int) -> Check:
+    text = f"{price_text(node.ask_price, params)}; the market price is {price:,}"
+    if node.ask_price > price:
+        return Check(
+            "ask",
+            "warn",
+            text,
+            "the node is not selected at the market price; lower its price: dds stake ask NODE --price PRICE",
+        )
+    return Check("ask", "ok", text)

@@ -1,0 +1,126 @@
+"""Detects when the witnesses miss their quorum, which stops payments and repairs.
+
+The alarm is shown by `dds node status`, `dds ledger status` and `dds doctor`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dds.apps.cli.common.checks import Check
+from dds.apps.cli.common.ledger_text import span_text
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from dds.ledger.params import Params
+    from dds.ledger.records import Standing
+    from dds.runtime.ledger_client import LedgerClient
+
+STALLED_EPOCHS: Final = 3  # closed without a quorum, in a row: a restart of all witnesses costs fewer
+
+
+@dataclass(frozen=True, slots=True)
+class WitnessHealth:
+    seats: int  # in the present epoch
+    quorum: int
+    reports: int  # the most that one of the last epochs got
+    is_stalled: bool
+    reseats_after_epochs: int = 0  # of silence at this turnout; 0: the committee does not recover by itself
+    last_reports: int | None = None  # in the last closed epoch; None: it had no committee
+
+    def text(self) -> str:
+        if not self.seats:
+            return "none in this epoch"
+        seats = f"{self.seats} in this epoch, {self.quorum} needed"
+        return seats if self.last_reports is None else f"{seats}; {self.last_reports} reported in the last closed epoch"
+
+    def alarm(self, params: Params, roles: Collection[str] | None = None) -> Check | None:
+        """`roles`: of the node whose operator is asking."""
+        if not self.is_stalled:
+            return None
+        found = (
+            f"{self.reports} of {self.seats} witnesses report, but {self.quorum} are needed: for at least "
+            f"{STALLED_EPOCHS} epochs no node was paid and no failure was detected"
+        )
+        todo = "start the witnesses that are down, or "
+        if roles is None or "witness" in roles:
+            todo += "make other nodes witnesses ('dds doctor' on such a node prints the command)"
+        else:
+            todo += f"make this node one: dds node set {roles_words([*roles, 'witness'])}"
+        if self.reseats_after_epochs:
+            todo += f"; offline witnesses lose their seats after {span_text(self.reseats_after_epochs, params)}"
+        return Check("witnesses", "fail", found, todo)
+
+
+def roles_words(roles: Iterable[str]) -> str:
+    """The options of `dds node set`, which replaces all roles."""
+    return " ".join(f"--role {role}" for role in sorted(roles))
+
+
+async def dispute_alarm(
+    ledger: LedgerClient, number: int, standing: Standing | None, params: Params, epoch: int
+) -> Check | None:
+    """Of a node that was audited in the last closed epochs, all of them judged, and neither passed nor missed one.
+
+    Raises:
+        DDSError: the ledger cannot be asked.
+    """
+    from dds.ledger.facts import was_audited
+    from dds.ledger.records import EPOCHS, Standing, number_key
+    from dds.ledger.rules.standing import passes_in
+    from dds.ledger.rules.witnesses import quorum
+
+    closed, found = _last_closed(epoch), standing or Standing()
+    if closed.start <= 0 or found.missed_in_row or passes_in(found, closed.start, closed.stop)[0]:
+        return None
+    for record in await ledger.find_many([(EPOCHS, number_key(each)) for each in closed]):
+        if (
+            record is None
+            or not was_audited(record, number)
+            or record.reported.bit_count() < quorum(params, len(record.committee))
+        ):
+            return None
+    text = f"the witnesses disagreed on the node's last {STALLED_EPOCHS} audits, so it was not paid for them"
+    return Check("witnesses", "fail", text, "check node.log for witnesses that reject its responses")
+
+
+def _last_closed(epoch: int) -> range:
+    """The present epoch and the one before are still open for reports."""
+    return range(epoch - 1 - STALLED_EPOCHS, epoch - 1)
+
+
+async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) -> WitnessHealth:
+    """As of `epoch`, the present one.
+
+    Raises:
+        DDSError: the ledger cannot be asked.
+    """
+    from dds.ledger.records import EPOCHS, UPGRADE, number_key
+    from dds.ledger.rules.seats import EPOCH_STEPS, steps_of
+    from dds.ledger.rules.upgrade import UNATTENDED
+    from dds.ledger.rules.witnesses import quorum
+
+    first = _last_closed(epoch).start
+    epochs = range(epoch, max(0, first - 1), -1)
+    upgrade, *records = await ledger.find_many([(UPGRADE, b""), *((EPOCHS, number_key(each)) for each in epochs)])
+    committee = records[0].committee if records and records[0] is not None else ()
+    seats = len(committee)
+    reported = [record for record in records if record is not None and record.reported]
+    is_judged = any(each.reported.bit_count() >= quorum(params, len(each.committee)) for each in reported)
+    reports = max((each.reported.bit_count() for each in reported), default=0)
+    recovers = reports > 0 and upgrade is not None and upgrade.version >= UNATTENDED
+    wait = -(-params.unseat_epochs * EPOCH_STEPS // steps_of(reports, seats)) if recovers else 0
+    closed = dict(zip(epochs, records, strict=True)).get(_last_closed(epoch)[-1])
+    last = closed.reported.bit_count() if closed is not None and closed.committee else None
+    is_stalled = first > 0 and seats > 0 and not is_judged and await _any_joined_before(ledger, committee, first)
+    return WitnessHealth(seats, quorum(params, seats), reports, is_stalled, wait, last)
+
+
+async def _any_joined_before(ledger: LedgerClient, numbers: Iterable[int], epoch: int) -> bool:
+    """Witnesses that all joined later, such as a network's first, could not have reported on that epoch."""
+    from dds.ledger.records import NODES, number_key
+
+    nodes = await ledger.find_many([(NODES, number_key(number)) for number in numbers])
+    return any(node is not None and node.registered_epoch < epoch for node in nodes)

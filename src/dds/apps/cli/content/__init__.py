@@ -1,0 +1,1 @@
+"""Commands that store, read and maintain content."""

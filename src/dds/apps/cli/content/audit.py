@@ -1,0 +1,76 @@
+"""`dds audit`: make every node that holds an object prove that it has every byte, without downloading it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
+from dds.apps.cli.content.own_contents import any_contents
+from dds.primitives.cid import cid_text
+from dds.primitives.ids import id_text
+from dds.primitives.money import short_tokens
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client.check.content import AuditResult, Problem
+    from dds.client.client import Client
+
+
+def register(app: typer.Typer) -> None:
+    command(app, transfers=True)(audit)
+
+
+def audit(
+    session: Session,
+    content: Annotated[
+        str, typer.Argument(metavar="CONTENTID|NAME", help="Any object by its ContentID, or one of yours by name.")
+    ],
+    read: Annotated[
+        bool, typer.Option("--read", help="Download and verify all fragments instead of relying on proofs.")
+    ] = False,
+) -> None:
+    """Make the nodes prove that they hold every byte of an object.
+
+    Exits with status 4 if a share is not proven, or with status 5 if a share is corrupt.
+    """
+    chosen = any_contents(session, [content])
+
+    async def work(client: Client) -> list[AuditResult]:
+        with progress_on(session) as report:
+            return [await client.audit(cid, read=read, progress=report) for cid in chosen]
+
+    results = with_client(session, work)
+    for result in results:
+        session.result(result, lines(result))
+        if result.proven < result.shares:
+            session.say(f"to rebuild the lost shares, run: {command_hint('repair ' + cid_text(result.content), session)}")
+    if found := {problem.found for result in results for problem in result.problems}:
+        raise typer.Exit(exits.INTEGRITY if found & {"wrong", "misencoded"} else exits.UNAVAILABLE)
+
+
+def lines(result: AuditResult) -> list[str]:
+    verdict = "audit FAILED" if result.problems else "every byte is proven"
+    said = [
+        *map(_problem, result.problems),
+        f"{verdict}: {result.proven:,} of {result.shares:,} shares, {human_bytes(result.proven_bytes)}",
+        f"checked against the manifest published by {id_text(result.publisher)}",
+        f"transferred {human_bytes(result.moved_bytes)} in {result.seconds:.1f} s; shares downloaded in full: {result.read:,}",
+        f"paid {short_tokens(result.paid) if result.paid else 'nothing'} for downloads; proofs are free",
+    ]
+    if result.proven < result.shares and result.to_spare is not None:
+        left = f"{result.to_spare} more" if result.to_spare >= 0 else f"{-result.to_spare} FEWER"
+        said.append(f"the weakest segment has {left} shares than are needed to read it")
+    if result.liars_needed is not None:
+        said.append(
+            f"this result is valid unless {result.liars_needed} holders of a segment collude; --read does not rely on them"
+        )
+    return said
+
+
+def _problem(problem: Problem) -> str:
+    share = "" if problem.index is None else f" #{problem.index}"
+    node = "" if problem.node is None else f", node {id_text(problem.node)}"
+    return f"{problem.found}: segment {id_text(problem.segment)}{share}{node}" + (f": {problem.why}" if problem.why else "")

@@ -1,0 +1,101 @@
+"""The setting `renew_limit`: `dds renew --auto`, and the offer to switch it on after a home's first put."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.session import Session, command_hint, fields, with_client
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.money import TOKEN, format_tokens, parse_tokens, short_tokens
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.pay.auto_renewal import Funded
+
+OFF: Final = "off"
+OFFERED_LIMIT_MIN: Final = TOKEN  # a month: about a TiB of fragments at the starting price
+
+
+def set_auto_renewal(session: Session, amount: str) -> None:
+    """`amount`: tokens per month, or "off"."""
+    if not session.open_home().client_config().ledger:
+        raise InputError("this network has no ledger: content has no term to renew")
+    limit = 0 if amount.lower() == OFF else parse_tokens(amount)
+    _write_limit(session, limit)
+    if not limit:
+        left = "the ledger still renews from what is in escrow"
+        session.result({"renew_limit": 0}, f"automatic renewal is off; {left}: {command_hint('contract list', session)}")
+        return
+    try:
+        funded = with_client(session, lambda client: client.fund_renewals(limit))
+    except DDSError as error:
+        error.hint = "the limit is saved; the next put or the daemon makes the deposit"
+        raise
+    session.result({"renew_limit": limit, **fields(funded)}, "\n".join(_lines(session, limit, funded)))
+
+
+def is_first_put(session: Session) -> bool:
+    """Ask before the put: whether `offer_auto_renewal` is due after it."""
+    from dds.storage.disk.read_only import has_rows
+
+    home = session.open_home()
+    config = home.client_config()
+    return bool(config.ledger) and not config.renew_limit and not has_rows(home.catalog_file, "contents")
+
+
+def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
+    """A question only for somebody who has just answered the quote at a terminal; else one line. `paid`: by that put."""
+    from dds.protocol.auto_renewal import AHEAD_MONTHS
+
+    limit = OFFERED_LIMIT_MIN
+    while limit < AHEAD_MONTHS * paid:
+        limit *= 10
+    is_script = yes or session.json or session.quiet or session.open_home().client_config().accept_quotes
+    question = f"Keep everything renewed from your account, for at most {format_tokens(limit)} per month?"
+    if is_script or not (sys.stdin.isatty() and sys.stdout.isatty()) or not ask_yes(question):
+        command = command_hint(f"renew --auto {limit // TOKEN}", session)
+        session.say(
+            f"hint: content ends with its term; to keep it renewed for at most {format_tokens(limit)} per month: {command}"
+        )
+        return
+    _write_limit(session, limit)
+
+    async def work(client: Client) -> Funded:
+        return await client.fund_renewals(limit)
+
+    try:
+        lines = _lines(session, limit, with_client(session, work))
+    except DDSError as error:  # the put has succeeded
+        lines = [f"the limit is saved, and the next put or the daemon makes the deposit: {error.message}"]
+    for line in lines:
+        session.say(line)
+
+
+def _write_limit(session: Session, limit: int) -> None:
+    from dds.storage.homes.home import write_client_config
+
+    home = session.open_home()
+    write_client_config(home.config_file, replace(home.client_config(), renew_limit=limit))
+
+
+def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
+    from dds.primitives.amounts import duration_text
+
+    lines = [f"automatic renewal is on, for at most {format_tokens(limit)} per month from your account"]
+    if funded.deposited:
+        lines.append(f"moved {short_tokens(funded.deposited)} into escrow")
+    if funded.covered_ms is not None:
+        lines.append(
+            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, escrow pays for about "
+            f"{duration_text(funded.covered_ms)} of them at today's price"
+        )
+    lines.append(f"each put refills the escrow, and so does the daemon: {command_hint('daemon start', session)}")
+    for name in funded.not_renewing:
+        lines.append(
+            f"warning: the ledger does not renew contract {name}: {command_hint(f'contract set {name} --renew', session)}, "
+            f"or {command_hint('renew --keep --all', session)}"
+        )
+    return [*lines, *([f"warning: {funded.problem}"] if funded.problem else [])]

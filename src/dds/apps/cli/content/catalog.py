@@ -1,0 +1,152 @@
+"""`dds catalog`: the list of your objects, kept on the network. Also what other commands do and say about it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
+from dds.primitives.errors import DDSError
+from dds.primitives.money import format_tokens
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.client.catalog.sync import SyncResult
+
+
+def app() -> typer.Typer:
+    made = group("catalog", "Keep the list of your objects on the network, encrypted.")
+    for each in (sync, status, off):
+        command(made)(each)
+    return made
+
+
+def sync(
+    session: Session,
+    rebuild: Annotated[
+        bool, typer.Option("--rebuild", help="Start a new catalog, giving up any part of the old one that cannot be read now.")
+    ] = False,
+) -> None:
+    """Synchronize the catalog now, and keep doing so after changes.
+
+    Uploads this home's changes and merges those of other homes with the same key. Storing the catalog is paid from your
+    account without a quote: about 41 KB, plus 200 bytes for each object.
+    """
+    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+
+    home = session.open_home()
+    home.client_config()
+    if not catalog_mode(home).is_on:
+        set_catalog_mode(home, CatalogMode.RESTORING)
+    result = with_client(session, lambda client: client.catalog_sync.sync(rebuild=rebuild))
+    session.result(fields(result), _summary(result))
+    for note in result.notes:
+        session.say(f"note: {note}")
+
+
+def status(session: Session) -> None:
+    """Show how many changes are not on the network yet."""
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.sync_notes import SyncNotes
+    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+
+    home = session.open_home()
+    mode, todo = catalog_mode(home), command_hint("catalog sync", session)
+    with Catalog(home.catalog_file) as catalog:
+        pending = len(SyncNotes(catalog.database).pending())
+    if not mode.is_on:
+        text = f"this home does not keep its catalog on the network; to turn that on, run: {todo}"
+    elif pending:
+        text = f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: {todo}"
+    elif mode == CatalogMode.RESTORING:
+        text = f"this home has not read the catalog on the network yet; run: {todo}"
+    else:
+        text = "all changes of this home are on the network"
+    session.result({"mode": str(mode), "pending": pending}, text)
+
+
+def off(session: Session) -> None:
+    """Stop synchronizing the catalog in this home.
+
+    A key backup then no longer brings back later objects, and 'dds rm' here can end data that other homes with the same key
+    need. What is on the network already stays there.
+    """
+    from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+
+    set_catalog_mode(session.open_home(), CatalogMode.OFF)
+    session.result({"mode": str(CatalogMode.OFF)}, "this home no longer synchronizes its catalog")
+
+
+def _summary(result: SyncResult) -> str:
+    cost = f"; it cost {format_tokens(result.spent)}" if result.spent else ""
+    return f"the catalog is synchronized: {counted(result.sent, 'change')} sent, {result.received:,} received{cost}"
+
+
+def refresh_catalog(session: Session) -> None:
+    """Before names are looked up. Where the network does not answer, the command goes on with what the home knows."""
+    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+
+    home = session.open_home()
+    if not catalog_mode(home).is_on:
+        return
+    try:
+        notes = with_client(replace(session, quiet=True), lambda client: client.refresh_catalog(to_list=True))
+    except DDSError:
+        if catalog_mode(home) == CatalogMode.RESTORING:
+            raise
+        return
+    for note in notes:
+        session.say(f"note: {note}")
+
+
+def after_backup(session: Session) -> None:
+    """The backup stands whatever happens here."""
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+
+    home = session.open_home()
+    try:
+        if catalog_mode(home) == CatalogMode.OFF:
+            session.say("this home keeps no catalog on the network, so also save the ContentIDs from 'dds list'")
+            return
+        if catalog_mode(home) == CatalogMode.UNSET:
+            set_catalog_mode(home, CatalogMode.ON)
+        session.say("from now on your ContentIDs and names are kept on the network, encrypted; the backup brings them back")
+        if not home.config_file.exists():
+            session.say("this home has not joined a network: after a restore you will need an invitation too")
+            return
+        with Catalog(home.catalog_file) as catalog:
+            is_empty = not catalog.contents(limit=1)
+        if not is_empty:
+            _sync_and_tell(session)
+    except DDSError as error:
+        _warn(session, f"your catalog is not on the network yet: {error.message}")
+
+
+def after_restore(session: Session) -> None:
+    """The keys are restored whatever happens here."""
+    from dds.storage.homes.catalog_mode import catalog_mode
+
+    home = session.open_home()
+    if not home.config_file.exists():
+        session.say("the backup names no network: run 'dds network join INVITATION', and 'dds list' will show your objects")
+    elif catalog_mode(home).is_on:
+        try:
+            with_client(session, lambda client: client.catalog_sync.pull())
+        except DDSError as error:
+            _warn(session, f"your catalog is not restored yet: {error.message}")
+        else:
+            session.say(f"to see your objects, run: {command_hint('list', session)}")
+
+
+def _sync_and_tell(session: Session) -> None:
+    result = with_client(session, lambda client: client.catalog_sync.sync())
+    for line in (_summary(result), *result.notes):
+        session.say(line)
+
+
+def _warn(session: Session, text: str) -> None:
+    """With --json too: a script's owner relies on the backup."""
+    replace(session, json=False).say(f"warning: {text}; run: {command_hint('catalog sync', session)}")

@@ -1,0 +1,202 @@
+"""`dds get`: fetch content or a range of it, verified, to a file, a directory or standard output."""
+
+from __future__ import annotations
+
+import re
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.links import find_link
+from dds.apps.cli.common.links import split_content as split_content
+from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.content.names import default_name as default_name
+from dds.primitives.errors import InputError, StorageError
+from dds.primitives.ids import id_text
+from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    import typer  # loaded only for help and mistakes: it takes a tenth of the time of reading a post
+
+    from dds.client.client import Client
+    from dds.client.results import GetResult
+
+STDOUT: Final = "-"
+GRANT_FILE_BYTES_MAX: Final = 1024
+OFFSET_MAX: Final = (1 << 63) - 1
+_RANGE = re.compile(r"(?:bytes=)?([0-9]{0,19})-([0-9]{0,19})", re.ASCII)
+
+
+def register(app: typer.Typer) -> None:
+    command(app, transfers=True)(get)
+
+
+def get(
+    session: Session,
+    content: Annotated[str, typer.Argument(metavar="CONTENTID[/PATH]", help="The content to download, or a path inside it.")],
+    out: Annotated[
+        str | None,
+        typer.Option(
+            "--out",
+            "-o",
+            metavar="OUT",
+            help="Output path. DIR/ writes into that directory, creating it if needed; - is standard output. "
+            "[default: the content's name]",
+        ),
+    ] = None,
+    byte_range: Annotated[
+        str | None,
+        typer.Option(
+            "--range",
+            metavar="A-B",
+            help="Download only bytes A to B, inclusive. A- reads to the end; -N reads the last N bytes.",
+        ),
+    ] = None,
+    path: Annotated[str, typer.Option("--path", metavar="SUB/FILE", help="Download only this file or subdirectory.")] = "",
+    force: Annotated[
+        bool,
+        typer.Option("--force", "-f", help="Overwrite existing files of the same names. Other files are left alone."),
+    ] = False,
+    max_size: Annotated[
+        str | None,
+        typer.Option(
+            "--max-size", metavar="SIZE", help="Fail before writing if the content is larger than SIZE, for example 10GB."
+        ),
+    ] = None,
+    region: Annotated[
+        str | None,
+        typer.Option("--region", metavar="REGION", help="Prefer nodes near this region. [default: region in config.toml]"),
+    ] = None,
+    grant: Annotated[
+        Path | None,
+        typer.Option("--grant", metavar="FILE", help="Pay for the download with a sponsor's grant (see 'dds wallet grant')."),
+    ] = None,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the output path and errors.")] = False,
+) -> None:
+    """Download content and verify every byte.
+
+    If OUT is a directory, the content is written into it. A download that fails leaves the output unchanged; run it again to
+    resume.
+    """
+    session = replace(session, quiet=quiet)
+    link = find_link(session, content, path)
+    root, inner = link.cid, link.path
+    window = parse_range(byte_range) if byte_range is not None else None
+    size_max = session.size(max_size) if max_size is not None else None
+    name = link.filename
+    if link.key and not (name or inner) and (out is None or out.endswith("/") or Path(out).is_dir()):
+        name = with_client(session, lambda client: client.name_inside(root, link.key))
+    name = name or default_name(root, inner)
+    target = None if out == STDOUT else Path(out or name)
+    is_directory = (out or "").endswith("/")  # a path forgets that
+    if target is not None:
+        from dds.storage.trees.named_path import as_stored, is_standard_output
+        from dds.storage.trees.sink import check_output
+
+        target = Path(as_stored(str(target)))
+        check_output(target, overwrite=force, into=is_directory)
+        target = None if is_standard_output(target) else target
+    is_into = is_directory or (target is not None and target.is_dir())
+
+    async def work(client: Client) -> GetResult:
+        with progress_on(session) as report:
+            to = target or sys.stdout.buffer
+            return await client.get(
+                root,
+                to,
+                path=inner,
+                name=name,
+                byte_range=window,
+                overwrite=force,
+                into=is_directory,
+                size_max=size_max,
+                progress=report,
+                key=link.key or client.keys.key_of,
+            )
+
+    sponsor = read_grant(grant) if grant is not None else b""
+    try:
+        result = with_client(session, work, region=region, grant=sponsor)
+    except StorageError as error:
+        if isinstance(error.__cause__, BrokenPipeError):
+            raise error.__cause__ from None  # as of any command: whoever read the output has had enough
+        raise
+    if target is not None:
+        where = str(target / name if is_into and result.kind != "directory" else target)
+        session.result({"out": where, **fields(result)}, where, exact=where)
+    for line in summary(result):
+        session.say(line)
+    if result.left_out:
+        for line in _left_out(result) if quiet else ():
+            replace(session, quiet=False).say(line)
+        from typer import Exit
+
+        raise Exit(exits.FAILED)
+
+
+def read_grant(path: Path) -> bytes:
+    """
+    Raises:
+        InputError: not to be read, or too large to be a grant.
+    """
+    try:
+        with path.open("rb") as file:
+            raw = file.read(GRANT_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise InputError(f"cannot read the grant {path}: {error.strerror}") from None
+    if len(raw) > GRANT_FILE_BYTES_MAX:
+        raise InputError(f"{path} is too large to be a grant")
+    return raw
+
+
+def parse_range(text: str) -> tuple[int, int | None]:
+    """`A-B` (both included) or `A-` -> the half-open range (A, B + 1), or (A, None) to the end; `-N` -> (-N, None), the last N.
+
+    Raises:
+        InputError: not of that form, or empty.
+    """
+    match = _RANGE.fullmatch(text.strip())
+    if match is None or not (match[1] or match[2]):
+        raise InputError(
+            f"invalid range: {text[:40]!r}",
+            hint="use A-B (inclusive), A- to read to the end, or -N for the last N bytes",
+        )
+    if not match[1]:
+        if not 0 < int(match[2]) <= OFFSET_MAX:
+            raise InputError(f"the range is empty or too large: {text[:40]!r}")
+        return -int(match[2]), None
+    first = int(match[1])
+    stop = int(match[2]) + 1 if match[2] else None
+    if first > OFFSET_MAX or (stop is not None and not first < stop <= OFFSET_MAX):
+        raise InputError(f"the range is empty or too large: {text[:40]!r}")
+    return first, stop
+
+
+def _left_out(result: GetResult) -> list[str]:
+    return [f"not written: {entry.path} is {entry.what}" for entry in result.left_out]
+
+
+def summary(result: GetResult) -> list[str]:
+    """The summary of a download."""
+    speed = f" ({human_bytes(int(result.content_bytes / result.seconds))}/s)" if result.seconds > 0 else ""
+    what = f"{counted(result.files, 'file')}, " if result.kind == "directory" else ""
+    lines = [
+        f"{what}{human_bytes(result.content_bytes)} in {result.seconds:.1f} s{speed}, "
+        f"{human_bytes(result.moved_bytes)} transferred, every byte verified"
+    ]
+    if result.resumed_bytes:
+        lines.append(f"resumed: {human_bytes(result.resumed_bytes)} was already downloaded")
+    if result.cached_bytes:
+        lines.append(f"{human_bytes(result.cached_bytes)} came from this home's disk cache, not from the network")
+    if result.edge_bytes:
+        lines.append(f"{human_bytes(result.edge_bytes)} came from an edge cache")
+    if result.decoded_stripes:
+        lines.append(f"{counted(result.decoded_stripes, 'stripe')} rebuilt from the remaining fragments")
+    if result.paid:
+        lines.append(f"download cost: {short_tokens(result.paid)}, promised to the nodes in vouchers")
+    lines += _left_out(result)
+    return lines + [f"warning: node {id_text(culprit.node)} sent corrupt data: {culprit.reason}" for culprit in result.culprits]

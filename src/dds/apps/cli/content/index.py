@@ -1,0 +1,37 @@
+"""`dds index`: make the parts of stored content findable by their own CIDs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.session import Session, command, with_client
+from dds.apps.cli.content.own_contents import own_contents
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(index)
+
+
+def index(
+    session: Session,
+    content: Annotated[str, typer.Argument(metavar="CONTENTID|NAME", help="Public content that was put from this home.")],
+) -> None:
+    """Let anyone fetch files and chunks by their own CIDs.
+
+    Without this, other homes reach a file in a directory only as CONTENTID/PATH. It lasts as long as the content is stored,
+    and cannot be undone. Safe to interrupt and repeat.
+    """
+    (cid,) = own_contents(session, [content])
+
+    async def work(client: Client) -> int:
+        return await client.index(cid, again=True)
+
+    blocks = with_client(session, work)
+    session.result({"content": cid, "blocks": blocks}, f"indexed {counted(blocks, 'block')}")
+    session.say("other homes can find them within a minute or so; 'dds ls' shows the CIDs of a directory's entries")

@@ -1,0 +1,263 @@
+"""`dds list`: the objects stored from this home, with their health, end date and cost."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
+from dds.apps.cli.content.held import held_lines, held_rows
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import UnavailableError
+from dds.primitives.money import short_tokens
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dds.client.client import Client
+    from dds.client.pay.home_list import ContentRow, HomeList
+    from dds.client.sites.site_parts import SitePart
+
+HEALTH: Final = {
+    "healthy": "healthy",
+    "at-risk": "at risk",
+    "lost": "LOST",
+    "no-manifest": "NO MANIFEST",
+    "partial": "partial",
+    "unknown": "?",
+}
+
+
+def register(app: typer.Typer) -> None:
+    command(app, "list")(list_contents)
+
+
+def list_contents(
+    session: Session,
+    health: Annotated[
+        bool, typer.Option("--health/--no-health", help="Query the nodes for the current health of each object.")
+    ] = True,
+) -> None:
+    """List your objects with their health, cost and end date.
+
+    The object whose term ends first is listed first.
+    """
+    from dds.storage.client_state.catalog import LOSS_ADVICE
+    from dds.storage.disk.database import damaged_copies
+
+    async def work(client: Client) -> tuple[HomeList, list[SitePart]]:
+        from dds.client.sites.site_parts import site_parts
+
+        return await client.contents(health=health), await site_parts(client, ask=health)
+
+    try:
+        found, parts = with_client(session, work)
+    except UnavailableError as error:
+        found, parts = _as_noted(session, error), []
+    held = held_rows(session)
+    damaged = damaged_copies(session.open_home().catalog_file)
+    empty = "the catalog lists no objects" if damaged else "nothing has been stored from this home"
+    lines = [describe(found, parts)] if found.contents else [] if held else [empty]
+    data = {**fields(found), "on_this_machine_only": held, "site_parts": parts}
+    session.result(data, "\n".join([*lines, *held_lines(held, session)]))
+    if row := next((row for row in found.contents if row.health == "healthy" and row.live != row.fragments), None):
+        session.say(
+            f"healthy {row.live}/{row.fragments}: {row.live} of {row.fragments} fragments are reachable, which is enough"
+        )
+    if any(row.class_name == "log" and row.live != row.fragments for row in found.contents):
+        session.say("objects of class log show the health of posts.log; 'dds stat NAME' counts their own copies")
+    if damaged:
+        session.say(f"warning: the catalog was damaged and rebuilt, so this list may be incomplete. {LOSS_ADVICE}")
+        session.say(f"to end this warning afterwards, move {damaged[-1]} out of the home")
+    if any(row.health in ("at-risk", "no-manifest") for row in found.contents):
+        session.say(f"to rebuild the missing fragments, run: {command_hint('repair --all', session)}")
+    if found.live_bytes is not None and found.paid_bytes and _is_wasteful(found.live_bytes, found.paid_bytes):
+        session.say(f"to see what repacking would save, run: {command_hint('compact --dry-run', session)}")
+    for note in found.notes:
+        session.say(f"note: {note}")
+
+
+def _is_wasteful(live_bytes: int, paid_bytes: int) -> bool:
+    from dds.protocol.compaction import WASTE_PART
+
+    return (paid_bytes - live_bytes) * WASTE_PART > paid_bytes
+
+
+def _as_noted(session: Session, error: UnavailableError) -> HomeList:
+    """What the home itself knows, where the network does not answer."""
+    from dataclasses import replace
+
+    from dds.client.log.listing import with_posts
+    from dds.client.pay.home_list import list_rows
+    from dds.client.pay.home_terms import noted_terms
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.disk.clock import wall_clock_ms
+    from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+
+    home = session.open_home()
+    with Catalog(home.catalog_file) as catalog:
+        found = list_rows(noted_terms(catalog), None, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
+        found = with_posts(found, catalog, wall_clock_ms())
+    if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would be a lie
+        raise error
+    return replace(found, notes=[f"showing the last known terms: {error.message}", *found.notes])
+
+
+def describe(found: HomeList, parts: Sequence[SitePart] = ()) -> str:
+    """The table, and the totals below it."""
+    from dds.apps.cli.common.ledger_text import table
+
+    found = _without_addresses(found, parts)
+    is_paid = any(row.term != "none" for row in found.contents)
+    renews = any(row.renews is not None for row in found.contents)
+    terms = ["paid until", *(["auto-renews"] if renews else []), "monthly cost"] if is_paid else []
+    marks: dict[bytes, str] = {}
+    for part in parts:
+        marks[part.content] = marks.get(part.content, "") + _site_mark(part)
+    rows = []
+    for group in _grouped(found.contents):
+        cells = _cells(_merged(group), marks.get(group[0].content, ""), is_paid=is_paid, renews=renews)
+        rows.append(cells if len(group) == 1 else [*cells[:-1], f"{len(group):,} objects, see --json"])
+    right = (1, 3 + len(terms)) if is_paid else (1,)
+    return "\n".join([table(["name", "size", "class", "health", *terms, "ContentID"], rows, right=right), "", totals(found)])
+
+
+def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
+    """The packs and the log of the buckets share a row, as far as they are in the same state."""
+    from dds.client.sites.site_parts import is_of_buckets
+
+    groups: dict[object, list[ContentRow]] = {}
+    for number, row in enumerate(rows):
+        groups.setdefault((row.health, row.term, row.renews, row.in_grace) if is_of_buckets(row.name) else number, []).append(
+            row
+        )
+    return list(groups.values())
+
+
+def _merged(group: Sequence[ContentRow]) -> ContentRow:
+    """The first ends first."""
+    from dataclasses import replace
+
+    if len(group) == 1:
+        return group[0]
+    worst, rents = min(group, key=lambda row: (row.live or 0) - (row.fragments or 0)), [row.rent_month for row in group]
+    return replace(
+        group[0],
+        name="S3 buckets",
+        class_name="+".join(sorted({row.class_name for row in group})),
+        size_bytes=sum(row.size_bytes for row in group),
+        live=worst.live,
+        fragments=worst.fragments,
+        rent_month=None if None in rents else sum(filter(None, rents)),
+        kept_until_ms=min(filter(None, (row.kept_until_ms for row in group)), default=None),
+    )
+
+
+def _without_addresses(found: HomeList, parts: Sequence[SitePart]) -> HomeList:
+    """A site's address counts in the cost of its live version. It has a row of its own only if it needs attention: it is not
+    healthy, will end before that version, or no live version is listed."""
+    from dataclasses import replace
+
+    rows = {row.content: row for row in found.contents}
+    live = {part.site: part.content for part in parts if part.role == "live"}
+    for part in parts:
+        address, version = rows.get(part.content), rows.get(live.get(part.site, part.content))
+        if part.role != "address" or address is None or version is None or version is address:
+            continue
+        lasts = (address.paid_until_ms or 0) >= (version.paid_until_ms or 0) and (address.renews or not version.renews)
+        if lasts and address.term == version.term and address.health in ("healthy", "unknown"):
+            del rows[address.content]
+            if version.rent_month is not None:
+                rows[version.content] = replace(version, rent_month=version.rent_month + (address.rent_month or 0))
+    hidden_bytes = sum(row.size_bytes for row in found.contents if row.content not in rows)
+    return replace(found, contents=list(rows.values()), size_bytes=found.size_bytes - hidden_bytes)
+
+
+def _site_mark(part: SitePart) -> str:
+    if part.role == "address":
+        return f" (address of {part.site})"
+    return "" if part.version is None else f" ({part.site} v{part.version}{', live' if part.role == 'live' else ''})"
+
+
+def _cells(row: ContentRow, mark: str, *, is_paid: bool, renews: bool) -> list[str]:
+
+    live = "" if row.live is None else f" {row.live}/{row.fragments}"
+    slash = "/" if row.kind == "directory" else ""
+    cost = "?" if row.rent_month is None else short_tokens(row.rent_month)
+    return [
+        printable(row.name) + slash + (" (private)" if row.private else "") + mark,
+        human_bytes(row.size_bytes),
+        row.class_name,
+        HEALTH[row.health] + live,
+        *([_until(row), *([_renews(row)] if renews else []), cost] if is_paid else []),
+        cid_text(row.content),
+    ]
+
+
+def _until(row: ContentRow) -> str:
+    from dds.runtime.dates import date_text
+
+    date = "" if row.paid_until_ms is None else date_text(row.paid_until_ms)
+    if row.term == "unregistered":
+        return "NOT ON LEDGER"
+    if row.term == "ended":
+        return f"ENDED {date}" if date else "not paid for"
+    if row.in_grace and not row.renews:
+        return f"GRACE {date}"
+    return f"? was {date}" if row.term == "unknown" and date else date or "?"
+
+
+def _renews(row: ContentRow) -> str:
+    """An estimate, told as one."""
+    from dds.runtime.dates import about_date
+    from dds.storage.disk.clock import wall_clock_ms
+
+    if row.renews and row.kept_until_ms is not None:
+        return f"until {about_date(row.kept_until_ms, wall_clock_ms())}"
+    return "no" if row.renews is False else "-"
+
+
+def totals(found: HomeList) -> str:
+    """One line for people."""
+    from dds.client.pay.after_end import RECOVER
+    from dds.runtime.dates import date_text
+
+    parts = [f"{contents_text(len(found.contents))}, {human_bytes(found.size_bytes)}"]
+    if found.live_bytes is not None and found.paid_bytes:
+        parts.append(f"{human_bytes(found.live_bytes)} live of {human_bytes(found.paid_bytes)} paid for")
+    if found.rent_month is not None:
+        parts.append(f"{short_tokens(found.rent_month)} per month")
+    ends = [row.paid_until_ms for row in found.contents if row.term == "paid" and row.paid_until_ms is not None]
+    if ends:
+        parts.append(f"earliest end date: {date_text(min(ends))}")
+    grace = [row for row in found.contents if row.in_grace and row.todo]
+    if grace:
+        todo = grace[0].todo if len(grace) == 1 else "dds renew"
+        parts.append(f"{len(grace):,} in the grace period, paid from the repair reserve: renew with '{todo}'")
+    short = sum(row.renews is False and not row.in_grace for row in found.contents)
+    if short:
+        parts.append(f"{short:,} will not renew automatically: use 'dds renew'")
+    if unregistered := sum(row.term == "unregistered" for row in found.contents):
+        parts.append(f"{unregistered:,} paid for, but no longer known to the ledger: {RECOVER}")
+    ended = [row for row in found.contents if row.term == "ended"]
+    return "; ".join([*parts, *([_ended(ended)] if ended else [])])
+
+
+def _ended(rows: Sequence[ContentRow]) -> str:
+    """Nodes keep expired content for a while; an owner without another copy needs to know how long."""
+    from dds.client.pay.after_end import FETCH, RESCUE
+    from dds.protocol.terms import PUT_AGAIN
+    from dds.runtime.dates import date_text
+    from dds.storage.disk.clock import wall_clock_ms
+
+    count, there = f"{len(rows):,} expired", [row for row in rows if row.health != "lost"]
+    if not there:
+        return f"{count}: {PUT_AGAIN}"
+    held = [row.held_until_ms for row in there if row.held_until_ms is not None and row.held_until_ms > wall_clock_ms()]
+    if not held:
+        return f"{count}: {RESCUE}"
+    first = "still readable until about" if len(rows) == 1 else "the first still readable until about"
+    return f"{count}, {first} {date_text(min(held))}: {FETCH}, then store it again with 'dds put'"

@@ -1,0 +1,174 @@
+"""Resolves the names and ContentIDs that commands accept for this home's objects."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.links import whole_content
+from dds.apps.cli.common.session import Session, command_hint, printable, with_client
+from dds.apps.cli.content.catalog import refresh_catalog
+from dds.apps.cli.content.cid import STDIN
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.text import valid_name
+
+if TYPE_CHECKING:
+    from dds.storage.client_state.catalog import ContentNote
+
+SAME_NAME_SHOWN_MAX: Final = 5
+
+ContentsArgument = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="CONTENTID|NAME", help="Objects stored from this home, by ContentID or by the name in 'dds list'."),
+]
+
+
+def own_contents(session: Session, named: Sequence[str], *, everything: bool = False, with_catalog: bool = False) -> list[CID]:
+    """The ContentIDs of contents that are named by it or by their name, each once, in the order given; or of everything.
+    `with_catalog`: also the objects that hold the catalog on the network.
+
+    Raises:
+        InputError: nothing of this home, or a name that several have.
+    """
+    if named or everything:
+        refresh_catalog(session)  # another home may have added an object, or given its name to a second one
+    notes = [note for note in _notes(session, with_held=not everything) if with_catalog or not note.holds_catalog]
+    if everything:
+        return [note.cid for note in notes]
+    return list(dict.fromkeys(_find(notes, valid_name(text), session) for text in named))
+
+
+def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = False) -> list[str]:
+    """`named`, with each name of a site replaced by the ContentIDs of its live version, which comes first, and its address;
+    with `old_versions`, by those of all that this home has of it. An object of the same name takes precedence."""
+    from dds.client.sites.sites import site_contents
+
+    notes, found = _notes(session, with_held=True), list[str]()
+    for text in named:
+        parts = [note.cid for note in _site_notes(notes, text)]
+        if parts and not old_versions:
+            parts = with_client(replace(session, quiet=True), partial(site_contents, name=text))
+        found += [cid_text(each) for each in parts] or [text]
+    return found
+
+
+def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
+    from dds.client.sites.sites import catalog_names
+
+    names = catalog_names(text)
+    found = [note for note in notes if note.name in names]
+    return [] if found and any(note.name == text for note in notes) else found
+
+
+def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
+    """`with_held`: also what only the home's daemon has so far."""
+    from dds.client.log.listing import notes_of_posts
+    from dds.client.pay.home_terms import all_contents
+    from dds.client.write.held import held_here, notes_of
+    from dds.storage.client_state.catalog import Catalog
+
+    home = session.open_home()
+    home.client_config()  # fails with its hint where there is no network
+    with Catalog(home.catalog_file) as catalog:
+        notes = [*notes_of_posts(catalog.posts.unpacked()), *all_contents(catalog)]
+    known = {note.cid for note in notes}
+    return notes + [note for note in notes_of(held_here(home) if with_held else []) if note.cid not in known]
+
+
+def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
+    """Those of this home, each with its salt."""
+    from dds.storage.client_state.catalog import Catalog
+
+    home = session.open_home()
+    home.client_config()
+    with Catalog(home.catalog_file) as catalog:
+        privates = catalog.care.privates()
+    notes = _notes(session, with_held=True) if privates else []
+    return [(note, privates[note.cid].salt) for note in notes if note.cid in privates]
+
+
+def newest_private(session: Session, text: str) -> CID:
+    """By its name the newest private content of this home; else as `any_contents`."""
+    named = [note for note, _ in private_contents(session) if note.name == valid_name(text).rstrip("/")]
+    return max(named, key=lambda note: note.put_ms).cid if named else any_contents(session, [text])[0]
+
+
+def older_versions(session: Session, content: CID) -> list[str]:
+    """What whoever has just put a content should know of others that this home has put under the same name."""
+    from dds.storage.client_state.catalog import Catalog
+
+    with Catalog(session.open_home().catalog_file) as catalog:
+        older = catalog.namesakes(content)
+    if not older or older[0].name == STDIN:
+        return []
+    count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
+    end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
+    what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
+    return [f"note: {what} still stored, and still billed on a paid network; to remove one, run: {end_one}"]
+
+
+def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
+    """By ContentID anybody's, by name this home's; each once, in the order given.
+
+    Raises:
+        InputError: neither.
+    """
+    found: list[CID] = []
+    for text in texts:
+        try:
+            found.append(whole_content(text))
+        except InputError:
+            found += own_contents(session, [text])
+    return list(dict.fromkeys(found))
+
+
+def foreign_contents(session: Session, named: Sequence[str]) -> dict[str, CID]:
+    """By what was given, the ContentIDs among them of what was not put from this home."""
+    from dds.storage.client_state.catalog import Catalog
+
+    home, found = session.open_home(), {}
+    home.client_config()
+    for text in named:
+        with suppress(InputError):
+            found[text] = whole_content(text)
+    if not found:
+        return {}
+    with Catalog(home.catalog_file) as catalog:
+        return {text: cid for text, cid in found.items() if not (catalog.content(cid) or catalog.posts.get(cid))}
+
+
+def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
+    from dds.runtime.dates import date_text
+
+    wanted, not_a_link = None, None
+    try:
+        wanted = whole_content(text)
+    except InputError as error:
+        not_a_link = error
+    found = [note for note in notes if note.cid == wanted] or [note for note in notes if note.name == text.rstrip("/")]
+    if not found and not_a_link is not None and "/" in text.rstrip("/"):  # no content is called so: it was meant as a link
+        raise not_a_link
+    if not found and _site_notes(notes, text):
+        raise InputError(
+            f"{text} is a site, and this command takes one object",
+            hint=f"its versions and their ContentIDs: {command_hint(f'site history {text}', session)}",
+        )
+    if not found:
+        raise InputError(
+            f"{printable(text[:80])} was not stored from this home",
+            hint=f"list your objects with: {command_hint('list', session)}",
+        )
+    if len(found) > 1:
+        found.sort(key=lambda note: -note.put_ms)
+        some = ", ".join(f"{cid_text(note.cid)} (put {date_text(note.put_ms)})" for note in found[:SAME_NAME_SHOWN_MAX])
+        more = f" and {len(found) - SAME_NAME_SHOWN_MAX} more" if len(found) > SAME_NAME_SHOWN_MAX else ""
+        raise InputError(
+            f"{len(found)} objects are named {printable(text[:80])}", hint=f"select one by its ContentID: {some}{more}"
+        )
+    return found[0].cid

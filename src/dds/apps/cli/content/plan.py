@@ -1,0 +1,282 @@
+"""`dds plan`: find the cheapest storage class that meets a durability target."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.session import Session, command, fields
+from dds.primitives.amounts import YEAR_MS, parse_duration_ms
+from dds.primitives.errors import ConfigError, DDSError, InputError
+from dds.primitives.money import short_tokens
+from dds.primitives.units import N_MAX, human_bytes
+
+if TYPE_CHECKING:
+    from dds.erasure.geometry import Geometry
+    from dds.ledger.params import Params
+    from dds.ledger.records import Chain
+    from dds.protocol.plan import Option, Wish
+
+DAY_MS: Final = 86_400_000
+YEARS_MAX: Final = 1_000
+NINES_MIN: Final = 0.1
+NINES_MOST: Final = 50  # whoever says more means a percentage
+NINES_SHOWN_MAX: Final = 20  # what decides beyond them is in no model
+NINES_HINT: Final = "a number of nines such as 11, or for example 99.999%"
+NODES_DEFAULT: Final = 32  # as class archive takes
+NETWORK_NODES_DEFAULT: Final = 100  # where no ledger says how many there are
+REGIONS_MAX: Final = 1_000
+NODES_LOOKED_AT_MAX: Final = 512  # on the ledger: whether there are enough for a segment shows in the first
+PRICE_WAIT_S: Final = 10.0
+_NINES: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,60})?) ?(%|nines)?", re.ASCII)
+LARGE: Final = ((12, "trillion"), (9, "billion"), (6, "million"))
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(plan)
+
+
+def plan(
+    session: Session,
+    nines: Annotated[
+        str,
+        typer.Option(metavar="NINES", help="Durability target. 3, or 99.9%, means that nothing is lost in 999 of 1000 cases."),
+    ] = "9",
+    span: Annotated[
+        str, typer.Option("--for", "--years", metavar="TIME", help="Storage period: a number of years, or for example 90d.")
+    ] = "1y",
+    size: Annotated[str, typer.Option(metavar="SIZE", help="Size of the content, for example 500GB.")] = "1TiB",
+    node_life: Annotated[
+        str, typer.Option(metavar="TIME", help="Average lifetime of a node: a number of years, or for example 180d.")
+    ] = "1y",
+    repair_within: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME", help="Average duration of a repair once it may start: a number of days, or for example 12h."
+        ),
+    ] = "1d",
+    regions: Annotated[int, typer.Option(min=1, max=REGIONS_MAX, help="Number of regions in the network.")] = 5,
+    nodes: Annotated[
+        int | None,
+        typer.Option(
+            min=2, max=N_MAX, help="Maximum number of nodes per segment. [default: 32, or fewer if the ledger has fewer]"
+        ),
+    ] = None,
+) -> None:
+    """Find the cheapest class that meets a durability target.
+
+    Works offline. If the home has a ledger, it also shows prices.
+    """
+    from dds.apps.cli.money.market import QUOTE_BYTES_MAX
+    from dds.ledger.params import Params
+    from dds.protocol.durability import waits_of
+    from dds.protocol.plan import Wish, cheapest, options
+
+    sure, wanted = parse_nines(nines), session.size(size)
+    if not 0 < wanted <= QUOTE_BYTES_MAX:
+        raise InputError(f"--size must be between 1 byte and {human_bytes(QUOTE_BYTES_MAX)}")
+    years = _span_ms("--for", span, "y") / YEAR_MS
+    life_years = _span_ms("--node-life", node_life, "y") / YEAR_MS
+    repair_days = _span_ms("--repair-within", repair_within, "d") / DAY_MS
+    market = _market(session)
+    most, archive_most = NODES_DEFAULT if nodes is None else nodes, None
+    if nodes is None and not isinstance(market, str):
+        most, archive_most = (min(NODES_DEFAULT, market.sellers[role]) for role in ("ssn", "asn"))
+    waits = waits_of(Params(), NETWORK_NODES_DEFAULT) if isinstance(market, str) else waits_of(market.params, market.nodes)
+    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits)
+    found = options(wish, _archive(session))
+    prices = [None if isinstance(market, str) else _month(each, wanted, market) for each in found]
+    costs = {each: each.geometry.expansion if price is None else price for each, price in zip(found, prices, strict=True)}
+    best = cheapest(found, costs.__getitem__)
+    no_price = market if isinstance(market, str) else ""
+    session.result(_data(wish, costs, best, no_price), _lines(wish, costs, best, no_price))
+
+
+def parse_nines(text: str) -> float:
+    """`11`, `11 nines`, `99.999%` -> 11, 11, 5.
+
+    Raises:
+        InputError: none of these.
+    """
+    found = _NINES.fullmatch(text.strip().lower())
+    if found is None:
+        raise InputError(f"--nines must be {NINES_HINT}, not {text[:40]!r}")
+    number = Decimal(found[1])
+    if found[2] == "%":
+        number = -(1 - number / 100).log10() if number < 100 else Decimal(0)
+    if not NINES_MIN <= number <= NINES_MOST:
+        raise InputError(f"--nines must be {NINES_HINT}, from {NINES_MIN:g} to {NINES_MOST} nines, not {text[:40]!r}")
+    return float(number)
+
+
+def _span_ms(name: str, text: str, unit: str) -> int:
+    """`5`, `5y`, `90 days`; a bare number has `unit`."""
+    span_ms = parse_duration_ms(text if any(map(str.isalpha, text)) else f"{text.strip()} {unit}")
+    if not 0 < span_ms <= YEARS_MAX * YEAR_MS:
+        raise InputError(f"{name} must be greater than zero and at most {YEARS_MAX:,} years, not {text[:40]!r}")
+    return span_ms
+
+
+def _archive(session: Session) -> Geometry:
+    """What class archive is on the home's network."""
+    from dds.erasure.geometry import ARCHIVE, ARCHIVES
+
+    try:
+        return ARCHIVES[session.open_home().client_config().archive]
+    except ConfigError:
+        return ARCHIVE  # connected to none
+
+
+@dataclass(frozen=True, slots=True)
+class Market:
+    chain: Chain
+    params: Params
+    sellers: Counter[str]  # nodes that take something new, by storing role
+    nodes: int = NETWORK_NODES_DEFAULT  # all of them
+
+
+def _market(session: Session) -> Market | str:
+    """What the home's ledger charges now; where it cannot be had, why."""
+    import asyncio
+
+    from dds.apps.cli.common.ledger_session import Desk, with_ledger
+    from dds.apps.cli.money.market import offers_among
+    from dds.ledger.records import NODES, number_key
+
+    async def work(desk: Desk) -> Market:
+        async with asyncio.timeout(PRICE_WAIT_S):
+            chain = await desk.chain()
+            found = await desk.find_many(NODES, [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))])
+            offers = await offers_among(desk, [node for node in found if node is not None])
+            return Market(chain, await desk.params(), Counter(role for node in offers for role in node.roles), len(offers))
+
+    try:
+        return with_ledger(session, work)
+    except TimeoutError:
+        return "the ledger is not responding"
+    except DDSError as error:
+        return error.message
+
+
+def _month(option: Option, size: int, market: Market) -> int:
+    """All that is due for 30 days at today's price, in base units."""
+    from dds.apps.cli.common.ledger_text import month_epochs
+    from dds.apps.cli.money.market import estimate
+
+    epochs = month_epochs(market.params)
+    return estimate(market.params, market.chain, size, option.class_name, option.geometry, epochs).quote.total
+
+
+def _data(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str) -> dict[str, object]:
+    rows = {each: {**_row(each), "price_month": None if no_price else cost} for each, cost in costs.items()}
+    return {
+        **fields(wish),
+        "waits": fields(wish.waits),
+        "options": list(rows.values()),
+        "recommended": None if best is None else {**rows[best], "command": _put(best)},
+        "would_do": [] if best else [{**_row(each), **more, "command": _put(each)} for each, more, _ in _would_do(wish, costs)],
+        "assumptions": _assumptions(wish),
+        "no_price": no_price or None,
+    }
+
+
+def _row(option: Option) -> dict[str, object]:
+    geometry = option.geometry
+    return {**fields(option), "nodes": geometry.n, "expansion": geometry.expansion, "nines": option.nines}
+
+
+def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str) -> list[str]:
+    from dds.apps.cli.common.ledger_text import duration_text, table
+
+    head = ["class", "k+m", "nodes", "stored", "nines", "chance of any loss", "after losing a region"]
+    rows = [
+        (
+            each.class_name,
+            each.geometry,
+            each.geometry.n,
+            f"{each.geometry.expansion:.2f} x",
+            f"{each.nines:.1f}" if each.nines <= NINES_SHOWN_MAX else f"over {NINES_SHOWN_MAX}",
+            odds(each.loss),
+            odds(each.loss_after_region),
+            *([] if no_price else [short_tokens(int(cost))]),
+        )
+        for each, cost in costs.items()
+    ]
+    return [
+        f"{human_bytes(wish.size_bytes)} for {duration_text(round(wish.years * YEAR_MS))}, target {wish.nines:g} nines",
+        "",
+        *table([*head, *([] if no_price else ["cost for 30 days"])], rows, right=(2, 3, 4)).splitlines(),
+        "",
+        *(
+            f"{each.class_name} needs {each.geometry.n} nodes, more than are available"
+            for each in costs
+            if not _fits(each, wish)
+        ),
+        *([f"cheapest: {_put(best)}"] if best else _none(wish, costs)),
+        f"assumed: {_assumptions(wish)}",
+        *([f"no prices are available, so cost is measured in bytes stored: {no_price}"] if no_price else []),
+    ]
+
+
+def _fits(option: Option, wish: Wish) -> bool:
+    return option.geometry.n <= wish.nodes_for(option.class_name)
+
+
+def _none(wish: Wish, costs: dict[Option, float]) -> list[str]:
+    """What to say where nothing suffices."""
+    ways = _would_do(wish, costs)
+    head = f"no class reaches {wish.nines:g} nines with at most {wish.nodes_max} nodes per segment"
+    if not ways:
+        return [f"{head}, however fast repairs are; only longer-lived nodes would help"]
+    return [f"{head}; these would:", *(f"  {says}: {_put(each)}" for each, _, says in ways)]
+
+
+def _would_do(wish: Wish, costs: dict[Option, float]) -> list[tuple[Option, dict[str, float], str]]:
+    """Each with what it changes in the wish, for machines and for people."""
+    from dds.apps.cli.common.ledger_text import duration_text
+    from dds.protocol.plan import sooner, wider
+
+    ways: list[tuple[Option, dict[str, float], str]] = []
+    if found := sooner(wish, list(costs)):
+        option, days = found
+        ways.append((option, {"repair_days": days}, f"repairs within {duration_text(int(days * DAY_MS))}"))
+    if wide := wider(wish):
+        ways.append((wide, {"nodes_max": wide.geometry.n}, f"{wide.geometry.n} nodes per segment"))
+    return ways
+
+
+def _put(option: Option) -> str:
+    own = f" -k {option.k} -m {option.m}" if option.class_name == "custom" else ""
+    return f"dds put --class {option.class_name}{own} PATH"
+
+
+def _assumptions(wish: Wish) -> str:
+    from dds.apps.cli.common.ledger_text import duration_text
+
+    life, repair = duration_text(round(wish.node_life_years * YEAR_MS)), duration_text(round(wish.repair_days * DAY_MS))
+    place = "one region" if wish.regions == 1 else f"{wish.regions} regions"
+    wait, braked = (duration_text(round(days * DAY_MS)) for days in (wish.waits.wait_days, wish.waits.braked_wait_days))
+    return (
+        f"nodes stay {life} on average and fail independently, a repair takes {repair} and begins {wait} after the loss "
+        f"({braked} in a mass outage), {wish.waits.network_nodes} nodes in {place}, terms are renewed"
+    )
+
+
+def odds(chance: float) -> str:
+    """0.25 -> `25 %`, 0.0004 -> `1 in 2,500`: two digits that count."""
+    if chance >= 0.995:
+        return "almost certain"
+    if chance >= 0.01:
+        return f"{chance * 100:.0f} %"
+    if chance < 1e-15:
+        return "less than 1 in 10^15"
+    one_in = float(f"{1 / chance:.1e}")
+    for power, name in LARGE:
+        if one_in >= 10**power:
+            return f"1 in {one_in / 10**power:,.3g} {name}"
+    return f"1 in {one_in:,.0f}"

@@ -1,0 +1,124 @@
+"""`dds publish`: store a site and point its stable address at it. The address alone goes to standard output."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
+from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
+from dds.apps.cli.content.put import ClassName, IndexOption, parse_price_max, put_options, quote_prompt, summary
+from dds.apps.cli.content.tier_auto import allow_after_put
+from dds.primitives.amounts import parse_duration_ms
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.sites.sites import Publication, Site
+
+
+def register(app: typer.Typer) -> None:
+    command(app, transfers=True)(publish)
+
+
+def publish(
+    session: Session,
+    path: Annotated[Path, typer.Argument(metavar="DIR", help="The site: a directory, or one file.")],
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="Your name for the site. The address follows from it.")],
+    keep: Annotated[
+        int | None,
+        typer.Option(metavar="N", help="Versions to keep, 1 to 100; older ones are removed. [default: as before, or 10]"),
+    ] = None,
+    ttl: Annotated[
+        str, typer.Option(metavar="TIME", help="How long readers may cache the address: 30s, 1h. [default: as before, or 60s]")
+    ] = "",
+    term: Annotated[
+        str,
+        typer.Option(
+            metavar="TERM",
+            help="How long to pay for: 30d, 18 months, 5y, or epochs. [default: as for a put, and at least as long "
+            "as the version before]",
+        ),
+    ] = "",
+    max_price: Annotated[
+        str, typer.Option("--max-price", metavar="AMOUNT", help="Price limit per TiB of fragments and 720 epochs.")
+    ] = "",
+    class_name: Annotated[ClassName, typer.Option("--class", help="Storage class, as for 'dds put'.")] = "auto",
+    k: Annotated[int | None, typer.Option("-k", help="Data fragments per stripe (class custom).")] = None,
+    m: Annotated[int | None, typer.Option("-m", help="Parity fragments per stripe (class custom).")] = None,
+    hidden: HiddenOption = False,
+    follow_symlinks: FollowOption = False,
+    exclude: ExcludeOption = None,
+    public: Annotated[bool, typer.Option("--public", help="Publish it although DIR was stored privately before.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
+    quiet: QuietOption = False,
+    index: IndexOption = False,
+) -> None:
+    """Publish a site at an address that never changes.
+
+    Stores DIR as the newest version of NAME and prints its /ipns/ address. See also: dds site --help.
+    """
+    options = put_options(class_name, k, m, "fixed", "all", hidden=hidden, dedup="network")
+    options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()), private=False if public else None)
+    options = replace(options, term=term, price_max=parse_price_max(max_price))
+    ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
+    session = replace(session, quiet=quiet)
+    confirm = quote_prompt(session, accept=yes, question="Publish it?")
+
+    async def work(client: Client) -> Publication:
+        from dds.client.pay.patronage import sponsorship_notes
+        from dds.client.sites import sites
+
+        with progress_on(session) as report:
+            done = await sites.publish(
+                client, path, name, options, report, keep=keep, ttl_s=ttl_s, confirm=confirm, index=index
+            )
+        if done.stored is not None:
+            await allow_after_put(session, client, done.stored.content)
+        versions = [CID(each.content) for each in done.site.versions]
+        return replace(done, notes=[*done.notes, *await sponsorship_notes(client.network, done.removed, versions)])
+
+    is_first = is_first_put(session)
+    done = with_client(session, work)
+    tell_publication(session, done)
+    if is_first and done.stored is not None and done.stored.payment is not None:
+        offer_auto_renewal(session, done.stored.payment.total, yes=yes)
+
+
+def tell_publication(session: Session, done: Publication) -> None:
+    site, newest = done.site, done.site.versions[0]
+    data = {**site_fields(site), "new": done.is_new, "removed": done.removed, "notes": done.notes}
+    session.result({**data, "stored": None if done.stored is None else fields(done.stored)}, site.path)
+    lines = [] if done.stored is None else summary(done.stored)
+    what = f"version {newest.number} of {site.name}" + (f" (as version {newest.restores})" if newest.restores else "")
+    if done.is_new:
+        lines.append(f"published {what}: {cid_text(CID(newest.content))}; readers see it within {site.ttl_s} s")
+    else:
+        lines.append(f"no new version: the site already shows this content, as {what}")
+    if done.removed:
+        lines.append(f"removed {counted(len(done.removed), 'old version')}; the site keeps {site.keep}")
+    for line in [*lines, dnslink_line(site), *(f"note: {note}" for note in done.notes)]:
+        session.say(line)
+
+
+def dnslink_line(site: Site) -> str:
+    return f'for your own domain, add this DNS record once: _dnslink.YOUR-DOMAIN TXT "dnslink={site.path}"'
+
+
+def site_fields(site: Site) -> dict[str, object]:
+    newest = site.versions[0]
+    return {
+        "name": site.name,
+        "address": site.path,
+        "dnslink": f"dnslink={site.path}",
+        "version": newest.number,
+        "content": newest.content,
+        "ttl_s": site.ttl_s,
+        "keep": site.keep,
+        "build_key": site.has_build_key,
+    }

@@ -1,0 +1,356 @@
+"""`dds put`: store files and directories; the ContentID alone goes to standard output."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import typer
+
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
+from dds.apps.cli.content.cid import (
+    STDIN,
+    Chunker,
+    ChunkerOption,
+    ExcludeOption,
+    FollowOption,
+    HiddenOption,
+    QuietOption,
+    check_paths,
+)
+from dds.apps.cli.content.own_contents import newest_private, older_versions
+from dds.apps.cli.content.tier_auto import allow_after_put
+from dds.primitives.errors import InputError
+from dds.primitives.ids import id_text
+from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
+from dds.primitives.units import K_MAX, N_MAX, human_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dds.client.client import Client
+    from dds.client.pay.offers import Offer
+    from dds.client.results import PutOptions, PutResult
+    from dds.wire.origin import Payment
+
+ClassName = Literal["auto", "standard", "hot", "archive", "custom"]
+TermOption = Annotated[
+    str, typer.Option(metavar="TERM", help="How long to pay for: 30d, 18 months, 5y, or a number of epochs.")
+]
+MaxPriceOption = Annotated[
+    str,
+    typer.Option("--max-price", metavar="AMOUNT", help="Highest price to accept, in ECHO per TiB of fragments for 720 epochs."),
+]
+IndexOption = Annotated[
+    bool, typer.Option("--index", help="Let anyone fetch its files and chunks by their own CIDs, as 'dds index' does.")
+]
+PRIVATE_NOTE: Final = (
+    "private: anyone with this link can read the content, and access cannot be revoked. Show the link again "
+    "with 'dds key list'; back up the key with 'dds key backup'"
+)
+NOT_LOGGED_NOTE: Final = (
+    "--append-log was not used: it needs a new object of up to 60 KiB in the default class, and a paid log that answers"
+)
+
+
+def register(app: typer.Typer) -> None:
+    command(app, transfers=True)(put)
+
+
+def put(
+    session: Session,
+    paths: Annotated[list[str], typer.Argument(metavar="PATH", help="Files or directories. Use - for standard input.")],
+    class_name: Annotated[
+        ClassName,
+        typer.Option(
+            "--class",
+            help="Storage class. auto: chosen by 'dds policy show', with fewer fragments on a small network. "
+            "standard: any 10 of 16 fragments restore the data. hot: 10 of 20. archive: 16 of 32. custom: set "
+            "by -k and -m.",
+        ),
+    ] = "auto",
+    k: Annotated[int | None, typer.Option("-k", help="Data fragments per stripe, with class custom.")] = None,
+    m: Annotated[int | None, typer.Option("-m", help="Parity fragments per stripe, with class custom.")] = None,
+    chunker: ChunkerOption = "fixed",
+    ack: Annotated[
+        Literal["all", "fast", "local"] | None,
+        typer.Option(
+            help="When to return. all: every fragment is stored. fast: k + 2m/3 fragments are stored, and the "
+            "daemon uploads the rest. local: the daemon has a copy on this machine, and uploads small objects "
+            "in batches. [default: ack in config.toml]"
+        ),
+    ] = None,
+    dedup: Annotated[
+        Literal["network", "home", "off"],
+        typer.Option(help="Skip data that is already stored: by anyone (network), by this home (home), or never (off)."),
+    ] = "network",
+    hidden: HiddenOption = False,
+    follow_symlinks: FollowOption = False,
+    exclude: ExcludeOption = None,
+    term: TermOption = "",
+    max_price: MaxPriceOption = "",
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
+    explain: Annotated[
+        bool, typer.Option("--explain", help="Show the class, durability and cost without storing anything.")
+    ] = False,
+    quiet: QuietOption = False,
+    private: Annotated[
+        bool | None,
+        typer.Option(
+            "--private/--public", help="With --private, encrypt the content on this machine and print a link, CONTENTID#KEY."
+        ),
+    ] = None,
+    key_of: Annotated[
+        str | None,
+        typer.Option(
+            "--key-of",
+            metavar="CONTENTID|NAME",
+            help="Encrypt with the key of an earlier private object. Shared data is stored once, and either link's "
+            "key decrypts both.",
+        ),
+    ] = None,
+    sealed: Annotated[
+        bool,
+        typer.Option(
+            "--sealed",
+            help="Make each node store and prove a unique copy, as in class archive. Costs more and reads more slowly.",
+        ),
+    ] = False,
+    index: IndexOption = False,
+    segment: Annotated[
+        bool | None,
+        typer.Option(
+            "--segment/--append-log",
+            help="Store a small object in a segment of its own, or in the home's append log, which needs no ledger "
+            "transaction. [default: the log, if small puts are frequent]",
+        ),
+    ] = None,
+) -> None:
+    """Store files or directories and print their ContentIDs.
+
+    A summary of size, durability, cost and end date goes to standard error; --verbose adds details. Run an interrupted put
+    again to resume it.
+    """
+    options = put_options(class_name, k, m, chunker, ack or "all", hidden=hidden, dedup=dedup)
+    options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()))
+    options = replace(options, term=term, price_max=parse_price_max(max_price), sealed=sealed)
+    session = replace(session, quiet=quiet)
+    paths = check_paths(paths)
+    if key_of is not None:
+        if private is False:
+            raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
+        options = replace(options, key_of=newest_private(session, key_of))
+    options = replace(options, private=key_of is not None or private)
+    if index and (options.private or ack not in (None, "all")):
+        raise InputError("--index needs public content that is on the network", hint="omit --private, --key-of and --ack")
+    asked = _with_log(options, paths, segment)
+    usual = session.open_home().client_config().ack if ack is None and not index else options.ack
+
+    if explain:
+        from dds.apps.cli.content.policy import explain_puts
+
+        explain_puts(session, paths, replace(asked, ack=usual))
+        return
+    confirm = quote_prompt(session, accept=yes)
+    if session.bytes_per_s_max and usual != "all":
+        raise InputError(
+            f"--limit-rate does not apply to --ack {usual}, where the daemon uploads",
+            hint="add --ack all, or set upload_bytes_per_s in the daemon's node.toml",
+        )
+
+    is_first = is_first_put(session)
+
+    async def work(client: Client) -> int:
+        spent = 0
+        for path in paths:
+            source = sys.stdin.buffer if path == STDIN else Path(path)
+            chosen = asked if path == STDIN and ack is None else replace(asked, ack=usual)  # a stream cannot be handed over
+            with progress_on(session) as report:
+                result = await client.put(source, chosen, report, confirm=confirm)
+            if asked.log and result.class_name != "log":
+                result = replace(result, notes=[*result.notes, NOT_LOGGED_NOTE])
+            if index:
+                await client.index(result.content)
+            session.result({"path": path, **fields(result)}, result.link)
+            first, *others = summary(result, verbose=session.verbose)
+            for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content)]:
+                session.say(line)
+            if options.private:
+                session.say(PRIVATE_NOTE)
+            if result.on_network:
+                await allow_after_put(session, client, result.content)
+            spent += 0 if result.payment is None else result.payment.total
+        return spent
+
+    spent = with_client(session, work)
+    if is_first:
+        offer_auto_renewal(session, spent, yes=yes)
+
+
+def _with_log(options: PutOptions, paths: list[str], segment: bool | None) -> PutOptions:
+    """
+    Raises:
+        InputError: --append-log with something that the log cannot take.
+    """
+    from dds.client.log.choice import may_share
+    from dds.client.write.preview import is_small_file
+    from dds.wire.log import POST_BYTES_MAX
+
+    small = sum(is_small_file(Path(path), POST_BYTES_MAX) for path in paths)
+    options = replace(options, log=None if segment is None else not segment, more_small=max(0, small - 1))
+    if options.log and not may_share(options):
+        raise InputError(
+            "--append-log cannot be combined with --class, --term, --max-price, --sealed or --dedup off",
+            hint="objects in the log share their terms; omit --append-log to store a segment",
+        )
+    return options
+
+
+def put_options(
+    class_name: str, k: int | None, m: int | None, chunker: Chunker, ack: str, *, hidden: bool, dedup: str
+) -> PutOptions:
+    """
+    Raises:
+        InputError: -k and -m without class custom, or no such geometry.
+    """
+    from dds.client.results import PutOptions
+
+    if class_name != "custom" and (k is not None or m is not None):
+        raise InputError("-k and -m require --class custom", hint="add: --class custom")
+    if class_name == "custom":
+        if k is None or m is None:
+            raise InputError("class custom needs both -k and -m", hint="for example: --class custom -k 4 -m 3")
+        if not 1 <= k <= K_MAX or m < 1 or k + m > N_MAX:
+            raise InputError(
+                f"invalid geometry: {k}+{m}", hint=f"k must be 1 to {K_MAX}, m at least 1, and k + m at most {N_MAX}"
+            )
+    return PutOptions(class_name=class_name, k=k, m=m, chunker=chunker, hidden=hidden, ack=ack, dedup=dedup)
+
+
+def parse_price_max(text: str) -> int | None:
+    """A limit per TiB and 720 epochs as one per MiB-epoch; None where none is given."""
+    from dds.primitives.money import parse_tokens
+    from dds.protocol.quote import price_per_mib_epoch
+
+    return price_per_mib_epoch(parse_tokens(text)) if text else None
+
+
+def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?") -> Callable[[Offer], bool]:
+    """A callback that accepts a quote by --yes, by the home's setting or by asking. A quote that is accepted in advance is
+    shown only with --verbose, because the summary states the cost."""
+    accept = accept or session.open_home().client_config().accept_quotes
+
+    def confirm(offer: Offer) -> bool:
+        is_asked = not (accept or session.json) and sys.stdin.isatty()
+        teller = replace(session, quiet=session.quiet and not is_asked)
+        for line in quote_lines(offer)[: None if session.verbose else 0 if accept else 1]:
+            teller.say(line)
+        if not is_asked:
+            return accept
+        return ask_yes(question)
+
+    return confirm
+
+
+def quote_lines(offer: Offer) -> list[str]:
+    """The quote in one line, followed by its breakdown."""
+    from dds.apps.cli.common.ledger_text import duration_text
+    from dds.primitives.amounts import YEAR_MS
+    from dds.primitives.money import short_tokens
+    from dds.protocol.quote import price_per_tib_month
+
+    quote = offer.quote
+    hours = quote.term_epochs * offer.epoch_ms / 3_600_000
+    length = f"{hours / 24:.0f} days" if hours >= 48 else f"{hours:.1f} hours"
+    if hours * 3_600_000 >= YEAR_MS:
+        length = duration_text(quote.term_epochs * offer.epoch_ms)
+    label = "quote with the append log" if offer.with_log else "quote"
+    otherwise = "; decline it for a quote without the log" if offer.with_log else ""
+    return [
+        f"{label}: at most {short_tokens(quote.total, up=True)} for {length} ({human_bytes(quote.stored_bytes)} "
+        f"with redundancy{', sealed' if offer.sealed else ''}){otherwise}",
+        f"       rent {short_tokens(quote.rent)} for {quote.term_epochs:,} epochs, fee "
+        f"{short_tokens(quote.fee)}, repair reserve {short_tokens(quote.reserve)} (refunded if unused)",
+        f"       current price {short_tokens(price_per_tib_month(offer.price))} per TiB for 720 epochs; "
+        f"{short_tokens(quote.total - offer.deposit)} from escrow, {short_tokens(offer.deposit)} from your "
+        "account",
+    ]
+
+
+def paid(payment: Payment) -> str:
+    """The cost and the end date."""
+    from dds.runtime.dates import date_text
+
+    cost = f"paid {short_tokens(payment.total)}" if payment.total else "nothing more to pay"
+    return cost + (f"; stored until {date_text(payment.until_ms)}" if payment.until_ms else "")
+
+
+def _logged(payment: Payment) -> str:
+    from dds.runtime.dates import date_text
+
+    cost = f"paid {short_tokens(payment.total)}; " if payment.total else ""
+    return f"{cost}stored until {date_text(payment.until_ms)}; it is in the append log, and pays its own rent once packed"
+
+
+def _here_only(result: PutResult) -> list[str]:
+    """The summary of a put that only the home's daemon has so far."""
+    from dds.runtime.dates import date_text
+
+    readers = "others can read it while the daemon runs"
+    if not result.origin_reachable:
+        readers = "others can read it after the upload, because the daemon is not known to be reachable"
+    when = "uploading now" if result.sent_by_ms is None else f"queued for upload by {date_text(result.sent_by_ms)}"
+    return [
+        f"saved {human_bytes(result.content_bytes)} on this machine only; {readers}",
+        f"not on the network yet: {when}; to upload now and wait, run: dds daemon send",
+    ]
+
+
+def summary(result: PutResult, *, verbose: bool = False) -> list[str]:
+    """Size, durability, and cost with the end date, one line each; then details and notes."""
+    notes = [f"note: {note}" for note in result.notes]
+    if not result.on_network:
+        return [*_here_only(result), *notes]
+    files = f"{counted(result.files, 'file')}, " if result.kind == "directory" else ""
+    reused = ""
+    if result.reused_bytes:
+        reused = f" ({human_bytes(result.reused_bytes) if result.encoded_bytes else 'all of it'} was already on the network)"
+    lines = [f"stored {files}{human_bytes(result.content_bytes)} in {result.seconds:.1f} s{reused}"]
+    if result.nodes:
+        lines.append(_durability(result))
+    if result.payment is not None:
+        lines.append(_logged(result.payment) if result.class_name == "log" else paid(result.payment))
+    return [*lines, *(_details(result) if verbose else ()), *notes]
+
+
+def _durability(result: PutResult) -> str:
+    where = f"on {counted(result.nodes, 'node')} in {counted(result.regions, 'region')}"
+    losses = result.parity if result.losses_survived is None else result.losses_survived
+    return where if losses is None else f"{where}; survives the loss of any {counted(losses, 'node')}"
+
+
+def _details(result: PutResult) -> list[str]:
+    speed = f" at {human_bytes(int(result.sent_bytes / result.seconds))}/s" if result.seconds > 0 else ""
+    lines = [
+        f"class {result.class_name}, {counted(result.operators, 'operator')}; sent {human_bytes(result.sent_bytes)}{speed}"
+    ]
+    if result.encoded_bytes:
+        times = result.encoded_bytes / max(1, result.dag_bytes - result.reused_bytes)
+        lines.append(f"{human_bytes(result.encoded_bytes)} of fragments, including parity ({times:.2f} x the new data)")
+    if own_bytes := result.reused_bytes - result.reused_from_others_bytes:
+        lines.append(f"reused {human_bytes(own_bytes)} from your earlier puts")
+    if result.reused_from_others_bytes:
+        lines.append(f"reused {human_bytes(result.reused_from_others_bytes)} from another publisher, after verifying it")
+    repeated = max(0, result.dag_bytes - result.unique_bytes)
+    compressed = max(0, result.unique_bytes - result.reused_stored_bytes - result.stored_bytes)
+    if repeated or compressed:
+        lines.append(f"saved {human_bytes(repeated)} by deduplication, {human_bytes(compressed)} by compression")
+    if payment := result.payment:
+        segments = f"{counted(payment.segments, 'new segment')}, {payment.sponsored:,} reused"
+        lines.append(f"contract {id_text(payment.contract)} pays for {segments}")
+    return lines

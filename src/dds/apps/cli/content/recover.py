@@ -1,0 +1,55 @@
+"""`dds recover`: register content again that a restored or replaced ledger has lost."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.session import Session, command, fields, with_client
+from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents
+from dds.apps.cli.content.renew import quote_prompt, result_line
+from dds.primitives.money import short_tokens
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.pay.recovering import RecoveryResult
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(recover)
+
+
+def recover(
+    session: Session,
+    contents: ContentsArgument = None,
+    term: Annotated[
+        str, typer.Option(metavar="TERM", help="How long to pay for, from now. [default: until the previous end date, or 30d]")
+    ] = "",
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
+) -> None:
+    """Register content again that a restored ledger has lost.
+
+    Use this after the ledger was restored from a backup or replaced. The nodes still hold the data, so nothing is uploaded.
+    Without arguments, recovers every object that 'dds list' shows as NOT ON LEDGER. Give a ContentID to recover another
+    publisher's object.
+    """
+
+    others = foreign_contents(session, contents or [])
+    own = own_contents(session, [text for text in contents or [] if text not in others])
+    confirm = quote_prompt(session, "Register it again?", accept=yes)
+
+    async def work(client: Client) -> RecoveryResult:
+        return await client.recover([*own, *others.values()], term, confirm=confirm)
+
+    result = with_client(session, work)
+    lines = [result_line(row, "recovered") for row in result.contents]
+    session.result(fields(result), "\n".join(lines) or "nothing to recover: the ledger has all of it")
+    for note in result.notes:
+        session.say(f"note: {note}")
+    done = sum(row.problem is None for row in result.contents)
+    if result.contents:
+        session.say(f"{contents_text(done)} recovered for {short_tokens(result.rent + result.fee + result.reserve)}")
+    if done < len(result.contents):
+        raise typer.Exit(1)

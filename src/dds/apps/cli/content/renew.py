@@ -1,0 +1,175 @@
+"""`dds renew`: extend the paid term of objects."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
+from dds.apps.cli.content.auto_renew import set_auto_renewal
+from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents, with_sites
+from dds.primitives.errors import InputError
+from dds.primitives.money import short_tokens
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from dds.client.client import Client
+    from dds.client.pay.renewal import RenewalOffer, RenewalResult, Renewed
+    from dds.primitives.cid import CID
+
+
+SHARED: Final = "others also pay for some of it: you prepay the full rent, and their part is refunded to you"
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(renew)
+
+
+def renew(
+    session: Session,
+    contents: ContentsArgument = None,
+    everything: Annotated[bool, typer.Option("--all", help="Select every object stored from this home.")] = False,
+    term: Annotated[
+        str,
+        typer.Option(metavar="TERM", help="How much time to add: 30d, 18 months, 5y, or a number of epochs. [default: 30d]"),
+    ] = "",
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
+    keep: Annotated[
+        bool | None,
+        typer.Option(
+            "--keep/--no-keep",
+            help="Have this home's daemon renew these objects, one --term at a time, or stop that. Pays nothing now.",
+        ),
+    ] = None,
+    auto: Annotated[
+        str | None,
+        typer.Option(
+            metavar="AMOUNT|off",
+            help="Keep everything renewed from your account, for at most AMOUNT tokens per month. Moves up to two years of "
+            "renewals into escrow, so that they continue while you are offline.",
+        ),
+    ] = None,
+) -> None:
+    """Extend the paid term of objects.
+
+    The time is added to each object's current end date. You can also renew another publisher's object by its ContentID; it is
+    then listed in this home. The name of a site stands for its address and its live version.
+    """
+    if auto is not None:
+        if contents or term or keep is not None:
+            raise InputError("--auto applies to all objects", hint="leave out the objects, --term and --keep")
+        set_auto_renewal(session, auto)
+        return
+    if everything == bool(contents):
+        raise InputError("give either the objects to renew or --all", hint="list your objects with: dds list")
+    if contents and keep is None:
+        contents = with_sites(session, contents)
+    others = {} if keep is not None else foreign_contents(session, contents or [])
+    own = [text for text in contents or [] if text not in others]
+    chosen = [*(own_contents(session, own, everything=everything) if own or everything else []), *others.values()]
+    if not chosen:
+        session.result({"contents": []}, "nothing has been stored from this home")
+        return
+    if keep is not None:
+        _keep(session, chosen, term, keep=keep)
+        return
+    confirm = quote_prompt(session, "Renew?", accept=yes)
+
+    async def work(client: Client) -> RenewalResult:
+        return await client.renew(chosen, term, confirm=confirm, adopt=True)
+
+    result = with_client(session, work)
+    failed = [row for row in result.contents if row.problem is not None]
+    session.result(fields(result), "\n".join(result_line(row) for row in result.contents))
+    session.say(summary(result))
+    if any(row.repeated for row in result.contents):
+        session.say("The interrupted renewal completed and was paid once. Run the command again to extend the term further.")
+    if failed:
+        raise typer.Exit(1)
+
+
+def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> None:
+    """Note what the home's daemon is to renew (client/pay/keeping.py); `term` as it was written, or the usual one."""
+    from dds.client.pay.renewal import TERM
+    from dds.primitives.amounts import parse_epochs
+    from dds.runtime import processes
+    from dds.storage.client_state.catalog import Catalog
+
+    home = session.open_home()
+    if not home.client_config().ledger:
+        raise InputError("this network is free, so content has no term to renew")
+    parse_epochs(term or TERM, 1)  # fails with its hint now, and not when somebody sleeps
+    with Catalog(home.catalog_file) as catalog:
+        is_logged = any(map(catalog.posts.get, chosen))
+    if keep and is_logged:
+        with_client(session, lambda client: client.pack(chosen))
+    with Catalog(home.catalog_file) as catalog:
+        catalog.check_writable()
+        if keep:
+            catalog.care.keep(chosen, term or TERM)
+        else:
+            catalog.care.keep_no_more(chosen)
+        notes = [note for cid in chosen if (note := catalog.content(cid)) is not None]
+    rows = [{"content": note.cid, "name": note.name, "kept_term": (term or TERM) if keep else None} for note in notes]
+    what = f"automatic renewal is on, {term or TERM} at a time" if keep else "automatic renewal is off"
+    session.result({"contents": rows}, "\n".join(f"{printable(note.name)}: {what}" for note in notes))
+    if keep and not processes.find([home.node.root]):
+        session.say(
+            f"automatic renewal needs the daemon, which is not running; start it with: {command_hint('daemon start', session)}"
+        )
+
+
+def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[RenewalOffer], bool]:
+    """Shows the quote on standard error; accepted as a put's is: by --yes, the home's own setting, or at the terminal."""
+    import sys
+
+    accept = accept or session.open_home().client_config().accept_quotes
+
+    def confirm(offer: RenewalOffer) -> bool:
+        for line in quote_lines(offer):
+            session.say(line)
+        if accept:
+            return True
+        return not session.json and sys.stdin.isatty() and ask_yes(question)
+
+    return confirm
+
+
+def quote_lines(offer: RenewalOffer) -> list[str]:
+    from dds.apps.cli.common.ledger_text import duration_text
+
+    count = sum(row.problem is None for row in offer.contents)
+    shares = any(row.beside for row in offer.contents if row.problem is None)
+    return [
+        f"quote: at most {short_tokens(offer.total, up=True)} to extend {contents_text(count)} by "
+        f"{duration_text(offer.term_ms)}",
+        f"       rent {short_tokens(offer.rent)}, fee {short_tokens(offer.fee)}, repair reserve "
+        f"{short_tokens(offer.reserve)} (refunded if unused)",
+        f"       {short_tokens(offer.total - offer.deposit)} from escrow, {short_tokens(offer.deposit)} from your account",
+        *([f"       {SHARED}"] * shares),
+    ]
+
+
+def result_line(row: Renewed, done: str = "renewed") -> str:
+    from dds.runtime.dates import date_text
+
+    name = printable(row.name)
+    if row.problem is not None:
+        return f"{name}: NOT {done}: {row.problem}" + (f" ({row.hint})" if row.hint else "")
+    assert row.after_ms is not None
+    before = "" if row.before_ms is None else f" ({'others pay until' if row.beside else 'was'} {date_text(row.before_ms)})"
+    after = date_text(row.after_ms)
+    paid = f"paid by you until {after}, regardless of other payers" if row.beside else f"paid until {after}"
+    return f"{name}: {paid}{before}" + ("; it now appears in 'dds list'" if row.adopted else "")
+
+
+def summary(result: RenewalResult) -> str:
+
+    done = sum(row.problem is None for row in result.contents)
+    left = len(result.contents) - done
+    spent = short_tokens(result.rent + result.fee + result.reserve)
+    return f"{contents_text(done)} renewed for {spent}" + (f"; {left:,} failed (see above)" if left else "")

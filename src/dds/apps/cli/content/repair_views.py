@@ -1,0 +1,97 @@
+"""`dds repair status` and `dds repair explain`: the repair queue, why a repair waits, and which node is scheduled for it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from dds.apps.cli.common.session import Session, fields, with_client
+from dds.apps.cli.content.own_contents import any_contents, own_contents
+from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.ids import SegmentID, id_text, parse_id
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dds.client.client import Client
+    from dds.client.repair.results import ExplainedSegment
+    from dds.primitives.cid import CID
+    from dds.storage.node_state.repair_notes import Outcome, RepairNotes, Waiting
+
+LINES_MAX: Final = 10  # of each kind; --json has more
+
+
+def show_status(session: Session) -> None:
+    """As the home's daemon and the node noted it last: nobody is asked."""
+    from dds.apps.cli.common.node_home import node_home
+    from dds.storage.node_state.repair_notes import load_repair_notes
+
+    home, node = session.open_home(), None
+    with suppress(ConfigError):  # there is none
+        node = node_home(session).repairs_file
+    found = {
+        "home": load_repair_notes(home.repairs_file) if home.repairs_file != node else None,  # a node's own home is no other
+        "node": None if node is None else load_repair_notes(node),
+    }
+    said = [line for who, notes in found.items() if notes is not None for line in _status_lines(who, notes)]
+    data = {who: None if notes is None else fields(notes) for who, notes in found.items()}
+    session.result(
+        data, said or ["no repair status yet: neither the daemon nor a paid node of this home has run a health check"]
+    )
+
+
+def _status_lines(who: str, notes: RepairNotes) -> list[str]:
+    from dds.runtime.dates import date_text
+
+    health = ", ".join(f"{count:,} {name}" for name, count in notes.health.items() if count) or "none"
+    lines = [f"{who}, {date_text(notes.at_ms)}: segments: {health}; {notes.queued:,} to repair"]
+    lines += [_waiting_line(each) for each in notes.waiting[:LINES_MAX]]
+    return [*lines, *(_outcome_line(each) for each in notes.outcomes[:LINES_MAX])]
+
+
+def _waiting_line(each: Waiting) -> str:
+    return f"  {id_text(each.segment_id)} {each.urgency}" + (f": {each.problem}" if each.problem else "")
+
+
+def _outcome_line(each: Outcome) -> str:
+    from dds.runtime.dates import date_text
+
+    made = f"{each.made} fragment{'' if each.made == 1 else 's'} rebuilt, read {human_bytes(each.read_bytes)}"
+    said = f"{made}, sent {human_bytes(each.written_bytes)} in {each.took_ms / 1000:.1f} s"
+    return f"  {date_text(each.at_ms)} {id_text(each.segment_id)}: {said}" + (f"; {each.problem}" if each.problem else "")
+
+
+def show_reasons(session: Session, named: Sequence[str], *, everything: bool) -> None:
+    if everything == bool(named):
+        raise InputError("give either the objects to explain or --all", hint="for example: dds repair explain CONTENTID")
+    segments, contents = _sorted_out(session, named)
+    if everything:
+        contents = own_contents(session, [], everything=True)
+
+    async def work(client: Client) -> list[ExplainedSegment]:
+        return await client.explain_repair(contents, segments)
+
+    found = with_client(session, work)
+    session.result({"segments": [fields(each) for each in found]}, [line for each in found for line in _reason_lines(each)])
+
+
+def _sorted_out(session: Session, named: Sequence[str]) -> tuple[list[SegmentID], list[CID]]:
+    """A ContentID is longer than a segment's id, and a name that looks like one is a segment."""
+    segments, others = [], []
+    for text in named:
+        try:
+            segments.append(SegmentID(parse_id(text)))
+        except InputError:
+            others.append(text)
+    return segments, any_contents(session, others)
+
+
+def _reason_lines(each: ExplainedSegment) -> list[str]:
+    from dds.runtime.dates import date_text
+
+    there = "" if each.live is None else f", {each.live} of {each.fragments} fragments available, {each.needed} needed"
+    lines = [f"{id_text(each.segment)}: {each.health}{there}", f"  {each.why}"]
+    if each.repairer is not None and each.until_ms is not None:
+        lines.append(f"  the scheduled repairer is {id_text(each.repairer)} until {date_text(each.until_ms)}")
+    return lines

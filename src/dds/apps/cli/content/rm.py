@@ -1,0 +1,111 @@
+"""`dds rm`: stop paying for objects and remove them from this home's catalog. Local files are never touched."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
+from dds.apps.cli.content.compact import compaction_json, summary
+from dds.apps.cli.content.own_contents import ContentsArgument, own_contents, with_sites
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.pay.content_removal import RemovalPlan
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(rm)
+
+
+def rm(
+    session: Session,
+    contents: ContentsArgument = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Remove a site's live version or address, or data of buckets, too.")
+    ] = False,
+) -> None:
+    """Stop paying for objects so that nodes delete them.
+
+    Local files are not touched. Copies that others have downloaded or pay for remain. Segments that your other objects
+    still use are compacted if that saves more than it costs. The name of a site stands for its address and all its versions.
+    """
+    if not contents:
+        raise InputError("no object to remove was given", hint="list your objects with: dds list")
+    chosen = own_contents(session, with_sites(session, contents, old_versions=True))
+
+    def confirm(plan: RemovalPlan) -> bool:
+        import sys
+
+        for line in describe(plan):
+            session.say(line)
+        return yes or (not session.json and sys.stdin.isatty() and ask_yes("Remove it?"))
+
+    async def work(client: Client) -> RemovalPlan:
+        from dds.client.pay.patronage import sponsorship_notes
+        from dds.client.sites.site_parts import removal_harm
+
+        harm = await removal_harm(client, chosen)
+        if harm and not force:
+            raise InputError(f"{'; '.join(harm)}; nothing was removed", hint="to remove it anyway, pass --force")
+        for line in harm:
+            session.say(f"warning: {line}")
+        for line in await sponsorship_notes(client.network, chosen):
+            session.say(f"note: {line}")
+        with progress_on(session) as report:
+            return await client.remove(chosen, confirm=confirm, progress=report)
+
+    plan = with_client(session, work)
+    data = {
+        "removed": [cid_text(note.cid) for note in plan.contents],
+        "segments": plan.segments,
+        "shared_segments": plan.shared,
+        "refund": plan.refund,
+        "refund_from": plan.refund_from,
+        "unread": plan.unread,
+        "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
+    }
+    session.result(data, "\n".join(f"removed {cid_text(note.cid)}  {printable(note.name)}" for note in plan.contents))
+    if plan.compaction is not None:
+        if plan.compaction.segments_before:
+            session.say(summary(plan.compaction, "repacked"))
+        for problem in plan.compaction.problems:
+            session.say(f"note: not compacted: {problem}; see: {command_hint('compact', session)}")
+
+
+def describe(plan: RemovalPlan) -> list[str]:
+    """What will happen, one fact per line."""
+    from dds.runtime.dates import date_text
+
+    lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
+    if plan.segments:
+        lines.append(
+            f"rent stops for {segments_text(plan.segments)} and nodes will delete the data; downloaded copies are not affected"
+        )
+    if plan.others_pay:
+        lines.append(f"{segments_text(plan.others_pay)} will stay on the network because others also pay for the data")
+    if plan.shared:
+        lines.append(f"you keep paying for {segments_text(plan.shared)} that your other objects still use")
+    if plan.refund_ms is not None:
+        names = ", ".join(plan.contracts)
+        lines.append(
+            f"about {short_tokens(plan.refund)} returns to escrow (contract {names}) on "
+            f"{date_text(plan.refund_ms)}; to withdraw it then, run: dds contract withdraw {plan.contracts[0]} "
+            "all"
+        )
+    if plan.unread:
+        names = ", ".join(map(printable, plan.unread))
+        lines.append(f"the manifest of {names} is unavailable, so its prepaid term runs to the end without a refund")
+    return lines
+
+
+def segments_text(count: int) -> str:
+    return counted(count, "segment")

@@ -1,0 +1,147 @@
+"""`dds site`: the sites that `dds publish` made, their versions, and keys for build servers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.session import Session, command, command_hint, group, with_client
+from dds.apps.cli.content.publish import dnslink_line, site_fields, tell_publication
+from dds.apps.cli.content.renew import quote_prompt
+from dds.apps.cli.content.renew import renew as renew_contents
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.money import format_tokens, parse_tokens
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.sites.sites import Site
+
+NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The site, as given to 'dds publish --name'.")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")]
+
+
+def app() -> typer.Typer:
+    made = group("site", "Manage published sites: versions, rollback, build keys.")
+    command(made, "list")(list_sites)
+    for each in (history, rollback, renew, key, revoke):
+        command(made)(each)
+    return made
+
+
+def list_sites(session: Session) -> None:
+    """List this home's sites and their addresses."""
+
+    async def work(client: Client) -> list[dict[str, str]]:
+        from dds.client.sites.site_head import label_of
+        from dds.client.sites.sites import site_names
+
+        return [
+            {"name": name, "address": f"/ipns/{client.heads.key(label_of(name)).name}"} for name in await site_names(client)
+        ]
+
+    rows = with_client(session, work)
+    if rows or session.json:
+        session.result({"sites": rows}, [f"{row['address']}  {row['name']}" for row in rows])
+    else:
+        session.say(f"this home has no sites; publish one: {command_hint('publish DIR --name NAME', session)}")
+
+
+def history(session: Session, name: NameArgument) -> None:
+    """Show the versions that a site keeps, newest first."""
+    from dds.client.sites.sites import show_site
+    from dds.runtime.dates import date_text
+
+    async def work(client: Client) -> tuple[Site, list[int]]:
+        site = await show_site(client, name)
+        return site, [each.number for each in site.versions if client.catalog.content(CID(each.content)) is None]
+
+    site, elsewhere = with_client(session, work)
+    rows = [
+        f"{each.number:>5}  {date_text(each.published_ms)}  {human_bytes(each.size_bytes):>10}  {cid_text(CID(each.content))}"
+        + ("  live" if each is site.versions[0] else "")
+        + (f"  rollback to {each.restores}" if each.restores else "")
+        + ("  not paid for by this home" if each.number in elsewhere else "")
+        for each in site.versions
+    ]
+    session.result({**site_fields(site), "versions": site.versions, "not_in_this_home": elsewhere}, rows)
+    if elsewhere:
+        session.say("a version that was removed, or published from another home, may be gone; a rollback pays for it first")
+    build_key = "; it has a build key" if site.has_build_key else ""
+    session.say(f"{name} is at {site.path}, and keeps {counted(site.keep, 'version')}{build_key}")
+    session.say(dnslink_line(site))
+
+
+def rollback(
+    session: Session,
+    name: NameArgument,
+    to: Annotated[
+        int | None, typer.Option("--to", metavar="VERSION", help="A number from 'dds site history'. [default: the one before]")
+    ] = None,
+    yes: YesOption = False,
+) -> None:
+    """Publish an earlier version again.
+
+    Nothing is uploaded. The version is renewed if it was removed, or would end before the newest one.
+    """
+    from dds.client.sites import sites
+
+    confirm = quote_prompt(session, "Renew it and roll back?", accept=yes)
+    tell_publication(session, with_client(session, lambda client: sites.rollback(client, name, to, confirm=confirm)))
+
+
+def renew(
+    session: Session,
+    name: NameArgument,
+    term: Annotated[str, typer.Option(metavar="TERM", help="How much time to add: 30d, 18 months, 5y. [default: 30d]")] = "",
+    yes: YesOption = False,
+) -> None:
+    """Extend the paid term of a site's address and newest version."""
+    from dds.client.sites.sites import site_contents
+
+    contents = with_client(replace(session, quiet=True), lambda client: site_contents(client, name))
+    renew_contents(session, [cid_text(each) for each in contents], term=term, yes=yes)
+
+
+def key(
+    session: Session,
+    name: NameArgument,
+    out: Annotated[Path, typer.Option("--out", "-o", metavar="DIR", help="A new directory: the build server's home.")],
+    budget: Annotated[str, typer.Option(metavar="AMOUNT", help="Tokens to move to its account; it can spend no more.")] = "0",
+) -> None:
+    """Make a key that lets a build server publish this site.
+
+    The key cannot touch your other sites, your content or your account. 'dds site revoke' ends it.
+    """
+    from dds.client.sites.build_keys import create_build_key
+
+    units, config = parse_tokens(budget), session.open_home().client_config()
+    made = with_client(session, lambda client: create_build_key(client, name, units, config, out))
+    session.result({**site_fields(made.site), "home": str(out), "account": made.account, "budget": units}, str(out))
+    session.say(f"{out} can publish {name}" + (f" and spend {format_tokens(units)}" if units else "") + "; keep it secret")
+    session.say(f"copy it to the build server, and run there: dds publish DIR --name {name} --home {out}")
+
+
+def revoke(
+    session: Session,
+    name: NameArgument,
+    discard: Annotated[
+        bool, typer.Option("--discard", help="Ignore what the key has published: go back to the versions from before it.")
+    ] = False,
+    yes: YesOption = False,
+) -> None:
+    """Revoke a site's build key and take back its budget.
+
+    The site stays at its newest version, which this home pays for from now on.
+    """
+    from dds.client.sites.build_keys import revoke_build_key
+
+    confirm = quote_prompt(session, "Pay for the newest version and revoke the key?", accept=yes)
+    done = with_client(session, lambda client: revoke_build_key(client, name, discard=discard, confirm=confirm))
+    returned = f"; {format_tokens(done.returned)} came back" if done.returned else ""
+    text = f"revoked the build key of {name}, which is at version {done.site.versions[0].number}{returned}"
+    session.result({**site_fields(done.site), "returned": done.returned}, text)

@@ -1,0 +1,170 @@
+"""`dds stat`: how an object is stored (fragments, nodes, sizes, savings), or this home's totals."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.links import resolved
+from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
+from dds.apps.cli.content.get import split_content
+from dds.apps.cli.content.own_contents import any_contents, with_sites
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.ids import id_text
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.results import ContentStat, HomeStat, SegmentStat
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(stat)
+
+
+def stat(
+    session: Session,
+    content: Annotated[
+        str, typer.Argument(metavar="CONTENTID|NAME", help="The object to inspect. Omit it for this home's totals.")
+    ] = "",
+) -> None:
+    """Show how an object is stored and how safe it is.
+
+    Reports its size on the nodes, live fragments, term, and how many more nodes may fail. Without an argument, shows the totals
+    for this home.
+    """
+    if not content:
+        _home(session)
+        return
+    root, path = _content_and_path(session, content)
+    if path:
+        raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
+
+    async def work(client: Client) -> ContentStat:
+        return await client.stat(root)
+
+    result = with_client(session, work)
+    session.result(result, describe(result, verbose=session.verbose))
+    if result.losses_survived >= 0 and any(segment.live < segment.n for segment in result.segments):
+        session.say(f"to rebuild the missing fragments, run: {command_hint(f'repair {cid_text(root)}', session)}")
+
+
+def _content_and_path(session: Session, text: str) -> tuple[CID, str]:
+    """By ContentID anybody's, by name this home's; of a site, its live version."""
+    try:
+        return split_content(resolved(session, text))
+    except InputError:
+        if "/" in text.rstrip("/"):  # no content is called so: it was meant as a link
+            raise
+    return any_contents(session, with_sites(session, [text]))[0], ""
+
+
+def _home(session: Session) -> None:
+    async def work(client: Client) -> HomeStat:
+        with progress_on(session) as report:
+            return await client.home_stat(report)
+
+    result = with_client(session, work)
+    session.result(result, describe_home(result))
+
+
+def describe_home(result: HomeStat) -> list[str]:
+    """Totals, one fact per line."""
+    left_out = f", {result.contents - result.counted} not counted" if result.counted < result.contents else ""
+    lines = [
+        f"objects      {result.counted}{left_out}",
+        f"data         {human_bytes(result.logical_bytes)} in blocks, {human_bytes(result.unique_bytes)} of them distinct, "
+        f"{human_bytes(result.stored_bytes)} after compression",
+        f"saved        {human_bytes(result.dedup_saved_bytes)} by deduplication, "
+        f"{human_bytes(result.compression_saved_bytes)} by compression",
+        f"on nodes     {human_bytes(result.attributed_bytes)} of fragments in {counted(result.segments, 'segment')}",
+    ]
+    return lines + _again(result.stored_again_bytes) + [f"finding      {text}" for text in result.findings]
+
+
+def _again(count: int) -> list[str]:
+    return [f"duplicated   {human_bytes(count)} is also stored in a second segment"] if count else []
+
+
+def describe(result: ContentStat, *, verbose: bool) -> list[str]:
+    """The report, a line a fact; with `verbose` every segment's holders too."""
+    from dds.client.pay.content_term import term_text
+    from dds.storage.disk.clock import wall_clock_ms
+
+    fragments = sum(segment.n for segment in result.segments)
+    live = sum(segment.live for segment in result.segments)
+    is_logged = result.class_name == "log"
+    present = f"{live} copies in the append log" if is_logged else f"{live} of {fragments} fragments"
+    source = "" if result.is_measured else ", according to its manifest"
+    lines = [
+        f"content      {cid_text(result.content)}",
+        f"kind         {result.kind}, class {result.class_name}, chunker {result.chunker}",
+        f"publisher    {id_text(result.publisher)}",
+        f"size         {human_bytes(result.content_bytes)} ({result.content_bytes} bytes)",
+        f"data         {human_bytes(result.dag_bytes)} in blocks, {human_bytes(result.unique_bytes)} of them distinct, "
+        f"{human_bytes(result.stored_bytes)} after compression{source}",
+        f"saved        {human_bytes(result.dedup_saved_bytes)} by deduplication, "
+        f"{human_bytes(result.compression_saved_bytes)} by compression",
+        *_again(result.stored_again_bytes),
+        *_on_nodes(result),
+        f"segments     {len(result.segments)}, {sum(segment.stripes for segment in result.segments)} stripes",
+        f"live         {present}, on {counted(result.nodes, 'node')} of "
+        f"{counted(result.operators, 'operator')} in {counted(result.regions, 'region')}",
+        *(
+            ["PARTIAL      some blocks are not stored and cannot be read; put or import the complete content"]
+            if result.partial
+            else []
+        ),
+        f"may lose     {_losses(result.losses_survived)}",
+        *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
+        *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
+        *([f"term         {term}"] if (term := term_text(result, wall_clock_ms())) else []),
+        *(
+            [f"paid from    contract {result.contracts[0]}; anyone can add funds with 'dds endow' or 'dds contract topup'"]
+            if result.contracts
+            else []
+        ),
+        *(f"finding      {text}" for text in result.findings),
+    ]
+    for number, segment in enumerate(result.segments if verbose else ()):
+        lines += _segment(number, segment)
+    return lines
+
+
+def _on_nodes(result: ContentStat) -> list[str]:
+    if not result.is_measured:
+        return [f"on nodes     {human_bytes(result.encoded_bytes)} in all segments that it uses"]
+    times = result.attributed_bytes / max(1, result.content_bytes)
+    whole = f"; the segments that it uses total {human_bytes(result.encoded_bytes)}"
+    shared = "for none of it" if result.shared_bytes == 0 else "not known"
+    if result.shared_bytes:
+        shared = f"for {human_bytes(result.shared_bytes)} of it too"
+    return [
+        f"on nodes     {human_bytes(result.attributed_bytes)}, {times:.2f} x the size with parity and padding"
+        + (whole if result.attributed_bytes < result.encoded_bytes else ""),
+        f"others pay   {shared}",
+    ]
+
+
+def _losses(count: int) -> str:
+    if count < 0:
+        return f"not readable now: {-count} more nodes are needed"
+    return f"any {count} more nodes" if count else "no more nodes"
+
+
+def _segment(number: int, segment: SegmentStat) -> list[str]:
+    head = (
+        f"segment {number}    {id_text(segment.segment)}: any {segment.k} of {segment.n}, {segment.live} live, "
+        f"{segment.stripes} stripes, {human_bytes(segment.encoded_bytes)}, of which this object uses "
+        f"{human_bytes(segment.attributed_bytes)}"
+    )
+    if segment.sponsors is not None:
+        head += f", paid by {counted(segment.sponsors, 'contract')}"
+    rows = [
+        f"  {holder.index:>3}  {'live' if holder.live else 'lost'}  {id_text(holder.node)}  {holder.region}  {holder.operator}"
+        for holder in segment.holders
+    ]
+    return [head, *rows]

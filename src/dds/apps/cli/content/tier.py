@@ -1,0 +1,215 @@
+"""`dds tier`: show the current and recommended class of this home's objects, and move them between classes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from dds.apps.cli.common import ledger_session
+from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
+from dds.apps.cli.content.get import split_content
+from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, quote_prompt
+from dds.apps.cli.content.tier_auto import auto, log
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
+    from dds.client.move.tier_status import TierStatus
+    from dds.client.move.tiering import MovePlan, MoveResult, SegmentStanding
+    from dds.client.move.upgrade import UpgradeResult
+    from dds.client.move.upgrade_plan import Step, UpgradePlan
+
+ToClass = Literal["standard", "hot", "archive", "custom"]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")]
+
+
+def app() -> typer.Typer:
+    """The `tier` group."""
+    made = group("tier", "Move content between storage classes.")
+    for run_command in (status, auto, log, move, run, upgrade):
+        command(made, transfers=run_command not in (status, log))(run_command)
+    return made
+
+
+def status(session: Session) -> None:
+    """Show each object's class, reads and recommended class."""
+
+    async def work(client: Client) -> list[TierStatus]:
+        return await client.tier_status()
+
+    rows = with_client(session, work)
+    session.result(
+        {"contents": [fields(row) for row in rows]}, "\n".join(map(_row, rows)) or "nothing has been stored from this home"
+    )
+
+
+def _row(row: TierStatus) -> str:
+    reads = "?" if row.reads is None else f"{row.reads / 1000:.1f}"
+    advice = "stay" if row.recommendation.to == row.class_name else f"-> {row.recommendation.to}"
+    return (
+        f"{cid_text(row.content)}  {row.class_name:<9} {human_bytes(row.size_bytes):>10}  {reads:>7} reads  "
+        f"{row.idle_days:>4} d idle  {advice:<12} {row.recommendation.reason}  {printable(row.name)}"
+    )
+
+
+def move(
+    session: Session,
+    content: Annotated[str, typer.Argument(metavar="CONTENTID", help="An object stored from this home.")],
+    to: Annotated[ToClass, typer.Option("--to", help="The target class.")],
+    k: Annotated[int | None, typer.Option("-k", help="Data fragments per stripe, with class custom.")] = None,
+    m: Annotated[int | None, typer.Option("-m", help="Parity fragments per stripe, with class custom.")] = None,
+    term: TermOption = "",
+    max_price: MaxPriceOption = "",
+    yes: YesOption = False,
+) -> None:
+    """Move an object to another class.
+
+    The new copy is verified before the old one is released. The ContentID does not change.
+    """
+    root, path = split_content(content)
+    if path:
+        raise InputError(
+            "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(root)} --to {to}"
+        )
+    confirm = quote_prompt(session, accept=yes, question="Move it?")
+
+    async def work(client: Client) -> MoveResult:
+        with progress_on(session) as report:
+            return await client.move(
+                root,
+                to,
+                k=k,
+                m=m,
+                term=term,
+                price_max=parse_price_max(max_price),
+                confirm=confirm,
+                on_plan=lambda plan: _say_plan(session, plan),
+                progress=report,
+            )
+
+    result = with_client(session, work)
+    session.result(result, cid_text(result.content))
+    for line in summary(result):
+        session.say(line)
+
+
+def _say_plan(session: Session, plan: MovePlan) -> None:
+    session.say(
+        f"{plan.to_move} of {plan.segments} segments will move to {plan.target.class_name} "
+        f"({plan.target.geometry}): {human_bytes(plan.before.stored_bytes)} on the nodes now, "
+        f"{human_bytes(plan.after_bytes)} afterwards"
+    )
+
+
+def summary(result: MoveResult) -> list[str]:
+    """For people."""
+    if not result.moved:
+        return [f"all {result.segments} segments are already in class {result.class_name}"]
+    lines = [
+        f"moved {result.moved} of {result.segments} segments to {result.class_name} ({result.geometry}), "
+        f"sent {human_bytes(result.sent_bytes)}",
+        f"before  {_standing(result.before)}",
+        f"after   {_standing(result.after)}",
+    ]
+    if result.payment is not None:
+        lines += [paid(result.payment), "unused rent of the old class was refunded to its contract; see: dds contract list"]
+    return lines + [f"note: {note}" for note in result.notes]
+
+
+def _standing(standing: SegmentStanding) -> str:
+
+    rent = f", rent {short_tokens(standing.rent_month)} for 720 epochs" if standing.rent_month else ""
+    return f"{'+'.join(standing.class_names)}: {human_bytes(standing.stored_bytes)} on the nodes{rent}"
+
+
+def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "", yes: YesOption = False) -> None:
+    """Move every object to its recommended class now, from this machine.
+
+    Objects under 'dds tier auto' are left to their holders. A move that fails is reported, and the others continue.
+    """
+    confirm = quote_prompt(session, accept=yes, question="Move it?")
+
+    async def work(client: Client) -> tuple[list[MoveResult], list[dict[str, object]]]:
+        moved: list[MoveResult] = []
+        failed: list[dict[str, object]] = []
+        for row in await client.tier_status():
+            if row.recommendation.to == row.class_name:
+                continue
+            session.say(f"{cid_text(row.content)}: to {row.recommendation.to}: {row.recommendation.reason}")
+            try:
+                done = await client.move(
+                    row.content,
+                    row.recommendation.to,
+                    k=row.recommendation.k,
+                    m=row.recommendation.m,
+                    term=term,
+                    price_max=parse_price_max(max_price),
+                    confirm=confirm,
+                )
+            except DDSError as error:
+                failed.append({"content": cid_text(row.content), "error": error.to_dict()})
+                session.say(f"not moved: {error.message}")
+            else:
+                moved.append(done)
+        return moved, failed
+
+    moved, failed = with_client(session, work)
+    session.result(
+        {"moved": [fields(each) for each in moved], "failed": failed},
+        f"{counted(len(moved), 'object')} moved" + (f", {len(failed)} failed" if failed else ""),
+    )
+    if failed:
+        raise typer.Exit(1)
+
+
+def upgrade(session: Session, yes: YesOption = False) -> None:
+    """Add redundancy to content stored while the network was small.
+
+    Re-encodes it to survive more node losses. Its end date does not change.
+    """
+    from dds.client.move.upgrade import Upgrader
+    from dds.client.move.upgrade_plan import UpgradePlan
+    from dds.storage.client_state.catalog import Catalog
+
+    home = ledger_session.ledger_home(session)
+    config = home.client_config()
+
+    async def work(client: Client) -> UpgradeResult:
+        with Catalog(home.catalog_file) as catalog, progress_on(session) as report:
+            upgrader = Upgrader(client.network, catalog, home, client.network.ledger(config.ledger_access), report)
+            return await upgrader.run(lambda plan: _approve(session, plan, yes=yes or config.accept_quotes))
+
+    result = with_client(session, work)
+    data: dict[str, Sequence[object]] = {
+        "upgraded": result.upgraded,
+        "failed": [{"content": content, "error": error.to_dict()} for content, error in result.failed.items()],
+        "waiting": [{"content": note.cid, "reason": reason} for note, reason in result.waiting.items()],
+    }
+    session.result(data, ", ".join(f"{len(rows):,} {state}" for state, rows in data.items()))
+    for line in UpgradePlan(waiting=result.waiting).notes():
+        session.say(line)
+    for content, error in result.failed.items():
+        session.say(f"{cid_text(content)}: {error.message}" + (f"; {error.hint}" if error.hint else ""))
+    if result.failed:
+        raise typer.Exit(1)
+
+
+def _approve(session: Session, plan: UpgradePlan, *, yes: bool) -> list[Step]:
+
+    for target in dict.fromkeys(step.target for step in plan.steps):
+        size = human_bytes(sum(step.stored_bytes for step in plan.steps if step.target == target))
+        session.say(
+            f"{size} to send as {target.class_name} ({target.geometry}), which survives the loss of {target.geometry.m} nodes"
+        )
+    cost, refund = sum(step.cost for step in plan.steps), sum(step.refund for step in plan.steps)
+    session.say(
+        f"quote: about {short_tokens(cost)} for the rest of the term; {short_tokens(refund)} of unused rent is refunded"
+    )
+    ledger_session.confirm(session, "Upgrade?", yes=yes)
+    return plan.steps

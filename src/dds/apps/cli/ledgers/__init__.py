@@ -1,0 +1,1 @@
+"""Commands that host, inspect and verify a ledger."""

@@ -1,0 +1,384 @@
+"""`dds explain`: every amount that was paid, withheld or slashed, with its epoch, reason and evidence.
+
+Everything shown comes from ledger events; totals cover all of them, whatever --limit shows. For nodes and accounts the sum of
+the events is compared with the proven balance, which exposes omitted or invented events. Events that the host has pruned can be
+read from an archive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from dds.apps.cli.common.ledger_session import IDENTITY, Desk, account_named, event_data, has_wallet, node_id_of, with_ledger
+from dds.apps.cli.common.ledger_text import facts, signed_tokens, table
+from dds.apps.cli.common.session import Session, command, fields, plain
+from dds.apps.cli.common.standing_text import serving_text, vetting_text
+from dds.primitives.errors import InputError, IntegrityError, NotFoundError
+from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
+from dds.primitives.money import format_tokens, short_tokens
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.ledger.events import Event
+    from dds.ledger.explain import Explanation
+    from dds.runtime.ledger_client import LedgerEvent
+    from dds.wire.ledger_checkpoint import KeptReply
+
+LIMIT_DEFAULT: Final = 40
+SHORT_CHARS: Final = 12  # of an identifier in a table; --verbose and --json have all of it
+READS_MAX: Final = 5  # of a balance that changes while its events are read
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """What is to be explained."""
+
+    kind: str  # "transaction", "node", "contract", "segment", "account"
+    identifier: bytes
+    name: str = ""  # how it was called on the command line, when that was not its id
+    number: int = -1  # of a node
+    payout: bytes = b""  # of a node: whom its pay goes to
+    vetting: str = ""  # of a node: how far its vetting is
+    serving: str = ""  # of a node: its serving score
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """Whether an account's events account for its balance; base units."""
+
+    account: bytes
+    at_genesis: int
+    events: int  # the sum of their deltas
+    balance: int
+
+    @property
+    def holds(self) -> bool:
+        return self.at_genesis + self.events == self.balance
+
+
+@dataclass(frozen=True, slots=True)
+class Story:
+    """What the events say."""
+
+    subject: Subject
+    lines: tuple[LedgerEvent, ...]  # all, oldest first
+    explanation: Explanation  # of the same
+    check: Check | None  # of the account itself, or of the one that a node's pay goes to
+    brought: int = 0  # by a node to that account
+    since: KeptReply | None = None  # from where on the host has events; None: it has all, or an archive was read
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(explain)
+
+
+def explain(
+    session: Session,
+    what: Annotated[
+        str, typer.Argument(metavar="TX|NODE|CONTRACT|ACCOUNT", help="An ID, a wallet name, or a devnet node such as node-03.")
+    ],
+    limit: Annotated[int, typer.Option("--limit", min=1, help="Number of most recent events to list.")] = LIMIT_DEFAULT,
+    source: Annotated[
+        Path | None,
+        typer.Option("--from", metavar="FILE", help="Read older events from a file written by 'dds ledger archive'."),
+    ] = None,
+    slash: Annotated[bool, typer.Option("--slash", help="Verify the latest slash and show its evidence.")] = False,
+    epoch: Annotated[
+        int | None, typer.Option("--epoch", min=0, help="Like --slash, for the latest slash in this epoch.")
+    ] = None,
+    evidence: Annotated[
+        Path | None,
+        typer.Option(
+            "--evidence", metavar="FILE", help="Like --slash, and write the evidence to FILE for 'dds verify-evidence'."
+        ),
+    ] = None,
+) -> None:
+    """Show the history of payments and penalties.
+
+    Lists what was paid, withheld or slashed, when and why. Amounts are rounded unless you pass --verbose. Exits with status 5
+    if the events do not add up to the balance.
+    """
+    if slash or epoch is not None or evidence is not None:
+        with_ledger(session, lambda desk: _explain_slash(desk, what, source, epoch, evidence))
+        return
+
+    async def work(desk: Desk) -> Story:
+        return await tell(desk, await resolve(desk, what), source)
+
+    story = with_ledger(session, work)
+    session.result(document(story, limit), describe(story, limit, verbose=session.verbose))
+    if story.check is not None and not story.check.holds:
+        raise IntegrityError(
+            f"the events of {id_text(story.check.account)} do not add up to its balance",
+            hint="do not trust this ledger host; verify the whole ledger with: dds ledger verify",
+        )
+
+
+async def _explain_slash(desk: Desk, what: str, archive: Path | None, epoch: int | None, file: Path | None) -> None:
+    from dds.apps.cli.ledgers.evidence import show_verdict
+    from dds.apps.cli.ledgers.ledger_case import case_of
+    from dds.ledger.case import verify_case
+    from dds.storage.disk.fileops import write_atomic
+
+    if file is not None and file.exists():
+        raise InputError(f"{file} already exists", hint="choose another path")
+    slashes = _slashes(await tell(desk, await resolve(desk, what), archive))
+    heights = [line.height for line in slashes if epoch in (None, line.event.epoch)]
+    if not heights:
+        when = "" if epoch is None else f" in epoch {epoch:,}"
+        raise NotFoundError(f"the ledger records no slash of {what}{when}", hint="give a node, a segment or a transaction")
+    raw = await case_of(desk, heights[-1])
+    verdict = verify_case(raw, desk.client.signers)
+    if file is not None:
+        write_atomic(file, raw)
+    show_verdict(desk.session, verdict)
+    if file is not None:
+        desk.session.say(f"anyone can verify it with: dds verify-evidence {file} --host {id_text(verdict.host)}")
+
+
+def _slashes(story: Story) -> list[LedgerEvent]:
+    from dds.ledger.case import PURSES
+
+    return [line for line in story.lines if line.event.name in PURSES]
+
+
+async def resolve(desk: Desk, text: str) -> Subject:
+    """What `text` names; an id that names nothing else is taken for a transaction's.
+
+    Raises:
+        InputError: nothing that it could name.
+        NotFoundError: a node that the ledger does not know.
+    """
+    from dds.ledger.records import ACCOUNTS, CONTRACTS, NODES, NUMBERS, SEGMENTS, STANDINGS, number_key
+
+    is_id = len(text) == ID_TEXT_CHARS
+    if not is_id and (text == IDENTITY or has_wallet(desk.home, text)):
+        return Subject("account", account_named(desk.home, text), text)
+    identifier = parse_id(text, "id") if is_id else node_id_of(desk.home, text)
+    entry = await desk.client.find(NUMBERS, identifier)
+    node = None if entry is None else await desk.client.find(NODES, number_key(entry.number))
+    if node is not None:
+        standing = await desk.client.find(STANDINGS, number_key(node.number))
+        vetting = vetting_text(node, standing, await desk.params(), (await desk.client.head()).epoch)
+        return Subject("node", identifier, "" if is_id else text, node.number, node.payout, vetting, serving_text(standing))
+    if not is_id:
+        raise NotFoundError(f"node {text} is not registered on the ledger", hint="register it with: dds stake register")
+    for kind, known in (
+        ("contract", await desk.client.find(CONTRACTS, identifier)),
+        ("segment", await desk.client.find(SEGMENTS, identifier)),
+        ("account", await desk.client.find(ACCOUNTS, identifier)),
+    ):
+        if known is not None:
+            return Subject(kind, identifier)
+    return Subject("transaction", identifier)
+
+
+async def tell(desk: Desk, subject: Subject, archive: Path | None = None) -> Story:
+    """Read all events of the subject, and check what can be checked.
+
+    Raises:
+        NotFoundError: a transaction that left no event.
+    """
+    from dds.ledger import explain
+
+    identifier, kept = subject.identifier, await desk.client.kept()
+    since = kept if kept.pruned_seq and archive is None else None
+    match subject.kind:
+        case "account":
+            lines, check = await _account(desk, identifier, archive)
+            return Story(subject, lines, explain.explain_account(_events(lines), identifier), check, since=since)
+        case "node":
+            lines = await _lines(desk, archive, node=subject.number)
+            _, check = await _account(desk, subject.payout, archive)
+            brought = explain.earned_by_node(_events(lines), subject.number, subject.payout)
+            return Story(subject, lines, explain.explain_node(_events(lines), subject.number), check, brought, since)
+        case "contract":
+            lines = await _lines(desk, archive, contract=identifier)
+            return Story(subject, lines, explain.explain_contract(_events(lines), identifier), None, since=since)
+        case "segment":
+            lines = await _lines(desk, archive, segment=identifier)
+        case _:
+            lines = await _lines(desk, archive, tx_id=identifier)
+            if not lines:
+                hint = "a refused transaction leaves no event; 'dds ledger export -' lists all transactions"
+                if since is not None:
+                    hint = f"{_since_text(since)}; {hint}"
+                raise NotFoundError(f"the ledger has no record of {id_text(identifier)}", hint=hint)
+    return Story(subject, lines, explain.explain_tx(_events(lines)), None, since=since)
+
+
+async def _lines(desk: Desk, archive: Path | None, **filters: Any) -> tuple[LedgerEvent, ...]:
+    return tuple([line async for line in _all_events(desk, archive, **filters)])
+
+
+async def _all_events(desk: Desk, archive: Path | None, **filters: Any) -> AsyncIterator[LedgerEvent]:
+    """Those of the archive, then what the host has behind its end.
+
+    Raises:
+        InputError: the file is no archive, or there is a gap between the two.
+    """
+    after = 0
+    if archive is not None:
+        from dds.apps.cli.ledgers.ledger_archive import Archive
+
+        after = Archive(archive).end().seq
+        if after < (await desk.client.kept()).pruned_seq:
+            raise InputError(
+                f"there is a gap between the end of {archive} and the host's oldest event",
+                hint="update the archive with: dds ledger archive FILE",
+            )
+        for line in Archive(archive).events(**filters):
+            yield line
+    async for line in desk.client.all_events(after=after, **filters):
+        yield line
+
+
+def _events(lines: tuple[LedgerEvent, ...]) -> list[Event]:
+    return [line.event for line in lines]
+
+
+async def _account(desk: Desk, account: bytes, archive: Path | None) -> tuple[tuple[LedgerEvent, ...], Check | None]:
+    """An account's events and whether they add up; read again while its balance moves, or the host lets old ones go. No check:
+    the ledger knows no such account, or nothing stood still for long enough, or an archive does not begin with the ledger."""
+    from dds.ledger.explain import explain_account
+    from dds.ledger.records import ACCOUNTS
+
+    for _ in range(READS_MAX):
+        before, pruned = await desk.client.find(ACCOUNTS, account), (await desk.client.kept()).pruned_seq
+        lines = await _lines(desk, archive, account=account)
+        after = await desk.client.find(ACCOUNTS, account)
+        still = (await desk.client.kept()).pruned_seq == pruned
+        if before == after and still:
+            break
+    if after is None or not still or (archive is not None and not _is_whole(archive)):
+        return lines, None
+    genesis = await desk.client.genesis()
+    at_genesis = sum(entry.balance for entry in genesis.accounts if entry.account == account)
+    return lines, Check(account, at_genesis, explain_account(_events(lines), account).balance_change, after.balance)
+
+
+def _is_whole(archive: Path) -> bool:
+    from dds.apps.cli.ledgers.ledger_archive import Archive
+
+    return Archive(archive).first_height() == 1
+
+
+def _since_text(since: KeptReply) -> str:
+    from dds.runtime.dates import date_text
+
+    return f"the ledger host keeps events since {date_text(since.first_ms)}; read older ones from an archive with --from FILE"
+
+
+def document(story: Story, limit: int) -> dict[str, object]:
+    """For machines; money in base units."""
+    shown = story.lines[-limit:]
+    check = None if story.check is None else {**fields(story.check), "holds": story.check.holds, "by_node": story.brought}
+    return {
+        "kind": story.subject.kind,
+        "id": id_text(story.subject.identifier),
+        "node": story.subject.number if story.subject.kind == "node" else None,
+        "vetting": story.subject.vetting or None,
+        "serving": story.subject.serving or None,
+        "events": [
+            {"seq": line.seq, "height": line.height, "tx": plain(line.tx_id), "by": line.tx_name, **event_data(line.event)}
+            for line in shown
+        ],
+        "count": len(story.lines),
+        "more": len(story.lines) - len(shown),
+        "totals": plain(story.explanation.totals),
+        "balance_change": story.explanation.balance_change,
+        "check": check,
+        "since_ms": None if story.since is None else story.since.first_ms,
+    }
+
+
+def describe(story: Story, limit: int, *, verbose: bool = False) -> str:
+    """The story: totals, the events, and whether they add up."""
+    subject, shown, count = story.subject, story.lines[-limit:], len(story.lines)
+    name = f"{subject.name} " if subject.name else ""
+    number = f"number {subject.number}, " if subject.kind == "node" else ""
+    pairs = [(subject.kind, f"{name}{number}{id_text(subject.identifier)}"), ("events", f"{count:,}")]
+    parts = [facts([*pairs, *([("vetting", subject.vetting), ("serving", subject.serving)] if subject.vetting else [])])]
+    if count:
+        parts += [_total_table(story.explanation, verbose=verbose), _event_table(shown, verbose=verbose)]
+    if more := count - len(shown):
+        parts.append(f"{counted(more, 'earlier event')} not listed (use --limit {count}); the totals include all {count:,}")
+    if _slashes(story):
+        parts.append("use --slash to verify a slash, or --evidence FILE to save evidence that anyone can verify")
+    if story.since is not None:
+        parts.append(_since_text(story.since))
+    if story.check is not None:
+        parts.append(check_line(story))
+    return "\n\n".join(parts)
+
+
+def check_line(story: Story) -> str:
+    """The sum of events against the balance."""
+    check = story.check
+    assert check is not None
+    said = (
+        f"{format_tokens(check.at_genesis)} at genesis {_plus(check.events)} by events = balance {format_tokens(check.balance)}"
+    )
+    verdict = "sum of events = balance change, checked" if check.holds else "WRONG: sum of events is not the balance change"
+    whose = ""
+    if story.subject.kind == "node":
+        whose = f" (payout account {id_text(check.account)}; this node contributed {signed_tokens(story.brought)})"
+    return f"{verdict}: {said}{whose}"
+
+
+def _plus(amount: int) -> str:
+    return f"+ {format_tokens(amount)}" if amount >= 0 else f"- {format_tokens(-amount)}"
+
+
+def _total_table(explanation: Explanation, *, verbose: bool) -> str:
+    rows = [
+        (
+            total.name,
+            f"{total.count:,}",
+            signed_tokens(total.delta, exact=verbose) if total.delta else "",
+            _amount(total.amount, verbose),
+            total.what if total.what != total.name else "",
+        )
+        for total in explanation.totals
+    ]
+    return table(("event", "count", "balance change", "amount", "meaning"), rows, right=(1, 2, 3))
+
+
+def _amount(amount: int, verbose: bool) -> str:
+    return "" if not amount else format_tokens(amount) if verbose else short_tokens(amount)
+
+
+def _event_table(lines: tuple[LedgerEvent, ...], *, verbose: bool) -> str:
+    """The columns that any of these events fills."""
+    head = ("epoch", "event", "amount", "account", "node", "contract", "segment", "reason", "evidence", "by", "transaction")
+    rows = [_event_row(line, verbose=verbose) for line in lines]
+    used = [at for at in range(len(head)) if any(row[at] for row in rows)]
+    right = [place for place, at in enumerate(used) if at in (0, 2, 4)]
+    return table([head[at] for at in used], [[row[at] for at in used] for row in rows], right=right)
+
+
+def _event_row(line: LedgerEvent, *, verbose: bool) -> tuple[str, ...]:
+    event = line.event
+    return (
+        f"{event.epoch:,}",
+        event.name,
+        signed_tokens(event.delta, exact=verbose) if event.delta else _amount(event.amount, verbose),
+        _short(event.account, verbose),
+        f"{event.node}" if event.node >= 0 else "",
+        _short(event.contract, verbose),
+        _short(event.segment, verbose) + (f" #{event.index}" if event.index >= 0 else ""),
+        event.detail,
+        _short(event.evidence, verbose),
+        line.tx_name,
+        _short(line.tx_id, verbose),
+    )
+
+
+def _short(value: bytes, verbose: bool) -> str:
+    text = id_text(value)
+    return text if verbose or len(text) <= SHORT_CHARS else text[:SHORT_CHARS] + "…"

@@ -1,0 +1,1 @@
+"""Commands for wallets, contracts, stakes and prices."""

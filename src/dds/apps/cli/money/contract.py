@@ -1,0 +1,435 @@
+"""`dds contract`: a publisher's storage contracts, one per class: escrow, rent and how long they last.
+
+contract_standing.py finds the segments that a contract pays for.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, credited, told, with_ledger
+from dds.apps.cli.common.ledger_text import about_span, epoch_date, facts, parse_price, parse_span, price_text, span_text, table
+from dds.apps.cli.common.session import Session, command, command_hint, fields, group
+from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
+from dds.apps.cli.money.wallet import positive_tokens
+from dds.primitives.errors import InputError
+from dds.primitives.ids import id_text
+from dds.primitives.money import format_tokens, parse_tokens, short_tokens
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+    from dds.ledger.records import Contract
+
+ContractArgument = Annotated[
+    str, typer.Argument(metavar="CONTRACT", help="A contract ID, or the class of one of your contracts.")
+]
+AmountArgument = Annotated[str, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 12 or 0.25.")]
+PriceOption = Annotated[
+    str | None,
+    typer.Option(
+        "--price-max",
+        metavar="PRICE",
+        help="Highest price to pay: base units per MiB-epoch, or for example '1.5 ECHO' per TiB of fragments for 30 days.",
+    ),
+]
+TermOption = Annotated[
+    str | None, typer.Option("--term", metavar="SPAN", help="Default term of a put: a number of epochs, or for example 30d.")
+]
+
+
+def app() -> typer.Typer:
+    """The `contract` group."""
+    made = group("contract", "Manage the contracts that pay for your content.")
+    command(made, "list")(list_contracts)
+    command(made)(show)
+    command(made, "open")(open_contract)
+    command(made, "set")(set_contract)
+    for run in (topup, withdraw, cancel):
+        command(made)(run)
+    return made
+
+
+def list_contracts(session: Session, wallet: WalletOption = None) -> None:
+    """List your contracts."""
+
+    async def work(desk: Desk) -> tuple[list[ContractStanding], Params]:
+        return await standings_of(desk, await desk.contracts(desk.key.public)), await desk.params()
+
+    found, params = with_ledger(session, work, wallet=wallet)
+    head = ("class", "k+m", "escrow", "segments", "rent per epoch", "paid until", "escrow lasts", "price limit", "contract")
+    rows = [
+        (
+            item.record.class_name + (" (cancelled)" if item.record.cancelled_epoch >= 0 else ""),
+            f"{item.record.k}+{item.record.m}",
+            short_tokens(item.record.escrow),
+            item.record.segments,
+            short_tokens(item.rent),
+            epoch_date(item.first_end, params) if item.paying else "-",
+            _lasts_text(item, params),
+            f"{item.record.price_max:,}",
+            id_text(item.contract),
+        )
+        for item in found
+    ]
+    text = table(head, rows, right=(2, 3, 4, 7)) if rows else "no contract yet"
+    session.result({"contracts": [document(item, params) for item in found]}, text)
+    if rows:
+        session.say("k+m: data and parity fragments; price limit: base units (10^-12 token) per MiB and epoch")
+    else:
+        session.say(f"hint: {command_hint('contract open standard --deposit 1', session)}")
+
+
+def show(session: Session, contract: ContractArgument, wallet: WalletOption = None) -> None:
+    """Show a contract's escrow, rent and end date.
+
+    With --verbose, also lists the segments that it pays for.
+    """
+
+    async def work(desk: Desk) -> tuple[ContractStanding, Params]:
+        (standing,) = await standings_of(desk, [await desk.contract(contract)])
+        return standing, await desk.params()
+
+    found, params = with_ledger(session, work, wallet=wallet)
+    lines = [describe(found, params, contract)]
+    if found.paying and session.verbose:
+        lines.append(_segment_table(found, params))
+    session.result(document(found, params), "\n".join(lines))
+    if found.paying and not session.verbose:
+        session.say("use --verbose to list its segments")
+
+
+def open_contract(
+    session: Session,
+    class_name: Annotated[
+        str, typer.Argument(metavar="CLASS", help="Storage class: standard, hot, archive or custom.")
+    ] = "standard",
+    deposit: Annotated[str, typer.Option("--deposit", metavar="AMOUNT", help="Amount in ECHO to put into escrow.")] = "0",
+    term: TermOption = None,
+    price_max: PriceOption = None,
+    k: Annotated[int | None, typer.Option("-k", "--k", help="Data fragments per stripe, with class custom.")] = None,
+    m: Annotated[int | None, typer.Option("-m", "--m", help="Parity fragments per stripe, with class custom.")] = None,
+    wallet: WalletOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Open a contract for a storage class.
+
+    The term defaults to 30 days, and the price limit to twice the current price.
+    """
+    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry, contract_class
+    from dds.ledger.records import contract_id
+    from dds.placement.roles import storage_role
+    from dds.storage.client_state.standing_terms import StandingTerms
+    from dds.wire.ledger import OpenContract
+
+    if class_name == ARCHIVE_CLASS and k is None and m is None:
+        k, m = ARCHIVES[session.open_home().client_config().archive]
+    geometry, units = class_geometry(class_name, k, m), parse_tokens(deposit)
+
+    async def work(desk: Desk) -> None:
+        params, chain = await desk.params(), await desk.chain()
+        epochs = parse_span(term or "30d", params)
+        price = parse_price(price_max, params) if price_max is not None else 2 * chain.lane(storage_role(class_name)).price
+        terms = f"{class_name} {geometry}, term {span_text(epochs, params)}, at most {price_text(price, params)}"
+        confirm(session, f"Open {terms}, with {format_tokens(units)} in escrow?", yes=yes or units == 0)
+        name = contract_class(class_name, *geometry)
+        done = await desk.send(OpenContract(name, geometry.k, geometry.m, epochs, price, units))
+        identifier = contract_id(desk.key.public, name)
+        StandingTerms(session.open_home().terms_dir).note(identifier, epochs)
+        told(
+            session, done, f"{id_text(identifier)}\n{terms}", contract=id_text(identifier), price_max=price, term_epochs=epochs
+        )
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def set_contract(
+    session: Session,
+    contract: ContractArgument,
+    term: TermOption = None,
+    price_max: PriceOption = None,
+    renew: Annotated[
+        bool | None, typer.Option("--renew/--no-renew", help="Renew content automatically while the escrow can pay for it.")
+    ] = None,
+    wallet: WalletOption = None,
+) -> None:
+    """Change a contract's term, price limit or renewal.
+
+    Content that is already stored keeps its term and price.
+    """
+    from dds.storage.client_state.standing_terms import StandingTerms
+    from dds.wire.ledger import SetContract, SetRenewing
+
+    if term is None and price_max is None and renew is None:
+        raise InputError("nothing to change", hint="give --term, --price-max, --renew or --no-renew")
+
+    async def work(desk: Desk) -> None:
+        identifier, record = await desk.contract(contract)
+        params = await desk.params()
+        if renew is not None:
+            done = await desk.send(SetRenewing(identifier, renew))
+            if term is None and price_max is None:
+                (found,) = await standings_of(desk, [await desk.contract(contract)])
+                text = f"renews: {_renews(found, contract)}"
+                if found.paying:
+                    when = "escrow lasts" if renew else "earliest end date"
+                    text += f"\n{when}: {_lasts_text(found, params) if renew else epoch_date(found.first_end, params)}"
+                told(session, done, text, contract=id_text(identifier), renews=renew)
+                return
+        epochs = parse_span(term, params) if term is not None else record.term_epochs
+        price = parse_price(price_max, params) if price_max is not None else record.price_max
+        done = await desk.send(SetContract(identifier, epochs, price))
+        if term is not None:
+            StandingTerms(session.open_home().terms_dir).note(identifier, epochs)
+        text = f"term {span_text(epochs, params)}, at most {price_text(price, params)}"
+        told(session, done, text, contract=id_text(identifier), price_max=price, term_epochs=epochs)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def topup(
+    session: Session, contract: ContractArgument, amount: AmountArgument, wallet: WalletOption = None, yes: YesOption = False
+) -> None:
+    """Add tokens to a contract's escrow.
+
+    The escrow pays for renewing the contract's content. Any account can add to it.
+    """
+    from dds.ledger.rules.rates import RATED
+    from dds.placement.roles import storage_role
+    from dds.wire.ledger import TopUp
+
+    units = positive_tokens(amount)
+
+    async def work(desk: Desk) -> None:
+        identifier, record = await desk.contract(contract)
+        if record.publisher != desk.key.public:
+            session.say(f"note: this contract belongs to {id_text(record.publisher)}; only that account can withdraw from it")
+        elif not session.json:
+            await _tell_of_others(session, desk, identifier)
+        confirm(session, f"Move {format_tokens(units)} into contract {id_text(identifier)}?", yes=yes)
+        done = await desk.send(TopUp(identifier, units))
+        (identifier, record), params = await desk.contract(id_text(identifier)), await desk.params()
+        escrow = record.escrow
+        text = f"{format_tokens(units)} added: {short_tokens(escrow)} in escrow"
+        if record.renews:
+            price = (await desk.chain()).lane(storage_role(record.class_name)).price
+            text += f"; {lasting_text(record, price, escrow - record.reserved, params)}"
+        elif desk.client.upgrade.version >= RATED:
+            text += f". Automatic renewal is off; to turn it on, run: dds contract set {contract} --renew"
+        told(session, done, text, contract=id_text(identifier), amount=units)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+async def _tell_of_others(session: Session, desk: Desk, funded: bytes) -> None:
+    """Each class has its own contract, and a home may have several without having chosen any."""
+    from dds.placement.roles import storage_role
+
+    for identifier, record in await desk.contracts(desk.key.public):
+        if identifier == funded or not record.segments or record.cancelled_epoch >= 0:
+            continue
+        price = (await desk.chain()).lane(storage_role(record.class_name)).price
+        state = lasting_text(record, price, record.escrow - record.reserved, await desk.params())
+        session.say(
+            f"warning: this does not pay for your content under contract {record.class_name}, which "
+            + (f"has {short_tokens(record.escrow)} in escrow ({state})" if record.renews else "does not renew")
+            + f"; to keep everything renewed, run: {command_hint('renew --auto AMOUNT', session)}"
+        )
+
+
+def withdraw(session: Session, contract: ContractArgument, amount: AmountArgument, wallet: WalletOption = None) -> None:
+    """Withdraw unused tokens from a contract's escrow.
+
+    AMOUNT may be 'all'.
+    """
+    from dds.client.pay.left_reservations import left_reservations
+    from dds.wire.ledger import CancelReservations, WithdrawEscrow
+
+    asked = None if amount == "all" else positive_tokens(amount)
+
+    async def work(desk: Desk) -> None:
+        identifier, record = await desk.contract(contract)
+        if record.reserved:  # what interrupted puts left is free once it has expired, if somebody says so
+            left = await left_reservations(desk.client, identifier, record, (await desk.chain()).epoch, ())
+            for expired in left.expired:
+                await desk.send(CancelReservations([expired]))
+            identifier, record = await desk.contract(contract)
+        units, done = record.withdrawable if asked is None else asked, None
+        if units == 0:
+            done = await desk.left(lambda body: isinstance(body, WithdrawEscrow) and body.contract == identifier)
+            if done is None:
+                raise InputError(
+                    "the escrow has nothing to withdraw",
+                    hint="funds reserved for unfinished puts are locked until those end, and endowment funds can only pay rent",
+                )
+            units = credited(done, desk.key.public)
+        done = done or await desk.send(WithdrawEscrow(identifier, units))
+        told(session, done, f"withdrew {format_tokens(units)}", contract=id_text(identifier), amount=units)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = None, yes: YesOption = False) -> None:
+    """Cancel a contract so that nodes delete its content.
+
+    Prepaid rent is refunded.
+    """
+    from dds.ledger.rules.rates import RATED
+    from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
+
+    async def work(desk: Desk) -> None:
+        identifier, record = await desk.contract(contract)
+        (standing,) = await standings_of(desk, [(identifier, record)])
+        if _pays_for_buckets(desk, standing):
+            session.say("warning: this contract pays for your S3 buckets; cancelling it deletes them with all their objects")
+        confirm(
+            session, f"Stop paying for {record.segments:,} segments of {id_text(identifier)}? Nodes will delete them", yes=yes
+        )
+        done = await desk.send(CancelContract(identifier))
+        back = sum(event.delta for event in done.events if event.account == record.publisher)
+        names = sorted({item.segment for item in standing.paying}) if desk.client.upgrade.version >= RATED else []
+        for at in range(0, len(names), BATCH_MAX):  # or what was paid ahead came back at the end of each term only
+            settled = await desk.send(Settle(names[at : at + BATCH_MAX]))
+            back += sum(event.delta for event in settled.events if event.account == record.publisher)
+        text = f"cancelled: {record.segments:,} segments are no longer paid for; {short_tokens(back)} refunded"
+        told(session, done, text, contract=id_text(identifier), segments=record.segments)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def _pays_for_buckets(desk: Desk, standing: ContractStanding) -> bool:
+    """As far as this home knows them."""
+    from dds.client.pay.home_terms import all_contents
+    from dds.client.sites.site_parts import is_of_buckets
+    from dds.storage.client_state.catalog import Catalog
+
+    if not desk.home.catalog_file.exists():
+        return False
+    with Catalog(desk.home.catalog_file) as catalog:
+        needs, notes = catalog.terms.needs(), [note for note in all_contents(catalog) if is_of_buckets(note.name)]
+    paying = {item.segment for item in standing.paying}
+    return any(
+        paying & needs[note.cid].keys() if note.cid in needs else standing.record.class_name.startswith(note.class_name)
+        for note in notes
+    )
+
+
+def document(found: ContractStanding, params: Params) -> dict[str, object]:
+    """A contract for machines; money in base units, times in epochs, and until when all of it is paid for as a date too."""
+    from dds.protocol.terms import paid_until_ms
+    from dds.runtime.dates import iso_text
+
+    return {
+        "contract": id_text(found.contract),
+        **fields(found.record),
+        "epoch": found.epoch,
+        "rent_per_epoch": found.rent,
+        "prepaid": found.prepaid,
+        "escrow_lasts_epochs": found.lasts(params),
+        "paid_until": iso_text(paid_until_ms(params, found.first_end)) if found.paying else None,
+        "renewed_until": None if found.renewed_until is None else iso_text(paid_until_ms(params, found.renewed_until)),
+        "endowment": found.endowment,
+        "lacks": None if found.outlook is None else found.outlook.lacks,
+        "in_grace": sum(item.in_grace for item in found.paying),
+        "unnamed": found.unnamed,
+        "paying": [fields(item) for item in found.paying],
+    }
+
+
+def describe(found: ContractStanding, params: Params, name: str) -> str:
+    """The contract, one fact per line. `name`: as commands take it."""
+    record = found.record
+    size = record.rent_bytes if found.unnamed else sum(item.fragment_bytes for item in found.paying)
+    pairs = [
+        ("contract", id_text(found.contract)),
+        ("publisher", id_text(record.publisher)),
+        ("class", f"{record.class_name}, any {record.k} of {record.k + record.m}"),
+        ("escrow", format_tokens(record.escrow) + _reserved(record)),
+        ("term", span_text(record.term_epochs, params)),
+        ("price limit", price_text(record.price_max, params)),
+        ("renews", _renews(found, name)),
+        ("segments", f"{record.segments:,}, {human_bytes(size)} of fragments"),
+        ("rent", f"{short_tokens(found.rent)} per epoch of {params.epoch_ms / 1000:g} s"),
+        ("prepaid", short_tokens(found.prepaid)),
+    ]
+    if sealed := sum(item.sealed_bytes for item in found.paying):
+        pairs.append(("sealed", f"{human_bytes(sealed)} of the fragments"))
+    if found.unnamed:
+        text = f"{found.unnamed:,} of the segments were stored from another home; their rent is estimated at today's price"
+        pairs.append(("other homes", text))
+    if found.paying:
+        first = found.first_end
+        left = span_text(first - found.epoch, params)
+        pairs.append(("paid until", f"{epoch_date(first, params)}, {left} from now, for the segment that ends first"))
+    grace = sum(item.in_grace for item in found.paying)
+    if grace:
+        pairs.append(("in grace", f"{grace:,} of the segments have expired and are paid from the repair reserve until then"))
+    pairs.append(("escrow lasts", _lasts_text(found, params)))
+    if record.cancelled_epoch >= 0:
+        pairs.append(("cancelled", f"in epoch {record.cancelled_epoch:,}, {epoch_date(record.cancelled_epoch, params)}"))
+    return facts(pairs)
+
+
+def _reserved(record: Contract) -> str:
+    return f", of which {format_tokens(record.reserved)} is reserved for unfinished puts" if record.reserved else ""
+
+
+def _renews(found: ContractStanding, name: str) -> str:
+    """What happens when terms are over, and what helps where that is not enough."""
+    record = found.record
+    if not record.renews:
+        return f"no: content expires at the end of its term. To change that, run: dds contract set {name} --renew"
+    if found.outlook is not None and found.price > record.price_max:
+        return (
+            f"not at today's price of {found.price:,} base units per MiB-epoch; to raise the limit, run: dds contract set "
+            f"{name} --price-max PRICE"
+        )
+    text = "automatically, from the escrow" + (" and then from the endowment" if found.endowment else "")
+    if found.outlook is None or found.outlook.lacks <= found.endowment or record.cancelled_epoch >= 0:
+        return text
+    lacks = format_tokens(found.outlook.lacks - found.endowment)
+    return f"{text}; renewing everything once needs another {lacks}: dds contract topup {name} AMOUNT"
+
+
+def _lasts_text(found: ContractStanding, params: Params) -> str:
+    from dds.protocol.terms import paid_until_ms
+    from dds.runtime.dates import about_date
+
+    epochs = found.lasts(params)
+    if epochs is None:
+        return "no rent is due"
+    if found.outlook is None:
+        return f"{span_text(epochs, params)} more"
+    if found.renewed_until is None:
+        return "not enough for the next renewal"
+    until = about_date(paid_until_ms(params, found.renewed_until), paid_until_ms(params, found.epoch))
+    return f"until {until} at today's price" + (", including the endowment" if found.endowment else "")
+
+
+def lasting_text(record: Contract, price: int, money: int, params: Params) -> str:
+    """What so much money means for everything that a contract pays for now."""
+    from dds.protocol.outlook import epochs_renewed
+
+    epochs = epochs_renewed(params, record, price, money)
+    if epochs is None:
+        return "nothing is stored under it yet"
+    return f"at today's price this renews the content of contract {record.class_name} for {about_span(epochs, params)}"
+
+
+def _segment_table(found: ContractStanding, params: Params) -> str:
+    head = ("segment", "stripes", "fragments", "rent per epoch", "prepaid", "through epoch", "paid until")
+    rows = [
+        (
+            id_text(item.segment),
+            item.stripes,
+            human_bytes(item.fragment_bytes),
+            short_tokens(item.rent),
+            short_tokens(item.prepaid),
+            item.end_epoch - 1,
+            epoch_date(item.end_epoch, params),
+        )
+        for item in found.paying
+    ]
+    return table(head, rows, right=(1, 2, 3, 4, 5))

@@ -1,0 +1,301 @@
+"""`dds endow`: fund an endowment that pays the rent of a contract or of one object, and show how long it lasts.
+
+Three estimates are shown: at today's price, with the network's assumed yearly cost decline, and with the fastest price rise
+that an endowment follows.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, ledger_home, told, with_ledger
+from dds.apps.cli.common.ledger_text import about_span, duration_text, facts, ppm_text, span_text
+from dds.apps.cli.common.session import Session, command, command_hint, with_client
+from dds.apps.cli.money.wallet import positive_tokens
+from dds.primitives.cid import CID, cid_text, parse_cid
+from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.ids import ID_TEXT_CHARS, id_text
+from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tokens
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+    from dds.ledger.records import Contract, Endowment
+
+LASTS_YEARS_MAX: Final = 1_000  # that are counted
+PERCENT: Final = 10_000  # ppm
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """How far an endowment goes; base units."""
+
+    contract: bytes
+    class_name: str
+    pool: int
+    given: int
+    spent: int
+    stored: int  # bytes of fragments that the contract pays for now
+    cost: int  # of all of it, an epoch, fee and reserve included
+    years_tenths: int | None  # the pool at this cost, in tenths of a year, floored; None: it pays for nothing now
+    coverage_ppm: int | None  # of the pool that would last for ever; None: as above
+    lasts_epochs: int | None = None  # at this cost; None: it pays for nothing now
+    lasts_cheaper_epochs: int | None = None  # if storage gets cheaper as the network says; at most LASTS_YEARS_MAX are counted
+    lasts_dearer_epochs: int | None = None  # if the price always rises as fast as an endowment follows it
+    term_epochs: int = 0  # that it buys at a time, for one segment after the other
+    content: str | None = None  # the ContentID that it is for; None: all that the contract stores
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(endow)
+
+
+def endow(
+    session: Session,
+    contract: Annotated[
+        str | None,
+        typer.Argument(metavar="CONTRACT", help="A ContentID, a contract ID, or your object's name or contract's class."),
+    ] = None,
+    amount: Annotated[str | None, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 12 or 0.25.")] = None,
+    show: Annotated[bool, typer.Option("--show", help="Show this endowment, or those of all your contracts.")] = False,
+    spend: Annotated[
+        bool, typer.Option("--spend", help="Move the amount released by past epochs into the contract's escrow.")
+    ] = False,
+    wallet: WalletOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Fund the rent of one object or of a contract for the long term.
+
+    An endowment pays the rent until it runs out, and cannot be withdrawn. Anyone can endow any object or contract. An
+    object's endowment pays for that object only, and shares the rent with its other sponsors.
+    """
+    if sum((show, spend, amount is not None)) != 1 or (contract is None and not show):
+        raise InputError(
+            "give CONTRACT and AMOUNT, or --show, or CONTRACT and --spend", hint="dds endow standard 10; dds endow --show"
+        )
+    if contract is not None and (content := _content_named(session, contract)) is not None:
+        if spend:
+            raise InputError("an object's endowment pays automatically", hint=f"dds endow {contract} --show")
+        return _for_content(session, content, None if amount is None else positive_tokens(amount), wallet, yes=yes)
+    if show:
+        return _show(session, contract, wallet)
+    assert contract is not None
+    if amount is None:
+        return _spend(session, contract, wallet)
+    return _give(session, contract, positive_tokens(amount), wallet, yes=yes)
+
+
+def _content_named(session: Session, text: str) -> CID | None:
+    """A ContentID is longer than a contract's ID, and than the name of any class. An object's name comes last."""
+    from dds.apps.cli.common.links import objects_named
+    from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SMALL_CLASS
+
+    if len(text) > ID_TEXT_CHARS and text.startswith(("baf", "/ipfs/", "ipfs://")):
+        return parse_cid(text)
+    is_class = re.sub(r"-\d+-\d+$", "", text) in (*CLASSES, CUSTOM_CLASS, SMALL_CLASS)
+    if is_class or (len(text) == ID_TEXT_CHARS and text.isalnum()):
+        return None
+    named = objects_named(session, text)
+    if len(named) > 1:
+        raise InputError(
+            f"{len(named)} objects are named {text[:80]}",
+            hint=f"select one by its ContentID; the newest is {cid_text(named[0])}",
+        )
+    return named[0] if named else None
+
+
+def _for_content(session: Session, content: CID, units: int | None, wallet: str | None, *, yes: bool) -> None:
+    """Give `units`, or show the object's endowments."""
+    from dds.client.pay import patronage
+    from dds.ledger.rules.content_endowments import endowed_contract_id
+    from dds.wire.ledger import EndowContent
+
+    ledger_home(session)
+    found = with_client(session, lambda client: client.parts_of(content))
+    if units is None:
+
+        async def look(desk: Desk) -> tuple[list[Coverage], Params]:
+            contracts = [await desk.contract(id_text(each)) for each in await patronage.endowments_of(desk.client, found)]
+            return [await coverage_of(desk, *each) for each in contracts], await desk.params()
+
+        pools, params = with_ledger(session, look, wallet=wallet)
+        if not pools:
+            raise NotFoundError(f"{cid_text(content)} has no endowment", hint="create one with: dds endow CONTENTID AMOUNT")
+        session.result({"endowments": pools}, "\n\n".join(describe(item, params) for item in pools))
+        return
+    confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
+    body = with_client(session, lambda client: patronage.endowing(client.network, client.ledger(), found, units))
+
+    async def give(desk: Desk) -> None:
+        done = await desk.left(lambda left: isinstance(left, EndowContent) and (left.content, left.amount) == (content, units))
+        done = done or await desk.send(body)
+        contract = id_text(endowed_contract_id(content, body.parts))
+        text = describe(await coverage_of(desk, *await desk.contract(contract)), await desk.params())
+        told(session, done, text, contract=contract, amount=units, content=cid_text(content))
+
+    with_ledger(session, give, wallet=wallet)
+
+
+def _give(session: Session, contract: str, units: int, wallet: str | None, *, yes: bool) -> None:
+    async def work(desk: Desk) -> None:
+        from dds.wire.ledger import Endow
+
+        identifier, record = await desk.contract(contract)
+        question = f"Give {format_tokens(units)} to the endowment of {id_text(identifier)}? It cannot be withdrawn"
+        confirm(session, question, yes=yes)
+        done = await desk.send(Endow(identifier, units))
+        found = await coverage_of(desk, identifier, record)
+        told(session, done, describe(found, await desk.params()), contract=id_text(identifier), amount=units)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def _spend(session: Session, contract: str, wallet: str | None) -> None:
+    async def work(desk: Desk) -> None:
+        from dds.ledger.records import UPGRADE
+        from dds.ledger.rules.endowments import BY_ITSELF
+        from dds.wire.ledger import SpendEndowment
+
+        identifier, _ = await desk.contract(contract)
+        rules = await desk.client.find(UPGRADE)
+        if rules is not None and rules.version >= BY_ITSELF:
+            nothing = {"contract": id_text(identifier), "amount": 0, "tx": None, "height": None, "events": []}
+            session.result(nothing, "nothing to move: the endowment pays automatically when the escrow runs out")
+            return
+        done = await desk.send(SpendEndowment(identifier))
+        moved = sum(event.amount for event in done.events if event.name == "endowment")
+        told(session, done, f"{short_tokens(moved)} moved into escrow", contract=id_text(identifier), amount=moved)
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def _show(session: Session, contract: str | None, wallet: str | None) -> None:
+    async def work(desk: Desk) -> tuple[list[Coverage], Params]:
+        chosen = [await desk.contract(contract)] if contract is not None else await desk.contracts(desk.key.public)
+        found = [await coverage_of(desk, *entry) for entry in chosen]
+        return [item for item in found if item.given or contract is not None], await desk.params()
+
+    found, params = with_ledger(session, work, wallet=wallet)
+    if contract is not None and not found[0].given:
+        raise NotFoundError(f"the contract {contract} has no endowment", hint=f"create one with: dds endow {contract} AMOUNT")
+    text = "\n\n".join(describe(item, params) for item in found) or "none of your contracts has an endowment"
+    session.result({"endowments": found}, text)
+    if not found:
+        session.say(f"hint: {command_hint('endow standard AMOUNT', session)}")
+
+
+async def coverage_of(desk: Desk, contract: bytes, record: Contract) -> Coverage:
+    from msgspec.structs import replace
+
+    from dds.ledger.records import ENDOWMENTS, LANES, RENT, UPGRADE
+    from dds.ledger.records import Endowment as Empty
+    from dds.ledger.rules.endowments import BY_ITSELF
+    from dds.placement.roles import storage_role
+
+    chain, params, role = await desk.chain(), await desk.params(), storage_role(record.class_name)
+    rules, rent = await desk.client.find(UPGRADE), await desk.client.find(RENT)
+    price = chain.lane(role).reference
+    if rules is not None and rules.version >= BY_ITSELF:  # the market's price without its peaks, whatever the contract's limit
+        price = chain.lane(role).price
+        if rent is not None and rent.calm:
+            price = min(price, -(-rent.calm[LANES.index(role)] // MILLION))
+        record = replace(record, price_max=max(price, record.price_max))
+    return coverage(contract, record, await desk.client.find(ENDOWMENTS, contract) or Empty(), price, params)
+
+
+def lasts(pool: int, cost: int, change_ppm: int) -> int:
+    """How many epochs a pool pays for, each year `change_ppm` dearer than the one before; at most LASTS_YEARS_MAX years."""
+    from dds.ledger.params import EPOCHS_PER_YEAR
+
+    year = cost * EPOCHS_PER_YEAR
+    for passed in range(LASTS_YEARS_MAX):
+        if pool < year:
+            return (passed * year + pool) * EPOCHS_PER_YEAR // year
+        pool -= year
+        year = max(1, mul_div_ceil(year, MILLION + change_ppm, MILLION))
+    return LASTS_YEARS_MAX * EPOCHS_PER_YEAR
+
+
+def rise_ppm(params: Params) -> int:
+    """The most that the price rises in a year that an endowment pays."""
+    from dds.ledger.params import EPOCHS_PER_YEAR
+
+    price = MILLION**2
+    for _ in range(EPOCHS_PER_YEAR):
+        price += price * params.calm_step_ppm // MILLION
+    return price // MILLION - MILLION
+
+
+def coverage(contract: bytes, record: Contract, endowment: Endowment, reference: int, params: Params) -> Coverage:
+    """What the ledger's formulas say of the pool and of what the contract stores now."""
+    from dds.ledger.params import EPOCHS_PER_YEAR
+    from dds.ledger.rules.endowments import coverage_ppm, epoch_cost
+
+    cost = epoch_cost(params, record, reference)
+    share = None
+    if cost and params.cost_decline_ppm:
+        share = coverage_ppm(endowment.pool, record.rent_bytes, min(reference, record.price_max), params.cost_decline_ppm)
+    return Coverage(
+        contract=contract,
+        class_name=record.class_name,
+        pool=endowment.pool,
+        given=endowment.given,
+        spent=endowment.spent,
+        stored=record.rent_bytes,
+        cost=cost,
+        years_tenths=endowment.pool * 10 // (cost * EPOCHS_PER_YEAR) if cost else None,
+        coverage_ppm=share,
+        lasts_epochs=endowment.pool // cost if cost else None,
+        lasts_cheaper_epochs=lasts(endowment.pool, cost, -params.cost_decline_ppm) if cost else None,
+        lasts_dearer_epochs=lasts(endowment.pool, cost, rise_ppm(params)) if cost else None,
+        term_epochs=record.term_epochs,
+        content=cid_text(CID(endowment.content)) if endowment.content else None,
+    )
+
+
+def describe(found: Coverage, params: Params) -> str:
+    """The endowment, one fact per line."""
+    pairs = [
+        *([("content", found.content)] if found.content else []),
+        ("contract", f"{id_text(found.contract)} ({found.class_name})"),
+        ("pool", f"{short_tokens(found.pool)}; given {short_tokens(found.given)}, spent {short_tokens(found.spent)}"),
+        (
+            "stores",
+            f"{human_bytes(found.stored)} of fragments at {short_tokens(found.cost)} per epoch, including fee and reserve",
+        ),
+        *_covers(found, params),
+    ]
+    return facts(pairs)
+
+
+def _covers(found: Coverage, params: Params) -> list[tuple[str, str]]:
+    """With what each estimate takes for granted."""
+    if found.lasts_epochs is None or found.lasts_cheaper_epochs is None or found.lasts_dearer_epochs is None:
+        return [("covers", "nothing is stored under this contract now")]
+    decline, rise = ppm_text(params.cost_decline_ppm), -(-rise_ppm(params) // PERCENT)
+    is_for_ever = found.coverage_ppm is not None and found.coverage_ppm >= MILLION
+    cheaper = "indefinitely" if is_for_ever else about_span(found.lasts_cheaper_epochs, params)
+    dearer, year = about_span(found.lasts_dearer_epochs, params), _year(params)
+    lines = [
+        ("covers", f"{about_span(found.lasts_epochs, params)} at today's price"),
+        ("", f"{cheaper} if storage gets {decline} cheaper each {year}, as this network assumes"),
+        ("", f"{dearer} if it gets {rise} % more expensive each {year}, the fastest rise that an endowment pays"),
+        ("assuming", "the amount stored stays the same and nothing else pays for it"),
+    ]
+    if found.lasts_epochs < found.term_epochs:
+        term = span_text(found.term_epochs, params)
+        lines.append(("too little", f"to renew everything once, for {term}: some content would expire"))
+    return lines
+
+
+def _year(params: Params) -> str:
+    """The ledger's year is a number of epochs."""
+    from dds.ledger.params import EPOCHS_PER_YEAR
+    from dds.primitives.amounts import YEAR_MS
+
+    span_ms = EPOCHS_PER_YEAR * params.epoch_ms
+    return "year" if span_ms == YEAR_MS else duration_text(span_ms)

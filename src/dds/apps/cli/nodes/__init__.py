@@ -1,0 +1,1 @@
+"""`dds node`: running a storage node."""

@@ -1,0 +1,161 @@
+"""`dds node earnings`: what this home's node has earned by storing, witnessing and serving reads."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.ledger_session import Desk, with_ledger
+from dds.apps.cli.common.ledger_text import facts
+from dds.apps.cli.common.node_home import load
+from dds.apps.cli.common.session import Session, command_hint, fields
+from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
+from dds.primitives.errors import DDSError, InputError, LedgerRefused
+from dds.primitives.ids import id_text
+from dds.primitives.money import short_tokens
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.ledger.records import Segment
+    from dds.primitives.keys import SigningKey
+    from dds.storage.homes.home import NodeConfig, NodeHome
+
+
+def earnings(
+    session: Session,
+    node: Annotated[
+        str | None, typer.Argument(metavar="NODE", help="Name of a devnet node. [default: this home's node]")
+    ] = None,
+    collect: Annotated[
+        bool, typer.Option("--collect", help="Collect the storage pay that is due now. The node also does this automatically.")
+    ] = False,
+) -> None:
+    """Show what the node has earned.
+
+    Covers pay for storage and witnessing, slashed stake, and what readers owe, have promised in vouchers and have paid.
+    """
+    from dds.devnet.devnet import Devnet
+    from dds.node.reads.meter import BOOK_FILE
+    from dds.storage.homes.home import load_node_config
+    from dds.storage.node_state.reading_book import Earnings, ReadingBook
+
+    if node is None:
+        files, config = load(session)
+    else:
+        devnet = Devnet(session.open_home())
+        names = [member.name for member in devnet.members()] if devnet.exists else []
+        if node not in names:
+            raise InputError(f"this home's devnet has no node {node[:64]!r}", hint="see: dds devnet status")
+        files = devnet.node_home(node)
+        config = load_node_config(files.config_file)
+    path = files.root / BOOK_FILE
+    found = Earnings(0, 0, 0, 0, 0, 0)
+    if path.exists():
+        book = ReadingBook(path)
+        try:
+            found = book.earnings()
+        finally:
+            book.close()
+    is_paid = bool(config.ledger and config.read_price)
+    price = f"{config.read_price:,} base units per KiB, after {human_bytes(config.free_read_bytes_per_day)} free per day"
+    data = {**fields(found), "price": config.read_price if is_paid else 0, "name": config.name}
+    rows = [
+        ("price", price if is_paid else "none: reads are free"),
+        ("readers", found.readers),
+        ("read", human_bytes(found.read_bytes)),
+        ("owed", short_tokens(found.owed)),
+        ("promised", short_tokens(found.promised)),
+        ("redeemed", short_tokens(found.redeemed)),
+        ("to redeem", short_tokens(found.covered)),
+    ]
+    if config.ledger:
+        storing = _storing(session, files, config, collect=collect)
+        data["storing"] = storing
+        if storing is not None:
+            lost = [("slashed", storing.loss_text(session))] if storing.slashed else []
+            witnessing = [("witnessing", short_tokens(storing.witnessing))] if storing.witnessing else []
+            rows = [("storing", storing.text()), *witnessing, *lost, *rows]
+    session.result(data, facts(rows))
+
+
+@dataclass(frozen=True, slots=True)
+class Storing:
+    """What the ledger paid for what the node stores, in base units."""
+
+    pay: int = 0
+    subsidy: int = 0
+    withheld: int = 0
+    slashed: int = 0  # of the node's collateral and, for what it did, of its operator's bond
+    node: str = ""  # its NodeID
+    witnessing: int = 0  # for its reports, from the treasury
+
+    def text(self) -> str:
+        held_back = f", {short_tokens(self.withheld)} withheld for missed proofs" if self.withheld else ""
+        return f"{short_tokens(self.pay + self.subsidy)}, including {short_tokens(self.subsidy)} of subsidy{held_back}"
+
+    def loss_text(self, session: Session) -> str:
+        return (
+            f"{short_tokens(self.slashed)} of bond and collateral; to see why, run: "
+            f"{command_hint(f'explain {self.node}', session)}"
+        )
+
+
+def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: bool) -> Storing | None:
+    """From the ledger's events; None: it cannot be asked, or does not know the node."""
+    from dds.ledger.records import NUMBERS
+    from dds.storage.homes.keyfile import load_key
+
+    key = load_key(files.key_file)
+
+    async def work(desk: Desk) -> Storing | None:
+        entry = await desk.client.find(NUMBERS, key.public)
+        if entry is None:
+            return None
+        if collect:
+            await _collect(desk, key, entry.number)
+        sums: Counter[str] = Counter()
+        async for row in desk.client.all_events(node=entry.number):
+            sums[row.event.name] += row.event.delta or row.event.amount
+        slashed = sums["slash"] + sums["slash-bond"]
+        return Storing(sums["pay"], sums["subsidy"], sums["withheld"], slashed, id_text(key.public), sums["witness-pay"])
+
+    try:
+        found = with_ledger(session, work, node=config)
+    except DDSError as error:
+        session.say(f"cannot show storage earnings: {error.message}")
+        return None
+    if found is None:
+        session.say(f"the node is not registered on the ledger; next: {command_hint(JOIN_CHECKED, session)}")
+    return found
+
+
+async def _collect(desk: Desk, key: SigningKey, number: int) -> None:
+    """Have the ledger pay for all epochs that are judged. Under rules 1 that pays all who hold what this node holds."""
+    from dds.ledger.records import EARNINGS, SEGMENTS, number_key
+    from dds.wire.ledger import BATCH_MAX, CollectPay, Settle
+
+    earned = await desk.client.find(EARNINGS, number_key(number))
+    if earned is not None:
+        with suppress(LedgerRefused):  # nothing was proven since the last time
+            await desk.send(CollectPay(number), key)
+    events = desk.client.all_events(node=number)
+    known = sorted({row.event.segment async for row in events if row.event.segment})
+    for first in range(0, len(known), BATCH_MAX):
+        names = known[first : first + BATCH_MAX]
+        found = await desk.find_many(SEGMENTS, names)
+        held = [name for name, segment in zip(names, found, strict=True) if segment and _is_settled_by_us(segment, number)]
+        if held:
+            await desk.send(Settle(held), key)
+
+
+def _is_settled_by_us(segment: Segment, number: int) -> bool:
+    """Whether the node holds part of it, and is paid for that by settling it."""
+    from dds.ledger.records import Holding
+    from dds.ledger.rules.rates import is_rated
+
+    held = any(each.node == number and each.state == Holding.ACTIVE for each in segment.assignments)
+    return held and not is_rated(segment)

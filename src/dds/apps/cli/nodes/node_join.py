@@ -1,0 +1,172 @@
+"""`dds node join`: stake for this home's node and register it on the ledger.
+
+By default it stakes the bond that the operator's nodes need together, and collateral for the node's full capacity at the
+current price ceiling. A node that is already registered is left unchanged.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, with_ledger
+from dds.apps.cli.common.ledger_text import parse_price, parse_span, price_text
+from dds.apps.cli.common.node_home import load
+from dds.apps.cli.common.session import Session
+from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, price_now
+from dds.apps.cli.nodes.node_init import connect_home
+from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.errors import ConfigError, LedgerRefused
+from dds.primitives.ids import id_text
+from dds.primitives.money import TOKEN, format_tokens, mul_div_ceil, parse_tokens
+from dds.primitives.units import GIB, human_bytes
+
+if TYPE_CHECKING:
+    from dds.ledger.params import Params
+    from dds.ledger.records import Operator
+    from dds.primitives.keys import SigningKey
+    from dds.storage.homes.home import NodeConfig
+
+TIB: Final = GIB << 10
+POOL_STEP: Final = TOKEN // 100  # the collateral that is proposed is a multiple of it
+
+
+@dataclass(frozen=True, slots=True)
+class Terms:
+    """What the operator asks and stakes; None: what fits."""
+
+    bond: str | None = None
+    pool: str | None = None
+    ask: str | None = None
+    term: str | None = None
+    payout: str | None = None
+    wallet: str | None = None
+    yes: bool = False
+
+
+def join(
+    session: Session,
+    bond: Annotated[
+        str | None,
+        typer.Option("--bond", metavar="AMOUNT", help="Amount to add to the operator's bond. [default: the shortfall]"),
+    ] = None,
+    pool: Annotated[
+        str | None,
+        typer.Option(
+            "--pool", metavar="AMOUNT", help="Amount to add to the node's collateral. [default: enough for its full capacity]"
+        ),
+    ] = None,
+    ask: AskOption = None,
+    term: TermOption = None,
+    payout: Annotated[
+        str | None,
+        typer.Option("--payout", metavar="ACCOUNT", help="Account that receives the node's pay. [default: the operator]"),
+    ] = None,
+    wallet: WalletOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Stake for the node and register it on the ledger.
+
+    The wallet becomes the node's operator. This command does not check that other nodes can reach the node; 'dds network join
+    INVITATION --node' does. If the node is already registered, it only shows the node's standing.
+    """
+    found = join_ledger(session, Terms(bond, pool, ask, term, payout, wallet, yes))
+    assert found.node is not None, "it is registered now"
+    session.result(found.to_dict(), f"node {found.node.number}, {'+'.join(found.node.roles)}\nearns  {found.text()}")
+    tell_missing(session, found)
+
+
+def join_ledger(session: Session, terms: Terms) -> NodeStanding:
+    """
+    Raises:
+        ConfigError: there is no node, or none that is to be paid.
+        LedgerRefused: the operator has not enough money, or the rules say no.
+    """
+    from dds.storage.homes.keyfile import load_or_create_key
+
+    files, config = load(session)
+    if not config.ledger:
+        raise ConfigError(
+            f"{files.config_file} names no ledger, so the node is not paid",
+            hint='add this line to it: ledger = "NODEID@host:port"',
+        )
+    key = load_or_create_key(files.key_file, files.store_dir)
+    home = session.open_home()
+    if files.root == home.node.root:
+        connect_home(home, config, key.public)
+
+    async def work(desk: Desk) -> NodeStanding:
+        found = await read_standing(desk.client, config, key.public)
+        if found.node is None:
+            await _register(desk, config, key, terms)
+            found = await read_standing(desk.client, config, key.public)
+        return found
+
+    return with_ledger(session, work, wallet=terms.wallet, node=config)
+
+
+async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
+    from dds.ledger.records import NODES, OPERATORS, number_key
+    from dds.wire.ledger import CONSENT_TAG, REGIONS_MAX, Bond, RegisterNode
+
+    if await desk.left(lambda body: isinstance(body, RegisterNode) and body.node_id == key.public):
+        return  # what it stands on was staked before that was sent: not a second time
+    params, chain = await desk.params(), await desk.chain()
+    roles = sorted(set(config.roles))
+    price = parse_price(terms.ask, params) if terms.ask is not None else price_now(chain, roles)
+    epochs = parse_span(terms.term or TERM_DEFAULT, params)
+    payout = await desk.payout(terms.payout)
+    operator: Operator | None = await desk.client.find(OPERATORS, desk.key.public)
+    siblings = await desk.find_many(NODES, [number_key(number) for number in (operator.nodes if operator else ())])
+    stores = not STORAGE_ROLES.isdisjoint(roles)
+    offered = offered_bytes(siblings) + config.capacity_bytes * stores
+    bonded = operator.bond if operator else 0
+    bond = parse_tokens(terms.bond) if terms.bond is not None else max(0, bond_needed(params, offered) - bonded)
+    pool = parse_tokens(terms.pool) if terms.pool is not None else pool_needed(params, config.capacity_bytes * stores, price)
+    await _require_money(desk, bond, pool)
+    offer = f"{human_bytes(config.capacity_bytes)} at {price_text(price, params)}" if stores else "no space"
+    stake = f"{format_tokens(bond)} as the operator's bond and {format_tokens(pool)} as collateral"
+    desk.session.say(f"{config.name} ({', '.join(roles)}) offers {offer}")
+    confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)
+    regions = sorted({*(operator.regions if operator else ()), config.region})
+    if operator and len(regions) > REGIONS_MAX:
+        regions = list(operator.regions)
+    if bond or operator is None or regions != list(operator.regions):
+        await desk.send(Bond(bond, regions))
+    consent = key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], desk.key.public)
+    await desk.send(
+        RegisterNode(
+            key.public, consent, list(roles), config.region, config.subnet, config.capacity_bytes, payout, price, epochs, pool
+        )
+    )
+    desk.session.say(f"staked: {stake}")
+
+
+def bond_needed(params: Params, offered: int) -> int:
+    """For so many bytes of one operator: below it the weight of its nodes shrinks."""
+    return max(params.bond_min, mul_div_ceil(offered, params.bond_need_per_tib, TIB))
+
+
+def pool_needed(params: Params, capacity_bytes: int, price: int) -> int:
+    """Collateral for a node that is full, were it drawn at the highest price that can come."""
+    from dds.ledger import rent
+
+    return -(-rent.collateral(params, capacity_bytes, price * params.price_ceiling_multiple) // POOL_STEP) * POOL_STEP
+
+
+async def _require_money(desk: Desk, bond: int, pool: int) -> None:
+    from dds.ledger.records import ACCOUNTS
+
+    account = await desk.client.find(ACCOUNTS, desk.key.public)
+    has, needed = (account.balance if account else 0), bond + pool
+    if has < needed:
+        who = id_text(desk.key.public)
+        raise LedgerRefused(
+            "insufficient-balance",
+            f"joining requires {format_tokens(needed)}: {format_tokens(bond)} of bond, {format_tokens(pool)} "
+            f"of collateral; the account {who} has {format_tokens(has)}",
+            hint=f"ask a member to send the rest, then try again: dds wallet send {who} AMOUNT",
+        )

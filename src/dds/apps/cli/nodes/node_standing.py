@@ -1,0 +1,164 @@
+"""Reads a node's standing from the ledger, with proofs, and decides whether it earns. standing_text.py words the checks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from dds.apps.cli.common.checks import Check
+from dds.apps.cli.common.session import Session, command_hint
+from dds.apps.cli.common.witness_health import dispute_alarm, read_witness_health, roles_words
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from dds.ledger.params import Params
+    from dds.ledger.records import Node, Standing
+    from dds.runtime.ledger_client import LedgerClient
+    from dds.storage.homes.home import NodeConfig
+
+JOIN_CHECKED: Final = "network join INVITATION --node"  # unlike `node join`, it checks reachability before it stakes
+STOPPING: Final = frozenset({"ledger", "witnesses"})  # checks that fail where nothing is paid, whatever the node holds
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStanding:
+    """What the ledger says of one node."""
+
+    params: Params
+    node: Node | None = None  # None: it is not registered
+    standing: Standing | None = None
+    checks: list[Check] = field(default_factory=list)
+
+    @property
+    def missing(self) -> list[Check]:
+        """What keeps it from earning, or from being given anything new."""
+        return [check for check in self.checks if check.grade == "fail"]
+
+    @property
+    def earns(self) -> bool:
+        """For what it holds; whether it is given more is another matter."""
+        return self._passed > 0 and self._missed == 0 and self._holds > 0 and not self._stopped
+
+    @property
+    def _holds(self) -> int:
+        return self.node.assignments if self.node else 0
+
+    @property
+    def _leaves(self) -> bool:
+        from dds.apps.cli.common.standing_text import is_leaving
+
+        return self.node is not None and is_leaving(self.node)
+
+    @property
+    def _passed(self) -> int:
+        return self.standing.passed if self.standing else 0
+
+    @property
+    def _missed(self) -> int:
+        return self.standing.missed_in_row if self.standing else 0
+
+    @property
+    def _stopped(self) -> bool:
+        return any(check.name in STOPPING for check in self.missing)
+
+    def text(self) -> str:
+        """Whether it earns, or what that waits for."""
+        if self._stopped or (self.missing and not self._holds):
+            return "no: " + "; ".join(check.found for check in self.missing)
+        if not self._holds and self._leaves:
+            return "no: the node is leaving and holds no more shares"
+        if not self._holds:
+            return "not yet: the node holds no paid shares; it can be selected for the next uploads"
+        shares = f"{self._holds:,} share{'s' * (self._holds != 1)}"
+        if self._missed:
+            return f"no: the node holds {shares} but missed the last {self._missed} audits; run 'dds doctor'"
+        if not self._passed:
+            return f"soon: the node holds {shares}; its first audit is due within three epochs"
+        return f"yes: the node holds {shares} and has passed {self._passed:,} audits"
+
+    def to_do(self) -> list[str]:
+        """One command or piece of advice for each thing that is missing."""
+        return [check.todo for check in self.missing if check.todo]
+
+    def to_dict(self) -> dict[str, object]:
+        number = None if self.node is None else self.node.number
+        return {"number": number, "earns": self.earns, "standing": self.text(), "missing": self.missing}
+
+
+async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes) -> NodeStanding:
+    """
+    Raises:
+        DDSError: the ledger cannot be asked.
+    """
+    from dds.apps.cli.common.standing_text import is_leaving, seat_checks, standing_checks
+    from dds.apps.cli.money.stake import price_now
+    from dds.ledger.records import CHAIN, NODES, NUMBERS, OPERATORS, PARAMS, SEATS, STANDINGS, number_key
+
+    params, chain = await ledger.find(PARAMS), await ledger.find(CHAIN)
+    assert params is not None
+    assert chain is not None, "genesis puts both there"
+    entry = await ledger.find(NUMBERS, node_id)
+    node = None if entry is None else await ledger.find(NODES, number_key(entry.number))
+    if node is None:
+        unregistered = Check("ledger", "fail", "the node is not registered on the ledger", f"dds {JOIN_CHECKED}")
+        return NodeStanding(params, checks=[unregistered])
+    epoch = (await ledger.head()).epoch
+    standing, operator, seat = await ledger.find_many(
+        [(STANDINGS, number_key(node.number)), (OPERATORS, node.operator), (SEATS, number_key(node.number))]
+    )
+    siblings = await ledger.find_many([(NODES, number_key(number)) for number in (operator.nodes if operator else ())])
+    price = price_now(chain, node.roles)
+    checks = standing_checks(node, standing, operator, offered_bytes(siblings), params, epoch, price)
+    if is_leaving(node) and not node.assignments:
+        return NodeStanding(params, node, standing, checks)
+    witnesses = await read_witness_health(ledger, params, epoch)
+    alarm = witnesses.alarm(params, node.roles) or await dispute_alarm(ledger, node.number, standing, params, epoch)
+    checks.append(alarm or check_witnesses(node, witnesses.seats))
+    checks += [*seat_checks(node, seat, params, epoch), *check_offer(node, config)]
+    return NodeStanding(params, node, standing, checks)
+
+
+def offered_bytes(nodes: Iterable[Node | None]) -> int:
+    """What an operator's active storing nodes declare together: its bond stands for all of it."""
+    from dds.ledger.records import NodeStatus
+
+    return sum(
+        node.capacity_bytes
+        for node in nodes
+        if node is not None and node.status == NodeStatus.ACTIVE and not STORAGE_ROLES.isdisjoint(node.roles)
+    )
+
+
+def check_witnesses(node: Node, committee: int) -> Check:
+    """Whether anybody judges proofs: without a verdict no epoch is paid."""
+    if committee:
+        return Check("witnesses", "ok", f"{committee} on this epoch's committee")
+    if "witness" in node.roles:
+        return Check("witnesses", "warn", "this epoch has no witnesses; this node becomes one in the next epoch", "wait")
+    text = "the network has no witness, so no proofs are checked and no node is paid"
+    return Check("witnesses", "fail", text, f"dds node set {roles_words([*node.roles, 'witness'])}")
+
+
+def check_offer(node: Node, config: NodeConfig) -> list[Check]:
+    """Where the ledger and node.toml say different things."""
+    checks = []
+    roles = sorted(set(config.roles))
+    if roles != list(node.roles):
+        text = f"the roles are {'+'.join(node.roles)} on the ledger but {'+'.join(roles)} in node.toml"
+        checks.append(Check("roles", "warn", text, f"dds node set {roles_words(roles)}"))
+    if node.capacity_bytes > config.capacity_bytes and not STORAGE_ROLES.isdisjoint(roles):
+        text = (
+            f"the capacity is {human_bytes(node.capacity_bytes)} on the ledger but "
+            f"{human_bytes(config.capacity_bytes)} in node.toml"
+        )
+        checks.append(Check("offer", "warn", text, f"dds node set --capacity {config.capacity_bytes}"))
+    return checks
+
+
+def tell_missing(session: Session, found: NodeStanding) -> None:
+    """The next steps, on standard error."""
+    for step in found.to_do():
+        session.say(f"next: {command_hint(step.removeprefix('dds '), session) if step.startswith('dds ') else step}")

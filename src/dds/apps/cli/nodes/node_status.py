@@ -1,0 +1,192 @@
+"""`dds node status`: whether this home's node is running, its health, and whether it earns."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import typer
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.checks import Check
+from dds.apps.cli.common.node_home import load, start_hint
+from dds.apps.cli.common.session import Session, command_hint, printable, run_async
+from dds.apps.cli.nodes.node_lost import check_store_of
+from dds.apps.cli.nodes.node_rollback import check_rollback
+from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing, tell_missing
+from dds.primitives.amounts import duration_text
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.ids import NodeID, id_text
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.storage.homes.home import NodeConfig
+
+LEDGER_TIMEOUT_S: Final = 8.0  # for a first answer: the status is wanted most during an outage
+
+
+def status(session: Session) -> None:
+    """Show whether the node is running, healthy and earning.
+
+    Exits with status 4 if the node is not serving.
+    """
+    from dds.runtime import processes
+    from dds.storage.homes.keyfile import load_or_create_key
+
+    node, config = load(session)
+    key = load_or_create_key(node.key_file, node.store_dir)
+    process = processes.find([node.root]).get(node.root)
+    state = node.read_state()
+    data: dict[str, Any] = {
+        "name": config.name,
+        "id": id_text(key.public),
+        "network": config.network,
+        "roles": config.roles,
+        "pid": process.pid if process else None,
+        "state": "stopped",
+        "address": state.address if state and process else "",
+    }
+    if process and state and state.pid == process.pid:
+        data |= _ask(config.network, NodeID(key.public), state.address)
+    elif process:
+        data["state"] = "starting"
+    jobs = _jobs(session, config.network) if "origin" in config.roles and data["state"] == "running" else []
+    lines = [f"{name:<10} {_text(value)}" for name, value in data.items() if name != "health" and value not in (None, "")]
+    lines += [f"{name:<10} {text}" for name, text in health_facts(data.get("health", {}))]
+    lines += [f"{'kept':<10} {why}" for why in _kept(data.get("health", {}))]
+    lines += _to_know(data.get("health", {}), session)
+    if store := list(check_store_of(node, config, data.get("health"))):
+        data["store"] = store
+        lines += [f"{'store':<10} {each.found}; {each.todo}" for each in store]
+    if alarm := check_rollback(node.root, data.get("health", {})):
+        data["rollback"] = alarm.detail
+        lines.append(f"{'ROLLBACK':<10} {alarm.found}; {alarm.todo}")
+    lines += [f"{'job':<10} {_job_text(job)}" for job in jobs]
+    paid = _standing(config, key.public) if config.ledger else None
+    if paid is not None:
+        data["paid"] = paid.to_dict()
+        lines.append(f"{'earns':<10} {'' if process else 'nothing while stopped; otherwise '}{paid.text()}")
+    if "origin" in config.roles:
+        data["jobs"] = jobs
+    session.result(data, "\n".join(lines))
+    if paid is not None:
+        tell_missing(session, paid)
+    if data["state"] != "running":
+        if process is None:
+            first = "mount the store's disk, then " if any(each.grade == "fail" for each in store) else ""
+            session.say(f"{first}start it with: {start_hint(session, node)}")
+        else:
+            session.say(f"the node is not serving; see {node.log_file}")
+        raise typer.Exit(exits.UNAVAILABLE)
+
+
+def _ask(network: str, node: NodeID, address: str) -> dict[str, object]:
+    from dds.apps.cli.common.peer import health_of
+    from dds.storage.homes.home import parse_host_port
+
+    said = run_async(health_of(network, [(node, *parse_host_port(address))]))[0]
+    if isinstance(said, DDSError):
+        return {"state": "silent", "problem": said.message}
+    return {"state": "running" if said.get("ready") else "starting", "health": said}
+
+
+def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
+    """On the ledger that pays it; one that cannot be asked is what is missing."""
+    import asyncio
+
+    from dds.ledger.params import Params
+    from dds.runtime.ledger_client import open_ledger
+
+    async def ask() -> NodeStanding:
+        async with open_ledger(config.ledger_access, network=config.network) as ledger:
+            try:
+                await asyncio.wait_for(ledger.head(), LEDGER_TIMEOUT_S)
+            except TimeoutError:
+                raise UnavailableError(f"no ledger host answered within {LEDGER_TIMEOUT_S:g} s", hint="dds doctor") from None
+            return await read_standing(ledger, config, node_id)
+
+    try:
+        return run_async(ask())
+    except DDSError as error:
+        return NodeStanding(
+            Params(), checks=[Check("ledger", "fail", f"cannot query the ledger: {error.message}", error.hint or "")]
+        )
+
+
+def _jobs(session: Session, network: str) -> list[dict[str, Any]]:
+    """What the origin daemon has taken over, as it tells its own home."""
+    import msgspec
+
+    from dds.client.write.origin_client import OriginClient
+    from dds.transport.client import PeerClient
+
+    home = session.open_home()
+
+    async def ask() -> list[dict[str, Any]]:
+        async with PeerClient(home.identity(), network=network) as client:
+            return [msgspec.structs.asdict(job) for job in await OriginClient(home, client).jobs()]
+
+    try:
+        return run_async(ask())
+    except DDSError as error:
+        session.say(f"cannot show the daemon's uploads: {error.message}")
+        return []
+
+
+def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
+    """The routine part of a node's health report. Roles and older releases omit fields; --json has all of them."""
+    found = []
+    if "version" in health:
+        found.append(("version", str(health["version"])))
+    if "uptime_s" in health:
+        found.append(("uptime", duration_text(int(health["uptime_s"]) * 1000)))
+    if addresses := health.get("addresses"):
+        found.append(("advertised", _text(addresses)))
+    if "peers" in health:
+        answering = f", {health['peers_answering']:,} responding" if "peers_answering" in health else ""
+        found.append(("peers", f"{health['peers']:,} known{answering}"))
+    if "free_bytes" in health:
+        found.append(("free", human_bytes(health["free_bytes"])))
+    if repairs := health.get("repairs"):
+        found.append(("repairs", f"{repairs['queued']:,} queued, {repairs['hopeless']:,} without enough fragments"))
+    if edge := health.get("edge"):
+        used = f"{human_bytes(edge['bytes'])} of {human_bytes(edge['bytes_max'])} used"
+        found.append(("cache", f"{used}; {edge['hits']:,} hits, {edge['misses']:,} misses"))
+    if gateway := health.get("gateway"):
+        found.append(("gateway", f"port {gateway['port']}" if gateway["serving"] else "not serving"))
+    if denied := health.get("refused"):
+        found.append(("denylist", f"{denied['listed']:,} listed, {counted(denied['left'], 'share')} still to hand over"))
+    return found
+
+
+def _kept(health: dict[str, Any]) -> list[str]:
+    """Why the node keeps what the ledger pays it for no longer."""
+    kept = health.get("kept", {})
+    lines = []
+    if size := kept.get("unreplaced_bytes"):
+        lines.append(f"{human_bytes(size)} unpaid: no replacement node has proven that it holds the data yet")
+    if size := kept.get("ended_bytes"):
+        lines.append(f"{human_bytes(size)} unpaid: the term has ended; deletion starts after {kept['ended_until']}")
+    return lines
+
+
+def _to_know(health: dict[str, Any], session: Session) -> list[str]:
+    """What its operator has said, or has yet to say."""
+    lines = [f"{'problem':<10} {each['found']}; {each['todo']}" for each in health.get("problems", ())]
+    if leaving := health.get("leaving"):
+        how = command_hint("node leave --status", session)
+        lines.append(f"{'leaving':<10} {leaving['left']:,} shares left; see {how}")
+    return lines
+
+
+def _job_text(job: dict[str, Any]) -> str:
+    content = cid_text(CID(job["content"])) if job["content"] else "(not read yet)"
+    size = human_bytes(job["content_bytes"] or job["done_bytes"])
+    safe = ", enough fragments stored" if job["is_enough"] and job["state"] != "done" else ""
+    why = f": {job['error']}" if job["error"] else ""
+    return f"{job['job']} {job['state']}{safe} {content} {printable(job['name'])} ({size}){why}"
+
+
+def _text(value: object) -> str:
+    return ", ".join(map(str, value)) if isinstance(value, list | tuple) else str(value)

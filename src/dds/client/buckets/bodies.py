@@ -1,0 +1,163 @@
+"""The bytes of objects: cutting a stream into encrypted pieces, reading ranges back, and packing small pieces together.
+
+A small piece waits in memory for its commit, which carries it into the log. A larger one is a pack of its own, and is stored
+while the next is received. Source: docs/spec/buckets.md, "Pieces and packs".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Sequence
+from contextlib import ExitStack, aclosing
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.client.buckets.packs import Draft, Packs
+from dds.primitives.errors import InputError
+from dds.primitives.units import CHUNK_BYTES, MIB
+from dds.protocol.buckets.changes import Data, Transaction, cut
+from dds.protocol.buckets.errors import NoSuchKey
+from dds.protocol.buckets.view import View
+from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.bucket_index import BucketIndex
+from dds.wire.buckets import ID_BYTES, Extent, Piece, piece_cipher
+
+PIECE_BYTES_MAX: Final = 64 * MIB
+
+
+@dataclass(slots=True)
+class Received:
+    """Its packs are kept while this is referenced."""
+
+    data: Data = field(default_factory=Data)
+    drafts: list[Draft] = field(default_factory=list)
+
+
+class Body:
+    """Bytes that no object has yet. Use it once, or drop it."""
+
+    def __init__(self, received: Received, md5: bytes) -> None:
+        self.size, self.md5 = received.data.size, md5
+        self._received: Received | None = received
+
+    def take(self) -> Received:
+        received, self._received = self._received, None
+        if received is None:
+            raise InputError("this body was used before", hint="copy the object instead")
+        return received
+
+
+class Bodies:
+    def __init__(self, secret: bytes, index: BucketIndex, packs: Packs, logged_bytes_max: int) -> None:
+        self._secret, self._index, self._packs, self._logged_bytes_max = secret, index, packs, logged_bytes_max
+        self._view = View(index)
+
+    async def receive(self, chunks: AsyncIterable[bytes]) -> Body:
+        received, md5 = Received(), hashlib.md5(usedforsecurity=False)
+        storing: list[asyncio.Task[None]] = []
+        with ExitStack() as drafts:
+            piece = _NewPiece(self._secret, self._logged_bytes_max, lambda: drafts.enter_context(self._packs.draft()))
+            try:
+                async for chunk in chunks:
+                    md5.update(chunk)
+                    rest = memoryview(chunk)
+                    while rest := piece.fill(rest):
+                        await asyncio.gather(*storing)
+                        storing, piece = [asyncio.create_task(self._keep(piece, received))], piece.next()
+                await asyncio.gather(*storing)
+                await self._keep(piece, received)
+            finally:
+                await cancel_all(storing)
+        return Body(received, md5.digest())
+
+    async def _keep(self, new: _NewPiece, received: Received) -> None:
+        data = received.data
+        if not new.size:
+            return
+        if new.draft is None:
+            data.pieces[new.id], data.bodies[new.id] = Piece(new.size), b"".join(new.held)
+        else:
+            with new.draft as draft:
+                pack = await self._packs.store(draft)
+            data.packs[draft.content] = pack
+            received.drafts.append(draft)
+            data.pieces[new.id] = Piece(new.size, 0, draft.content, draft.content if new.size <= CHUNK_BYTES else b"")
+        data.extents.append(Extent(new.id, 0, new.size))
+
+    def read(self, extents: Sequence[Extent], start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        """The pieces are looked up at once, so that later changes do not disturb the stream.
+
+        Raises:
+            NoSuchKey: they are gone.
+        """
+        sources: list[tuple[Extent, Piece | bytes]] = []
+        logged: dict[bytes, bytes] = {}  # copied parts may name one many times
+        for extent in cut(extents, start, stop):
+            piece = self._view.piece(extent.piece)
+            if piece is None:
+                raise NoSuchKey("the object was deleted or replaced")
+            if not piece.pack and extent.piece not in logged:
+                logged[extent.piece] = self._index.body(extent.piece)
+            sources.append((extent, piece if piece.pack else logged[extent.piece]))
+        return self._stream(sources)
+
+    async def _stream(self, sources: Sequence[tuple[Extent, Piece | bytes]]) -> AsyncGenerator[bytes, None]:
+        for extent, source in sources:
+            cipher, stop = piece_cipher(self._secret, extent.piece, extent.offset), extent.offset + extent.size
+            if isinstance(source, bytes) or source.block:
+                whole = source if isinstance(source, bytes) else await self._packs.block(source)
+                yield cipher.update(whole[extent.offset : stop])
+                continue
+            async with aclosing(
+                self._packs.read(source.pack, source.position + extent.offset, source.position + stop)
+            ) as chunks:
+                async for chunk in chunks:
+                    yield cipher.update(chunk)
+
+    async def pack(self, pieces: AsyncIterable[tuple[bytes, bytes]]) -> Callable[[Transaction], None]:
+        """Store these pieces, each an id and ciphertext, as one pack. Returns the change that moves them there."""
+        ids = []
+        with self._packs.draft() as draft:
+            draft.add_block(os.urandom(ID_BYTES))  # or it might be the same content as a pack that is being released
+            async for piece_id, body in pieces:
+                ids.append(piece_id)
+                draft.add_block(body)
+            pack = await self._packs.store(draft, is_urgent=True)
+        return lambda change: change.move_pieces(draft.content, pack, dict(zip(ids, draft.places[1:], strict=True)))
+
+    async def repack(self, piece_id: bytes, piece: Piece) -> Callable[[Transaction], None]:
+        """As `pack`, for one piece that is larger than a block."""
+        with self._packs.draft() as draft:
+            draft.write(os.urandom(ID_BYTES))  # shifts every block, so that no segment is one of the old pack
+            async with aclosing(self._packs.read(piece.pack, piece.position, piece.position + piece.size)) as chunks:
+                async for chunk in chunks:
+                    draft.write(chunk)
+            pack = await self._packs.store(draft)
+        return lambda change: change.move_pieces(draft.content, pack, {piece_id: (b"", ID_BYTES)})
+
+
+class _NewPiece:
+    """In memory while it is small enough for the log."""
+
+    def __init__(self, secret: bytes, held_bytes_max: int, make_draft: Callable[[], Draft]) -> None:
+        self._secret, self._held_bytes_max, self._make_draft = secret, held_bytes_max, make_draft
+        self.id, self.size = os.urandom(ID_BYTES), 0
+        self.held: list[bytes] = []
+        self.draft: Draft | None = None
+        self._cipher = piece_cipher(secret, self.id)
+
+    def fill(self, plain: memoryview) -> memoryview:
+        """Returns what did not fit."""
+        room = PIECE_BYTES_MAX - self.size
+        self.held.append(self._cipher.update(plain[:room]))
+        self.size += len(self.held[-1])
+        if self.size > self._held_bytes_max:
+            self.draft = self.draft or self._make_draft()
+            self.draft.write(b"".join(self.held))
+            self.held.clear()
+        return plain[room:]
+
+    def next(self) -> _NewPiece:
+        return _NewPiece(self._secret, self._held_bytes_max, self._make_draft)

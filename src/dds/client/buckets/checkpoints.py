@@ -1,0 +1,75 @@
+"""Emptying the log: pack its pieces, store the index's changes as a layer, and truncate. Commits go on meanwhile.
+
+Source: docs/spec/buckets.md, "Checkpoints".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from dds.client.buckets.bodies import Bodies
+from dds.client.buckets.journal import Journal, NoRoom
+from dds.client.buckets.layers import Layers
+from dds.client.buckets.packs import Packs
+from dds.protocol.buckets.changes import Transaction
+from dds.protocol.buckets.view import View
+from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.bucket_index import BucketIndex
+from dds.wire.catalog import Pack as Layer
+
+T = TypeVar("T")
+
+
+class Checkpoints:
+    def __init__(self, index: BucketIndex, journal: Journal, packs: Packs, bodies: Bodies, layers: Layers) -> None:
+        self._index, self._journal, self._packs, self._bodies, self._layers = index, journal, packs, bodies, layers
+        self._task: asyncio.Task[None] | None = None
+
+    async def commit(self, change: Callable[[Transaction], T]) -> T:
+        """As `Journal.commit`, but waits for room."""
+        while True:
+            try:
+                return await self._journal.commit(change)
+            except NoRoom:
+                await self.make()
+
+    async def make(self) -> None:
+        """Or wait for the one that is under way.
+
+        Raises:
+            OutOfMoney. As `Client.put` and `Journal.commit`.
+        """
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._make())
+        await asyncio.shield(self._task)
+
+    async def close(self) -> None:
+        await cancel_all([] if self._task is None else [self._task])
+
+    async def _make(self) -> None:
+        journal, view = self._journal, View(self._index)
+        await journal.commit(lambda _: None)  # settles the root, if the last truncation failed
+        root, position, stamp = journal.root, journal.end, self._index.stamp
+        logged = [each for each in self._index.logged_pieces(stamp) if (piece := view.piece(each)) and not piece.pack]
+        if logged:
+            await journal.commit(await self._bodies.pack(self._read(logged)), is_checkpoint=True)
+        widen = root.is_narrow and await self._packs.can_widen()
+        until = self._index.stamp  # with the moves: the next layer need not repeat them
+        with self._packs.draft() as draft:
+            kept, count = await self._layers.write(draft, root, until, merge_all=widen)
+            pack = await self._packs.store(draft, is_urgent=True)
+        self._layers.note(root, draft.content, until)
+        layers, is_narrow = [*kept, Layer(draft.content, count, pack.entry)], pack.is_narrow or (root.is_narrow and bool(kept))
+        # Before the root forgets them. Nothing that the root names is released, even if it is marked so.
+        await journal.commit(lambda change: change.retire_layers(root.layers[len(kept) :]), is_checkpoint=True)
+        await journal.truncate(position, replace(root, layers=layers, is_narrow=is_narrow), stamp)
+        if not kept:
+            self._index.drop_removals(until)
+
+    async def _read(self, pieces: Sequence[bytes]) -> AsyncIterator[tuple[bytes, bytes]]:
+        for piece in pieces:
+            yield piece, self._index.body(piece)

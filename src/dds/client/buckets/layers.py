@@ -1,0 +1,68 @@
+"""Writing the changes of the index as a layer, and reading layers back. Source: docs/spec/buckets.md, "Checkpoints"."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import aclosing
+from typing import Final
+
+from dds.client.buckets.packs import Draft, Packs
+from dds.primitives.errors import FormatError
+from dds.protocol.catalog import packs_kept
+from dds.storage.client_state.bucket_index import BucketIndex
+from dds.wire.buckets import FRAME_LENGTH_BYTES, Commit, Root, seal, unseal
+from dds.wire.catalog import SALT_BYTES
+from dds.wire.catalog import Pack as Layer
+
+FRAME_ROWS_MAX: Final = 512  # the loop serves requests between frames
+
+
+class Layers:
+    def __init__(self, secret: bytes, index: BucketIndex, packs: Packs) -> None:
+        self._secret, self._index, self._packs = secret, index, packs
+        self._stamps: dict[bytes, int] = {}  # by layer: the local stamp up to which it and those below have every change
+
+    async def load(self, root: Root) -> None:
+        """
+        Raises:
+            UnavailableError: one cannot be read now. FormatError
+        """
+        with self._index.applying():
+            for layer in root.layers:
+                await self._load(layer)
+                self._stamps[layer.content] = self._index.stamp
+
+    async def _load(self, layer: Layer) -> None:
+        buffer = bytearray()
+        async with aclosing(self._packs.read(layer.content, 0, None)) as chunks:
+            async for chunk in chunks:
+                buffer += chunk
+                while len(buffer) >= (end := FRAME_LENGTH_BYTES + int.from_bytes(buffer[:FRAME_LENGTH_BYTES])):
+                    self._index.apply(unseal(self._secret, Commit, bytes(buffer[FRAME_LENGTH_BYTES:end])).changes, {})
+                    del buffer[:end]
+        if buffer:
+            raise FormatError("a layer of the bucket index ends in the middle of a frame")
+
+    async def write(self, draft: Draft, root: Root, until: int, *, merge_all: bool) -> tuple[list[Layer], int]:
+        """Fill `draft` with the changes up to the stamp `until`, merged with the smaller layers. Returns the layers that stay
+        below it, and the number of its changes. A row that changes meanwhile may be missing: the log has it."""
+        kept = [] if merge_all else root.layers[: packs_kept(root.layers, self._index.count_changes(self._top(root.layers)))]
+        after, count = self._top(kept), 0
+        while True:
+            rows = self._index.changes(after, until, FRAME_ROWS_MAX)
+            changes = {key: value for _, key, value in rows if kept or value is not None}
+            frame = seal(self._secret, os.urandom(SALT_BYTES), Commit(changes))
+            draft.write(len(frame).to_bytes(FRAME_LENGTH_BYTES) + frame)
+            count += len(changes)
+            if len(rows) < FRAME_ROWS_MAX:
+                return kept, count
+            after = rows[-1][0]
+            await asyncio.sleep(0)
+
+    def note(self, root: Root, content: bytes, until: int) -> None:
+        """Call before a root with the new layer may replace `root`."""
+        self._stamps = {layer.content: self._stamps[layer.content] for layer in root.layers} | {content: until}
+
+    def _top(self, layers: list[Layer]) -> int:
+        return self._stamps[layers[-1].content] if layers else 0

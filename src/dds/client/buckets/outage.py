@@ -1,0 +1,153 @@
+"""Storing packs while some nodes are down or hung: S3 clients do not wait for long, and some do not retry.
+
+Nodes are surveyed before and during puts. A put leaves out those that are silent, and if the default geometry no longer fits
+they use fewer data fragments with the same parity. Source: docs/spec/buckets.md, "Outages".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from math import inf
+from typing import Any, Final
+
+from dds.client.find.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
+from dds.client.find.network import Network
+from dds.client.pay.contract_desk import NO_NODES
+from dds.client.results import PutOptions
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, class_geometry
+from dds.placement.draw import SPARES
+from dds.placement.policy import AUTO
+from dds.placement.sizing import default_geometry
+from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
+from dds.primitives.ids import NodeID
+from dds.runtime.tasks import cancel_all
+from dds.wire.discovery import NODE_PATH
+
+SURVEY_EVERY_S: Final = 0.5  # while puts run
+SURVEY_NODES_MAX: Final = 64  # a larger network seldom selects many hung nodes, and has spares for them
+SILENCE_S_MIN: Final = 0.75  # after half of the nodes have answered
+SILENCE_FACTOR: Final = 3  # times as long as those took
+
+
+class Outage:
+    def __init__(self, network: Network, options: PutOptions) -> None:
+        self._network, self._options = network, options
+        self._silent: frozenset[NodeID] = frozenset()
+        self._survey: asyncio.Task[None] | None = None
+        self._pings: dict[NodeID, asyncio.Task[bool]] = {}  # that have not ended
+        self._surveyed_s = -inf
+        self._needed = 0  # nodes that a put has asked for: the ledger may know more of them than this session
+
+    async def put(self, attempt: Callable[[PutOptions], Coroutine[Any, Any, object]]) -> bool:
+        """Run `attempt`, and once more if it cannot succeed as it was begun. Returns whether that was with fewer data
+        fragments. A class that the user named is never changed."""
+        if not self._may_survey():
+            await attempt(self._options)
+            return False
+        await asyncio.wait([self._start_survey(is_due=True)])  # one round trip, which saves sending everything twice
+        options = self._fitted()
+        first = asyncio.create_task(attempt(options))
+        try:
+            is_hopeless = await self._watch(first, options)
+        finally:
+            await cancel_all([first])
+        if is_hopeless and (first.cancelled() or first.exception()):
+            await attempt(options := self._fitted())
+        else:
+            first.result()
+        return options.class_name != self._options.class_name
+
+    async def is_over(self) -> bool:
+        """Whether a put would have its full width now."""
+        if self._options.class_name != AUTO or not self._may_survey():
+            return True
+        await asyncio.wait([self._start_survey(is_due=True)])
+        usual, live = self._usual_and_live()
+        return usual is not None and live >= usual.n
+
+    def _may_survey(self) -> bool:
+        return self._options.class_name != ARCHIVE_CLASS and len(self._network.storing_nodes()) <= SURVEY_NODES_MAX
+
+    async def _watch(self, put: asyncio.Task[object], options: PutOptions) -> bool:
+        """Until it has ended, or fewer nodes answer than it needs. Whether a narrower one would fit then."""
+        while True:
+            running = [put] if self._survey is None or self._survey.done() else [put, self._survey]
+            await asyncio.wait(
+                running, timeout=self._network.connections.wait_s(SURVEY_EVERY_S), return_when=asyncio.FIRST_COMPLETED
+            )
+            if has_failed := put.done():
+                if not (needed := _nodes_needed(put.exception())):
+                    return False
+                self._needed = max(self._needed, needed)
+            survey = self._start_survey(is_due=has_failed)
+            await asyncio.wait([survey] if has_failed else [survey, put], return_when=asyncio.FIRST_COMPLETED)
+            if (self._fitted().k or inf) < (options.k or inf):
+                return True
+            if has_failed:
+                return False
+
+    async def close(self) -> None:
+        await cancel_all([] if self._survey is None else [self._survey])
+        await cancel_all(self._pings.values())
+
+    def _fitted(self) -> PutOptions:
+        (usual, live), options = self._usual_and_live(), replace(self._options, avoid=self._silent)
+        if usual is not None and live >= usual.n:
+            return options
+        if usual is None or live <= usual.m or options.class_name != AUTO:
+            return self._options
+        return replace(options, class_name=CUSTOM_CLASS, k=live - usual.m, m=usual.m)
+
+    def _usual_and_live(self) -> tuple[Geometry | None, int]:
+        """The geometry without an outage, and how many nodes could take a fragment now. Archive nodes take none."""
+        options, network = self._options, self._network
+        archiving, others = ({each.node_id for each in network.candidates(name)} for name in (ARCHIVE_CLASS, AUTO))
+        nodes = set(network.storing_nodes()) - (archiving - others)
+        if options.class_name == AUTO:
+            return default_geometry(max(len(nodes), self._needed)), len(nodes - self._silent)
+        return class_geometry(options.class_name, options.k, options.m), len(nodes - self._silent)
+
+    def _start_survey(self, *, is_due: bool = False) -> asyncio.Task[None]:
+        """Or the latest one."""
+        is_due = is_due or asyncio.get_running_loop().time() >= self._surveyed_s + SURVEY_EVERY_S
+        if self._survey is None or (is_due and self._survey.done()):
+            self._survey = asyncio.create_task(self._find_silent())
+        return self._survey
+
+    async def _find_silent(self) -> None:
+        """A node that still owes an answer is not asked or waited for again. More silent nodes than the spares can replace
+        are no finding: it is more likely this machine's link."""
+        nodes, now = self._network.storing_nodes(), asyncio.get_running_loop().time
+        asked = {node: asyncio.create_task(self._ask(node)) for node in nodes if node not in self._pings}
+        self._pings |= asked
+        waiting, answers, began = set(asked.values()), 0, now()
+        while waiting and 2 * answers < len(nodes):
+            done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+            answers += sum(task.result() for task in done)
+        if waiting:
+            await asyncio.wait(waiting, timeout=max(SILENCE_S_MIN, SILENCE_FACTOR * (now() - began)))
+        failed = {node for node, task in asked.items() if task.done() and not task.result()}
+        silent = frozenset(failed | self._pings.keys()).intersection(nodes)
+        silent = silent if len(silent) <= SPARES else frozenset()
+        for node in silent.intersection(asked):  # so that the commit to the log does not wait for it too
+            self._network.ranking.struck(node, now())
+        self._silent, self._surveyed_s = silent, now()
+
+    async def _ask(self, node: NodeID) -> bool:
+        try:
+            await self._network.client.get(node, NODE_PATH, max_bytes=PING_REPLY_BYTES_MAX, timeout_s=PING_TIMEOUT_S)
+        except DDSError:
+            return False
+        finally:
+            del self._pings[node]
+        return True
+
+
+def _nodes_needed(error: BaseException | None) -> int:
+    """0 unless it is for a lack of nodes."""
+    if not (isinstance(error, NotEnoughNodes) or (isinstance(error, LedgerRefused) and error.refusal == NO_NODES)):
+        return 0
+    needed = error.fields.get("needed")
+    return needed if isinstance(needed, int) else 1

@@ -1,0 +1,167 @@
+"""Packs: the ordinary content that holds a store's pieces and index layers. Storing, reading, renewing and releasing them.
+
+The home's catalog lists each as `bucket/NAME/STORE-TURN`, so one that never got into the index is found and released.
+Source: docs/spec/buckets.md, "Pieces and packs".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
+from contextlib import aclosing, contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Final, Self
+from weakref import WeakSet
+
+from dds.client.buckets.outage import Outage
+from dds.client.client import Client
+from dds.client.results import PutOptions
+from dds.content.block import Block, Ref
+from dds.content.builder import FileBuilder, PostOrder, Sink
+from dds.primitives.cid import CID, RAW, codec_of
+from dds.primitives.errors import InsufficientBalance, LedgerRefused
+from dds.primitives.units import CHUNK_BYTES, MIB
+from dds.protocol.buckets.errors import OutOfMoney
+from dds.storage.client_state.sync_notes import SyncNotes
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.trees.source import BuiltTree
+from dds.wire.buckets import CATALOG_PREFIX, Pack, Piece, Root
+from dds.wire.catalog import Entry
+
+LARGE_PACK_BYTES: Final = 4 * MIB
+LARGE_PUTS_MAX: Final = 2  # at once, which bounds memory
+SMALL_PUTS_MAX: Final = 16
+NO_MONEY: Final = ("insufficient-balance", "insufficient-escrow")  # refusals of the ledger
+
+
+class Draft:
+    """A pack on its way: written to a file without a name, then stored. It is not released while this object is referenced."""
+
+    def __init__(self, client: Client) -> None:
+        self._doing = f"writing to {client.home.spool_dir}"
+        with disk_errors(self._doing):
+            self._file = tempfile.TemporaryFile(dir=client.home.spool_dir)  # noqa: SIM115 - closed by __exit__
+        self._ends: list[int] = []  # of the blocks that were ended by hand
+        self.size, self.content = 0, b""
+        self.places: list[tuple[bytes, int]] = []  # CID and position of each block, once it is stored
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._file.close()
+
+    def write(self, data: bytes) -> None:
+        with disk_errors(self._doing):
+            self._file.write(data)
+        self.size += len(data)
+
+    def add_block(self, data: bytes) -> None:
+        """1 to CHUNK_BYTES bytes that can be read alone."""
+        self.write(data)
+        self._ends.append(self.size)
+
+    @property
+    def leaves_max(self) -> int:
+        return len(self._ends) + self.size // CHUNK_BYTES + 1
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        def placing(block: Block, position: int) -> None:
+            if codec_of(block.cid) == RAW:
+                self.places.append((block.cid, position))
+            sink(block, position)
+
+        builder, at, self.places = FileBuilder(PostOrder(placing)), 0, []
+        with disk_errors(self._doing):
+            self._file.flush()
+            for end in [*self._ends, self.size]:
+                while at < end:
+                    chunk = os.pread(self._file.fileno(), min(CHUNK_BYTES, end - at), at)
+                    builder.add(chunk)
+                    at += len(chunk)
+        root = builder.finish()
+        self.content = root.cid
+        return BuiltTree(root, 1, 0, 0, root.filesize)
+
+
+class Packs:
+    def __init__(self, client: Client, name: str, options: PutOptions) -> None:
+        self._client, self._name = client, name
+        self.options = replace(options, ack="all", dedup="off", private=False, key_of=None)
+        self.writer = Root()  # its store and turn; set before the first pack is stored
+        self._outage = Outage(client.network, self.options)
+        self._drafts: WeakSet[Draft] = WeakSet()
+        self._large, self._small = asyncio.Semaphore(LARGE_PUTS_MAX), asyncio.Semaphore(SMALL_PUTS_MAX)
+
+    async def close(self) -> None:
+        await self._outage.close()
+
+    def draft(self) -> Draft:
+        draft = Draft(self._client)
+        self._drafts.add(draft)
+        return draft
+
+    def drafted(self) -> set[bytes]:
+        return {draft.content for draft in self._drafts}
+
+    async def store(self, draft: Draft, *, is_urgent: bool = False) -> Pack:
+        """`is_urgent`: it does not wait for large ones.
+
+        Raises:
+            OutOfMoney. As `Client.put`.
+        """
+        name = f"{self._prefix()}{self.writer.turn}"
+        put = partial(self._client.storing.put_blocks, name, draft, draft.size, leaves_max=draft.leaves_max)
+        async with self._small if is_urgent or draft.size < LARGE_PACK_BYTES else self._large:
+            with paying():
+                is_narrow = await self._outage.put(put)
+        catalog, content = self._client.catalog, CID(draft.content)
+        note, tier = await asyncio.to_thread(lambda: (catalog.content(content), catalog.tier(content)))
+        assert note is not None
+        entry = Entry(name, note.size_bytes, note.class_name, note.kind, note.put_ms, tier=(tier.k, tier.m, *(None,) * 4))
+        return Pack(draft.size, draft.size, entry, is_narrow)
+
+    async def can_widen(self) -> bool:
+        return await self._outage.is_over()
+
+    async def block(self, piece: Piece) -> bytes:
+        async with self._client.reading(CID(piece.pack)) as (held, _):
+            return (await held.fetch([Ref(CID(piece.block), piece.position, piece.size)]))[0]
+
+    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes, None]:
+        opened = await self._client.open(CID(content))
+        async with aclosing(opened.read_range(start, stop)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    async def adopt(self, packs: Mapping[bytes, Pack]) -> None:
+        """List them and the writer's layers in this home's catalog, if another home stored them."""
+        entries = {CID(content): pack.entry for content, pack in packs.items()}
+        entries |= {CID(layer.content): layer.entry for layer in self.writer.layers}
+        await asyncio.to_thread(SyncNotes(self._client.catalog.database).adopt, entries)
+
+    async def listed(self) -> set[bytes]:
+        """What the catalog has of this store. Those of a later writer are left out: this one does not know who needs them."""
+        notes = await asyncio.to_thread(self._client.catalog.named, f"{self._prefix()}*")
+        return {note.cid for note in notes if int(note.name.rpartition("-")[2]) <= self.writer.turn}
+
+    async def release(self, contents: Collection[bytes]) -> None:
+        if contents:
+            await self._client.remove([CID(content) for content in contents])
+
+    def _prefix(self) -> str:
+        return f"{CATALOG_PREFIX}{self._name}/{self.writer.store.hex()}-"
+
+
+@contextmanager
+def paying() -> Iterator[None]:
+    try:
+        yield
+    except (InsufficientBalance, LedgerRefused) as error:
+        if isinstance(error, LedgerRefused) and error.refusal not in NO_MONEY:
+            raise
+        hint = "add tokens to the account ('dds wallet show' prints its ID), or delete objects"
+        raise OutOfMoney(f"the buckets cannot be paid for: {error.message}", hint=hint) from None

@@ -1,0 +1,163 @@
+"""What a store's writer does unasked: checkpoints, compaction, releasing unused packs, renewal, and warning about money.
+
+A failure is logged, shown in the store's status, and tried again. Source: docs/spec/buckets.md, "Upkeep".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from dds.client.buckets.bodies import Bodies
+from dds.client.buckets.checkpoints import Checkpoints
+from dds.client.buckets.journal import Journal
+from dds.client.buckets.packs import Packs
+from dds.client.buckets.terms import Terms
+from dds.primitives.errors import DDSError
+from dds.primitives.units import MIB
+from dds.protocol.buckets.changes import Transaction
+from dds.protocol.buckets.compaction import packs_to_compact
+from dds.protocol.buckets.view import View
+from dds.runtime.tasks import gather_all
+from dds.wire.buckets import Piece
+
+log = logging.getLogger(__name__)
+
+ROUND_S: Final = 600.0
+CHECKPOINT_RETRY_S: Final = 10.0
+PACK_BYTES_MAX: Final = 16 * MIB  # of one that compaction makes
+READS_AT_ONCE: Final = 8
+SCAN_PIECES_MAX: Final = 2000  # before the loop serves requests again
+NARROW: Final = (
+    "some data was stored while nodes were down, under a separate contract that may not renew itself from escrow: "
+    "keep this server running, which renews it, and repacks it when enough nodes are back"
+)
+
+
+class Upkeep:
+    def __init__(
+        self,
+        view: View,
+        journal: Journal,
+        checkpoints: Checkpoints,
+        packs: Packs,
+        bodies: Bodies,
+        terms: Terms,
+        *,
+        pieces_max: int,
+    ) -> None:
+        """`pieces_max`: in a pack, so that the change that moves them fits into the log."""
+        self._view, self._journal, self._checkpoints, self._packs, self._bodies = view, journal, checkpoints, packs, bodies
+        self._terms, self._pieces_max, self._one = terms, pieces_max, asyncio.Lock()
+        self.warnings: dict[str, str] = {}  # by what failed
+
+    async def keep_log_short(self) -> None:
+        while True:
+            await self._journal.half_full.wait()
+            if not await self._trying("a checkpoint of the buckets", self._checkpoints.make):
+                await asyncio.sleep(CHECKPOINT_RETRY_S)
+            self._journal.half_full.clear()
+
+    async def run(self) -> None:
+        while True:
+            await self.round()
+            await asyncio.sleep(ROUND_S)
+
+    async def round(self) -> None:
+        async with self._one:
+            if self._terms.is_paid:  # otherwise nodes delete nothing
+                await self._trying("compacting the buckets", self._compact)
+                if self._has_narrow():
+                    self._warn("narrow", NARROW)
+                else:
+                    self.warnings.pop("narrow", None)
+            await self._trying("releasing deleted data", self._release)
+            if self._terms.is_paid:
+                await self._trying("renewing the buckets", self._renew)
+
+    async def _trying(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
+        try:
+            await work()
+        except DDSError as error:
+            self._warn(what, f"{what} failed: {error.message}" + (f"; {error.hint}" if error.hint else ""))
+            return False
+        except Exception as error:  # a bug must not end the renewals unnoticed
+            log.exception("%s failed", what)
+            self._warn(what, f"{what} failed unexpectedly: {error!r}")
+            return False
+        self.warnings.pop(what, None)
+        return True
+
+    def _warn(self, what: str, text: str) -> None:
+        if self.warnings.get(what) != text and self._journal.failure is None:
+            log.info("%s", text)
+        self.warnings[what] = text
+
+    async def _renew(self) -> None:
+        needed = {content for content, pack in self._view.packs().items() if pack.live} | self._layers()
+        try:
+            await self._terms.renew(needed)
+        finally:
+            with suppress(DDSError):
+                if (text := await self._terms.shortfall(needed)) is None:
+                    self.warnings.pop("money", None)
+                else:
+                    self._warn("money", text)
+
+    def _layers(self) -> set[bytes]:
+        return {layer.content for layer in self._journal.root.layers}
+
+    async def _release(self) -> None:
+        listed = await self._packs.listed()
+
+        def find_unused(change: Transaction) -> set[bytes]:
+            """Among the commits, where none is in doubt. Nothing can come to use these again."""
+            packs = change.packs()
+            stray = listed - packs.keys() - self._packs.drafted()
+            return (stray | {content for content, pack in packs.items() if not pack.live}) - self._layers()
+
+        unused = await self._checkpoints.commit(find_unused)
+        await self._packs.release(unused & await self._packs.listed())
+        recorded = [content for content in unused if self._view.pack(content)]
+        for at in range(0, len(recorded), self._pieces_max):
+            await self._forget(recorded[at : at + self._pieces_max])
+
+    async def _forget(self, packs: Sequence[bytes]) -> None:
+        await self._checkpoints.commit(lambda change: change.forget_packs(packs))
+
+    def _has_narrow(self) -> bool:
+        if self._journal.failure is not None:
+            return False
+        return self._journal.root.is_narrow or any(pack.is_narrow and pack.live for pack in self._view.packs().values())
+
+    async def _compact(self) -> None:
+        widen = self._has_narrow() and await self._packs.can_widen()
+        if widen and self._journal.root.is_narrow:
+            await self._checkpoints.make()
+        chosen = packs_to_compact(self._view.packs(), self._pieces_max, widen=widen)
+        moving: list[tuple[bytes, Piece]] = []
+        for count, (piece_id, piece) in enumerate(self._view.pieces() if chosen else ()):
+            if piece.pack in chosen:
+                moving.append((piece_id, piece))
+            if not count % SCAN_PIECES_MAX:
+                await asyncio.sleep(0)
+        for piece_id, piece in moving:
+            if not piece.block:
+                await self._checkpoints.commit(await self._bodies.repack(piece_id, piece))
+        moving = [each for each in moving if each[1].block]
+        moving.sort(key=lambda each: (each[1].pack, each[1].position))
+        start = size = 0
+        for end, (_, piece) in enumerate(moving, 1):
+            size += piece.size
+            if size >= PACK_BYTES_MAX or end - start == self._pieces_max or end == len(moving):
+                await self._checkpoints.commit(await self._bodies.pack(self._read(moving[start:end])))
+                start, size = end, 0
+
+    async def _read(self, pieces: Sequence[tuple[bytes, Piece]]) -> AsyncIterator[tuple[bytes, bytes]]:
+        for at in range(0, len(pieces), READS_AT_ONCE):
+            some = pieces[at : at + READS_AT_ONCE]
+            for (piece_id, _), body in zip(some, await gather_all([self._packs.block(each) for _, each in some]), strict=True):
+                yield piece_id, body

@@ -1,0 +1,40 @@
+"""Batches a session's changes: its catalog is synchronized at most every BATCH_S, and when it closes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from dds.runtime.tasks import cancel_all
+
+BATCH_S: Final = 30.0
+
+
+class Batching:
+    """`sync` raises no DDSError."""
+
+    def __init__(self, sync: Callable[[], Awaitable[None]]) -> None:
+        self._sync, self._is_due, self._closing = sync, False, asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def changed(self) -> None:
+        self._is_due = True
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run())
+
+    async def _run(self) -> None:
+        while self._is_due:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._closing.wait(), BATCH_S)
+            self._is_due = False
+            await self._sync()
+
+    async def finish(self) -> None:
+        self._closing.set()
+        if self._task is not None:
+            await self._task
+
+    async def cancel(self) -> None:
+        await cancel_all([] if self._task is None else [self._task])

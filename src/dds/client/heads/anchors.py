@@ -1,0 +1,86 @@
+"""Storing and renewing the anchor of a head. To the rest of DDS it is ordinary content: listed, repaired, renewed, removed.
+
+Source: docs/spec/heads.md, "The anchor".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol
+
+from dds.client.find.network import Network
+from dds.client.heads.holders import Poll, ledger_group
+from dds.client.heads.keys import HeadKey
+from dds.client.results import PutOptions, PutResult
+from dds.erasure.geometry import CUSTOM_CLASS
+from dds.primitives.cid import CID
+from dds.primitives.errors import UnavailableError
+from dds.protocol.log_anchor import is_anchor_size
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.homes.home import private_directory
+from dds.wire.heads import ANCHOR_BYTES, anchor_block
+
+if TYPE_CHECKING:
+    from dds.client.pay.renewal import RenewalResult
+
+ANCHOR_ENDING: Final = ".head"  # of its name in the catalog, after the label
+
+
+class Payer(Protocol):
+    """The methods of client.py that store and pay."""
+
+    async def put(self, source: Path, options: PutOptions | None = None) -> PutResult: ...
+
+    async def renew(self, contents: Sequence[CID], term: str = "", *, adopt: bool = False) -> RenewalResult: ...
+
+
+def is_anchor(note: ContentNote) -> bool:
+    """Such content must stay alone in its segment: readers compute the segment's id from the name. Other content of the
+    same size counts too, since an adopted anchor may have any name."""
+    return note.size_bytes == ANCHOR_BYTES or is_anchor_size(note.size_bytes)
+
+
+class Anchors:
+    def __init__(self, network: Network, catalog: Catalog, spool_dir: Path, payer: Payer) -> None:
+        self._network, self._catalog, self._spool_dir, self._payer = network, catalog, spool_dir, payer
+
+    async def keep(self, key: HeadKey, like: PutOptions, until_ms: int | None) -> None:
+        """See `Heads.keep`."""
+        ledger, anchor = self._network.configured_ledger(), key.anchor
+        if ledger is None:
+            poll = Poll(self._network, anchor.segment, key.signer.public)
+            await poll.search(lambda: poll.claimed is not None)
+            if poll.claimed is None:
+                await self._put(key, like)
+        elif await ledger_group(ledger, anchor.segment) is None:
+            await self._put(key, like)
+        else:
+            await self.extend(key.label, anchor.content, like.term, until_ms)
+
+    async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:
+        """Renew an anchor, anybody's, unless this home has paid for it until `until_ms`."""
+        end = await asyncio.to_thread(self._catalog.terms.end, content)
+        if end is not None and end.ends_ms >= (until_ms or 0):
+            return
+        (row,) = (await self._payer.renew([content], term, adopt=True)).contents
+        if row.after_ms is None:
+            raise UnavailableError(
+                f"the anchor of {label} cannot be renewed: {row.problem}",
+                hint="try again later: an expired anchor is stored again once the ledger has released it",
+            )
+        await asyncio.to_thread(self._catalog.rename, content, label + ending)
+
+    async def _put(self, key: HeadKey, like: PutOptions) -> None:
+        options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", private=False)
+        if like.class_name == CUSTOM_CLASS:  # on a network too small for the default, and without a ledger to say so
+            options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
+        with tempfile.TemporaryDirectory(dir=private_directory(self._spool_dir)) as directory:
+            path = Path(directory, key.label + ANCHOR_ENDING)
+            with disk_errors(f"writing {path}"):
+                await asyncio.to_thread(path.write_bytes, anchor_block(key.signer.public))
+            await self._payer.put(path, options)

@@ -1,0 +1,89 @@
+"""Names for readers: records are cached for their TTL, and a link with a name becomes a link to content.
+
+Source: docs/spec/heads.md, "Reading".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from typing import Any, Final
+
+from dds.client.named_links import NamedLink
+from dds.primitives.errors import FormatError, NotFoundError, UnavailableError
+from dds.primitives.ipns_names import ed25519_public
+from dds.runtime.tasks import cancel_all
+from dds.wire.ipns import Record
+
+TTL_S: Final = 60
+TTL_S_MAX: Final = 86_400
+ABSENT_S: Final = 5  # for which a name without a record is not looked up again
+CACHED_MAX: Final = 1024
+LOOKUPS_MAX: Final = 64  # under way: a gateway's visitors can make up names
+STEPS_MAX: Final = 8  # names, one leading to the next
+
+
+class NameCache:
+    """One session's. Those who ask for one name at the same time share one lookup."""
+
+    def __init__(self, resolve: Callable[[str], Coroutine[Any, Any, Record | None]], clock_ms: Callable[[], int]) -> None:
+        self._resolve, self._clock_ms = resolve, clock_ms
+        self._cached: dict[str, tuple[Record | None, range]] = {}  # with the milliseconds that it holds in; the oldest first
+        self._lookups: dict[str, asyncio.Task[tuple[Record | None, range]]] = {}
+
+    async def record(self, name: str) -> Record | None:
+        """Its `ttl_s` is what is left of the TTL.
+
+        Raises:
+            UnavailableError: no record is known and too few holders answer, or too many lookups are under way.
+        """
+        record, valid = self._cached.get(name, (None, range(0)))
+        if self._clock_ms() not in valid:
+            record, valid = await asyncio.shield(self._lookups.get(name) or self._start(name))
+        return record and replace(record, ttl_s=max(1, (valid.stop - self._clock_ms()) // 1000))
+
+    def _start(self, name: str) -> asyncio.Task[tuple[Record | None, range]]:
+        if len(self._lookups) >= LOOKUPS_MAX:
+            raise UnavailableError("too many names are being resolved at once", hint="try again in a moment")
+        task = self._lookups[name] = asyncio.create_task(self._look_up(name))
+        task.add_done_callback(lambda done: (self._lookups.pop(name), done.cancelled() or done.exception()))
+        return task
+
+    async def _look_up(self, name: str) -> tuple[Record | None, range]:
+        began_ms = self._clock_ms()
+        record = await self._resolve(name)
+        ttl_s = ABSENT_S if record is None else min(record.ttl_s or TTL_S, TTL_S_MAX)
+        self.forget(name)
+        found = self._cached[name] = record, range(began_ms, began_ms + 1000 * ttl_s)
+        if len(self._cached) > CACHED_MAX:
+            self.forget(next(iter(self._cached)))
+        return found
+
+    def forget(self, name: str) -> None:
+        self._cached.pop(name, None)
+
+    async def follow(self, named: NamedLink) -> str:
+        """The link to the content that it leads to now.
+
+        Raises:
+            NotFoundError: the name has no record, or an expired one. FormatError: it leads to no content. As `record`.
+        """
+        name, base = named.name, ""
+        for _ in range(STEPS_MAX):
+            record = await self.record(name)
+            if record is None or record.ends_ms <= self._clock_ms():
+                raise NotFoundError(
+                    f"nothing is published under {name} on this network", hint="check the address; its term may have ended"
+                )
+            kind, _, rest = record.path.removeprefix("/").partition("/")
+            name, _, below = rest.partition("/")
+            base = f"/{below}{base}" if below else base
+            if kind == "ipfs" and name.isalnum():
+                return named.at(name, base)
+            if kind != "ipns" or ed25519_public(name) is None:
+                break
+        raise FormatError(f"{named.name} does not lead to content", hint="ask its publisher to publish it again")
+
+    async def close(self) -> None:
+        await cancel_all(self._lookups.values())

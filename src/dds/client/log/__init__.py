@@ -1,0 +1,1 @@
+"""The append log: small writes that are durable at once, without a ledger transaction."""

@@ -1,0 +1,50 @@
+"""Names the log of posts, and decides from the home alone whether a put should consider it. Most puts need no more of this
+package, so it imports little. Source: docs/spec/log.md, "Posts".
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dds.client.results import PutOptions
+from dds.primitives.cid import CID
+from dds.primitives.units import MIB
+from dds.protocol.log_anchor import anchor_bytes
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.home import Home
+from dds.wire.log import POST_BYTES_MAX
+
+LABEL: Final = "posts"
+ANCHOR_NAME: Final = "posts.log"
+ROOM_BYTES: Final = MIB  # about 300 posts of 2 KB, which then share one segment
+OTHER_PUTS: Final = 2  # small ones within BUSY_MS, and then the anchor is worth its price
+OTHER_PUTS_DISTANT: Final = 7  # over such a link uploading the anchor takes as long as many puts
+BUSY_MS: Final = 3_600_000
+LOOKED_AT_MAX: Final = 16  # of the newest contents
+ABANDONED: Final = "another home removed it from the append log, its holders refuse it, or its put never finished"
+
+
+def noted_anchor(catalog: Catalog) -> CID | None:
+    return next((note.cid for note in catalog.named(ANCHOR_NAME) if note.size_bytes == anchor_bytes(ROOM_BYTES)), None)
+
+
+def may_share(options: PutOptions) -> bool:
+    """Whether the put can share a segment with any other post."""
+    has_own_terms = options.term or options.sealed or options.until_ms_min or options.dedup == "off"
+    has_own_terms = has_own_terms or options.price_max is not None  # it would hold up the packing of all
+    return options.log is not False and options.class_name == "auto" and not has_own_terms
+
+
+def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int, *, is_distant: bool) -> bool:
+    """Whether the put would store or extend the anchor."""
+    if options.log or options.more_small >= OTHER_PUTS:
+        return True
+    newest = [(each.name, each.size_bytes, each.put_ms) for each in catalog.contents(limit=LOOKED_AT_MAX)]
+    newest += [(each.name, each.size_bytes, each.put_ms) for each in catalog.posts.unpacked(LOOKED_AT_MAX)]
+    if options.ack == "local":  # the catalog has the daemon's puts only once they are sent
+        from dds.storage.node_state.origin_jobs import held_puts
+
+        newest += [(each.name, each.size_bytes, each.created_ms) for each in held_puts(home.node.origin_dir, LOOKED_AT_MAX)]
+    small = [name for name, size, put_ms in newest if size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS]
+    others = options.more_small + sum("/" not in name and not name.endswith(".head") for name in small)  # no parts of sites
+    return others >= (OTHER_PUTS_DISTANT if is_distant else OTHER_PUTS)

@@ -1,0 +1,130 @@
+"""The append logs of a session: `client.logs`.
+
+    key = client.logs.key("events", room_bytes=MIB)
+    await client.logs.keep(key)
+    log = await client.logs.open(key)
+    records = await log.replay()
+    position = await log.append(b"...")
+    await log.truncate(position + 1, note=b"where the checkpoint is")
+
+Source: docs/spec/log.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dds.client.find.network import Network
+from dds.client.heads.anchors import Anchors
+from dds.client.log.holders import Holders
+from dds.client.log.keys import LogKey, derive_log_key
+from dds.client.log.replay import Replay, read_log
+from dds.client.log.writer import Log
+from dds.client.results import PutOptions, PutResult
+from dds.client.storing import Storing
+from dds.content.block import Built
+from dds.content.builder import Sink
+from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
+from dds.primitives.errors import InputError, LogFenced, LogIncomplete, NotEnoughNodes, NotFoundError
+from dds.protocol.log_anchor import anchor_blocks, anchor_bytes
+from dds.storage.trees.source import BuiltTree
+
+ANCHOR_ENDING: Final = ".log"  # of its name in the catalog, after the label
+
+
+@dataclass(frozen=True, slots=True)
+class _Filler:
+    key: LogKey
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        position, size = 0, anchor_bytes(self.key.room_bytes)
+        for block in anchor_blocks(self.key.signer.public, self.key.room_bytes):
+            sink(block, position)
+            position += len(block.data)
+        return BuiltTree(Built(self.key.anchor.content, position, size), 1, 0, 0, size)
+
+
+class Logs:
+    def __init__(self, network: Network, anchors: Anchors, storing: Storing) -> None:
+        self._network, self._anchors, self._storing = network, anchors, storing
+        self._open: list[Log] = []
+
+    def key(self, label: str, room_bytes: int) -> LogKey:
+        """The same in every home of this identity on this network. Another room is another log.
+
+        Raises:
+            InputError: not a label, or not a multiple of 256 KiB up to 12 MiB.
+        """
+        return derive_log_key(self._network.key, self._network.name, label, room_bytes)
+
+    async def keep(
+        self, key: LogKey, like: PutOptions | None = None, until_ms: int | None = None, *, renewal: str = ""
+    ) -> PutResult | None:
+        """Store the log's anchor if it has none, and return that put. Otherwise renew it if it ends before `until_ms`, or if
+        this home does not pay for it yet. Term, price limit and a custom geometry are those of `like`. `renewal`: another term
+        for renewing. No quote is shown.
+
+        Raises:
+            As `put` and `renew`.
+        """
+        like, name = like or PutOptions(), key.label + ANCHOR_ENDING
+        if await self._find(key) is not None:
+            if self._network.configured_ledger() is not None:
+                await self._anchors.extend(key.label, key.anchor.content, renewal or like.term, until_ms, ANCHOR_ENDING)
+            return None
+        options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", until_ms_min=until_ms or 0)
+        if like.class_name == CUSTOM_CLASS:
+            if (like.k or 0) > STANDARD.k:
+                raise InputError(f"a log needs k of at most {STANDARD.k}: its holders' shares would not pay for it")
+            options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
+        else:
+            options = await self._storing.in_default_class(anchor_bytes(key.room_bytes), options)
+        result = await self._storing.put_blocks(name, _Filler(key), anchor_bytes(key.room_bytes), options)
+        with suppress(NotEnoughNodes, LogFenced):  # the caller's own `open` says so
+            await self._drop_remains(key)
+        return result
+
+    async def _drop_remains(self, key: LogKey) -> None:
+        """Holders of an expired anchor that were selected again may still have a part of its log."""
+        try:
+            await self.read(key)
+        except LogIncomplete:
+            log = await self.open(key)
+            await log.truncate(log.end)
+
+    async def open(self, key: LogKey, *, settle: bool = True) -> Log:
+        """Become the log's only writer. Its records are then what every later writer will find, followed by this one's.
+        Without `settle` that holds only from the first write on, which saves a round trip.
+
+        Raises:
+            NotFoundError: `keep` was not called, or the anchor has expired. LogFenced: others keep opening it.
+            NotEnoughNodes: more than m holders do not answer. RemoteError: the ledger does not.
+        """
+        if (holders := await self._find(key)) is None:
+            raise NotFoundError(f"the log {key.label} has expired, was removed or was never stored", hint="see: dds list")
+        log = Log(self._network, key, holders)
+        await log.open(settle=settle)
+        self._open = [*(each for each in self._open if each.is_open), log]
+        return log
+
+    async def read(self, key: LogKey) -> Replay | None:
+        """Without fencing; None if there is no anchor. The last records may not be acknowledged. Raises as `open`."""
+        holders = await self._find(key)
+        return None if holders is None else await read_log(holders)
+
+    async def exists(self, key: LogKey) -> bool:
+        return await self._find(key) is not None
+
+    async def _find(self, key: LogKey) -> Holders | None:
+        network = self._network
+        await network.keep_current()
+        anchor = await asyncio.to_thread(lambda: key.anchor)
+        holders = Holders(network, network.configured_ledger(), anchor.segment, key.signer.public, key.room_bytes)
+        return holders if await holders.find() else None
+
+    async def close(self) -> None:
+        for log in self._open:
+            await log.close()

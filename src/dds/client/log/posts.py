@@ -1,0 +1,278 @@
+"""The posts of a session that are still in the log: `client.posts`. Lists, removes and packs them; posting.py puts them.
+
+Packing stores the posts in one segment, gives each its manifest and its place in the catalog, uploads the catalog, and only
+then truncates the log. Any step can be killed and repeated, by any home of the identity. Source: docs/spec/log.md, "Posts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from dds.client.find.network import Network
+from dds.client.log.choice import ABANDONED, noted_anchor
+from dds.client.log.holders import count_denials
+from dds.client.log.listing import notes_of_posts
+from dds.client.log.logs import Logs
+from dds.client.log.post_format import PostBlocks
+from dds.client.log.post_log import LoggedPost, PostLog
+from dds.client.log.posting import Posting
+from dds.client.pay.content_removal import RemovalPlan
+from dds.client.pay.segment_lock import only_packing
+from dds.client.results import PutOptions, PutResult
+from dds.client.write.dedup import HOME, OFF
+from dds.client.write.put import KeptPack, KeptSource, Packed
+from dds.erasure.geometry import class_geometry
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError, LogFull, NotEnoughNodes, NotFoundError, UnavailableError
+from dds.primitives.hashing import tagged_hash
+from dds.runtime.logs import TOLD
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.care_notes import Private
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.storage.client_state.post_notes import PostRow
+
+if TYPE_CHECKING:
+    from dds.client.catalog.sync import CatalogSync
+    from dds.client.storing import Storing
+
+LOCK_WAIT_S: Final = 600.0  # for another process that packs a full log
+MANIFESTS_AT_ONCE: Final = 8
+
+RemoveStored = Callable[[Sequence[CID], Callable[[RemovalPlan], bool]], Awaitable[RemovalPlan]]
+
+told = logging.getLogger(TOLD)
+
+
+class Posts:
+    """`changed` hears that the catalog has changed."""
+
+    def __init__(
+        self, network: Network, catalog: Catalog, logs: Logs, sync: CatalogSync, storing: Storing, changed: Callable[[], object]
+    ) -> None:
+        self._network, self._catalog, self._storing, self._sync = network, catalog, storing, sync
+        self._log = PostLog(logs)
+        self.posting = Posting(network, catalog, self._log, self.pack, changed)
+
+    async def anchor(self) -> CID:
+        return await asyncio.to_thread(lambda: self._log.key.anchor.content)
+
+    async def refresh(self, *, is_synced: bool) -> None:
+        """Learn what other homes have put, removed and packed. `is_synced`: the catalog on the network is read afterwards.
+
+        Raises:
+            As `Logs.read`.
+        """
+        known = await asyncio.to_thread(self._catalog.posts.unpacked)
+        if (replay := await self._log.logs.read(self._log.key)) is None or not replay.end:
+            return  # never written, or expired: the home goes on listing what it knows
+        posts = self._log.posts_in(replay.records)
+        await asyncio.to_thread(self._note, replay.start, replay.end, posts, is_synced, known)
+
+    async def forget_abandoned(self) -> list[str]:
+        """Call this after reading the catalog on the network. The home that removed the anchor packed the log first, so a post
+        that the catalog lacks was removed too, or never acknowledged. Returns notes for the user.
+
+        Raises:
+            DDSError: the ledger cannot be read.
+        """
+        catalog, now_ms = self._catalog, self._network.now_ms()
+        rows = [row for row in await asyncio.to_thread(catalog.posts.unpacked) if row.ends_ms > now_ms]
+        if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None or await self._log.logs.exists(self._log.key):
+            return []
+        await asyncio.to_thread(catalog.posts.replace, 0, (), rows)
+        return [f"{row.name} is no longer listed: {ABANDONED}" for row in rows]
+
+    def _note(self, start: int, end: int, posts: Sequence[LoggedPost], is_synced: bool, known: Sequence[PostRow] = ()) -> None:
+        """`known`: listed before the log was read. Those that it lacks are gone, even if they lay beyond its `end`."""
+        catalog, now_ms = self._catalog, self._network.now_ms()
+        for row in [] if is_synced else catalog.posts.unpacked():
+            if row.position < start and row.ends_ms > now_ms:  # another home has packed it, and nothing else would tell us
+                note = ContentNote(row.cid, row.name, row.size_bytes, row.class_name, row.kind, row.put_ms)
+                catalog.posts.note_packed_elsewhere(row.cid)
+                catalog.add_content(note, TierNote(row.k, row.m))
+        privates = catalog.care.privates() if any(each.entry.private for each in posts) else {}
+        for each in posts:
+            if each.entry.private is not None and (content := each.content) not in privates:
+                catalog.care.note_private(content, Private(*each.entry.private))
+                for name in (each.entry.name, cid_text(content)):
+                    catalog.care.guard(name)
+        catalog.posts.replace(end, [each.row for each in posts], known)
+
+    async def remove(
+        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
+    ) -> RemovalPlan:
+        """See `Client.remove`. Removing the anchor packs what the log still has."""
+        if await self.anchor() not in contents:
+            return await self._remove(contents, confirm, remove_stored)
+        with suppress(NotFoundError):  # it has expired
+            await self.pack()
+        try:
+            plan = await self._remove(contents, confirm, remove_stored)
+        finally:
+            self.posting.forget_term()
+        with suppress(NotFoundError):
+            await self.pack()  # what was put while the user was asked; holders keep the log until the epoch ends
+        return plan
+
+    async def _remove(
+        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
+    ) -> RemovalPlan:
+        def look() -> tuple[list[PostRow], list[ContentNote]]:
+            rows = [row for content in dict.fromkeys(contents) if (row := self._catalog.posts.get(content))]
+            return rows, notes_of_posts(row for row in rows if self._catalog.content(row.cid) is None)
+
+        rows, logged = await asyncio.to_thread(look)
+
+        def whole(plan: RemovalPlan) -> RemovalPlan:
+            return replace(plan, contents=[*logged, *plan.contents])
+
+        plan = RemovalPlan([], 0, 0, 0, 0, None, [], [])
+        if stored := [content for content in contents if content not in {note.cid for note in logged}]:
+            plan = await remove_stored(stored, lambda plan: confirm(whole(plan)))
+        elif not confirm(whole(plan)):
+            raise InputError("nothing was removed", hint="pass --yes to confirm")
+        if rows:
+            await self._withdraw(rows)
+        if packed := await asyncio.to_thread(lambda: [note.cid for note in logged if self._catalog.content(note.cid)]):
+            await remove_stored(packed, lambda plan: True)  # by another process, meanwhile
+        return whole(plan)
+
+    async def _withdraw(self, rows: Sequence[PostRow]) -> None:
+        """They will not be packed. Holders serve them until the log is packed next, or has no other posts.
+
+        Raises:
+            As `Log.append`, or `pack` if the log is full.
+        """
+        try:
+            async with only_packing(self._catalog, LOCK_WAIT_S):
+                with suppress(NotFoundError):  # the log has expired
+                    await gather_all([self._log.append(row.cid) for row in rows])
+        except LogFull:
+            await self.pack(without={row.cid for row in rows})
+        for row in rows:
+            await asyncio.to_thread(self._forget, row.cid)
+        if not await asyncio.to_thread(self._catalog.posts.unpacked, 1):  # then nothing would ever pack it
+            with suppress(DDSError):  # they are removed all the same
+                if not self._log.posts_in(records := await self._log.records()):
+                    await self._log.drop(records)
+
+    def _forget(self, content: CID) -> None:
+        self._catalog.posts.forget(content)
+        if self._catalog.content(content) is None:
+            self._catalog.forget_content(content)
+
+    async def pack(self, *, without: Collection[CID] = (), only_store: bool = False) -> int:
+        """Move all posts into a segment, and empty the log. Returns what that cost, in base units. With `only_store`, a failure
+        to empty the log is only reported.
+
+        Raises:
+            NotFoundError: the anchor has expired. As `Logs.open`, `put` and `CatalogSync.sync`.
+        """
+        async with only_packing(self._catalog, LOCK_WAIT_S):
+            known = await asyncio.to_thread(self._catalog.posts.unpacked)
+            try:
+                records, is_synced = await self._log.records(), await self._sync.is_on()
+            except NotFoundError:
+                hint = "put those objects again, or forget them with 'dds rm'; after a ledger restore run 'dds recover'"
+                raise NotFoundError("the log of small objects has expired", hint=hint) from None
+            if is_synced:
+                await self._sync.pull()  # another home may have been cut off before it emptied the log
+            posts = [each for each in self._log.posts_in(records) if each.content not in without]
+            if records:
+                await asyncio.to_thread(self._note, records[0].position, records[-1].position + 1, posts, is_synced)
+            waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
+            spent, refused = await self._store(waiting)
+            kept = await self._give_up(refused, must_empty=bool(without))
+            try:
+                if is_synced:
+                    await self._sync.sync()
+                start = await self._log.drop([each for each in records if not kept or each.position < min(kept)])
+            except DDSError as error:
+                if not only_store:
+                    raise
+                told.warning("the log of small objects was packed, but not emptied: %s", error.message)
+            else:
+                left = [each for each in posts if each.position >= start]
+                await asyncio.to_thread(self._note, start, start, left, is_synced, known)
+        return spent
+
+    def _is_packed(self, post: LoggedPost) -> bool:
+        """Or put again since, for at least the term that the post was promised."""
+        note, end = self._catalog.content(post.content), self._catalog.terms.end(post.content)
+        return note is not None and note.put_ms >= post.entry.put_ms and (end is None or end.ends_ms >= post.entry.ends_ms)
+
+    async def _give_up(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
+        """Forget those that m + 1 holders of the log have on their denylists. Fewer may be lying, or others may be offline
+        that would serve it. Returns the positions of the posts that therefore stay.
+
+        Raises:
+            UnavailableError: with `must_empty`, one stays.
+        """
+        kept = []
+        for post in refused:
+            holders, name = (await self._log.open()).holders, post.entry.name
+            if await count_denials(self._network, holders.group.nodes, post.content) >= holders.copies:
+                await asyncio.to_thread(self._forget, post.content)
+                told.warning(
+                    "%s (%s) is no longer stored: its holders have it on their denylists", name, cid_text(post.content)
+                )
+                continue
+            problem = f"{name} cannot be packed, and keeps the log from being emptied: the holders that answer refuse it"
+            hint = f"try again when more nodes are online, or give it up: dds rm {cid_text(post.content)}"
+            if must_empty:
+                raise UnavailableError(problem, hint=hint)
+            told.warning("%s; %s", problem, hint)
+            kept.append(post.position)
+        return kept
+
+    async def _store(self, waiting: Sequence[LoggedPost]) -> tuple[int, list[LoggedPost]]:
+        """What it cost, and the posts that nodes withhold or refuse."""
+        posts, refused = [each for each in waiting if each.post], [each for each in waiting if not each.post]
+        if not posts:
+            return 0, refused
+        anchor = await asyncio.to_thread(self._catalog.terms.end, await self.anchor())  # listings show the posts with its term
+        until_ms = max(0 if anchor is None else anchor.ends_ms, *(each.entry.ends_ms for each in posts))
+        blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
+        size, options = sum(each.packed_bytes for each in blocks), PutOptions(dedup=HOME)
+        options = await self._storing.in_default_class(size, replace(options, until_ms_min=until_ms))
+        geometry = bytes(class_geometry(options.class_name, options.k, options.m))
+        key = tagged_hash(b"dds/post-pack/v1", self._network.key.public, geometry, *(each.content for each in posts))
+        pack = self._storing.new_put(options)
+        packed = await pack.run_pack(KeptPack(blocks, key), size) if len(posts) > 1 else None
+        spent = 0 if pack.desk is None else pack.desk.spent.total
+        room = asyncio.Semaphore(MANIFESTS_AT_ONCE)
+
+        async def put(post: LoggedPost, source: PostBlocks) -> int:
+            entry = post.entry
+            own = replace(options, chunker=entry.chunker, archive_after_days=entry.archive_after_days)
+            kept = KeptSource(source, entry.name, tagged_hash(b"dds/post-put/v1", key, post.content), source.packed_bytes)
+            async with room:
+                result = await self._put_packed(post.content, kept, own, packed)
+            refused.extend([post] if result is None else [])
+            return 0 if result is None or result.payment is None else result.payment.total
+
+        spent += sum(await gather_all([put(*each) for each in zip(posts, blocks, strict=True)]))
+        for note in await self._storing.fund_renewals():
+            told.warning("%s", note)
+        return spent, refused
+
+    async def _put_packed(self, content: CID, kept: KeptSource, options: PutOptions, packed: Packed | None) -> PutResult | None:
+        """A lone post, or one that holders of the pack have on their denylists, gets a segment of its own, for which spares
+        replace the nodes that refuse it. None: too few nodes take it."""
+        put = self._storing.new_put(options)
+        try:
+            return await (put.run(kept, None, kept.packed_bytes) if packed is None else put.run_packed(kept, packed))
+        except NotEnoughNodes:
+            places = (await asyncio.to_thread(self._catalog.lookup, [content])).values()
+            holders = await asyncio.to_thread(self._catalog.holders, [place.segment_id for place in places])
+            if not await count_denials(self._network, chain(*holders.values()), content):
+                raise
+        with suppress(NotEnoughNodes):
+            return await self._storing.new_put(replace(options, dedup=OFF)).run(kept, None, kept.packed_bytes)
+        return None

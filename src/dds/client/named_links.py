@@ -1,0 +1,46 @@
+"""Links that have the name of a head where others have a ContentID, in every form that links.py reads.
+
+    NAME/path  /ipns/NAME/path  ipns://NAME/path  dds://NAME/path  https://gateway/ipns/NAME/path  https://NAME.ipns.gateway/path
+
+Does not resolve them (heads/names.py).
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from dds.client.links import parse_link
+from dds.primitives.cid import cid_of, cid_text
+from dds.primitives.errors import InputError
+
+_NAME: Final = re.compile(r"(?:\bipns(?P<separator>:/*|/+))?\b(?P<name>k51[a-z0-9]{59})\b(?:\.ipns(?P<host>\.[^/?#]*))?")
+_STAND_IN: Final = cid_of(b"")
+
+
+class NamedLink(NamedTuple):
+    name: str
+    before: str  # the ContentID
+    host: str  # after it, in a subdomain link
+    rest: str
+
+    def at(self, content: str, path: str = "") -> str:
+        """The same link with what the name stands for: a ContentID, and a path in it that is empty or begins with a slash."""
+        return self.before + content + self.host + path + self.rest
+
+
+def find_name(text: str) -> NamedLink | None:
+    """None for any other text, also one that has such a name only in its path."""
+    found = _NAME.search(text)
+    if found is None:
+        return None
+    from dds.primitives.ipns_names import ed25519_public  # it loads a library
+
+    if ed25519_public(found["name"]) is None:
+        return None
+    before = text[: found.start()] + (f"ipfs{found['separator']}" if found["separator"] else "")
+    named = NamedLink(found["name"], before, f".ipfs{found['host']}" if found["host"] else "", text[found.end() :])
+    try:
+        return named if parse_link(named._replace(rest="").at(cid_text(_STAND_IN)).lstrip("\"'<`([")).cid == _STAND_IN else None
+    except InputError:
+        return None

@@ -1,0 +1,87 @@
+"""Puts the home's disk cache (storage/node_state/home_cache.py) in front of a block source.
+
+Only reads that deliver content use it; whatever reports on the network's copy must not. It sits below decryption, so of
+private content it sees only ciphertext. Blocks are written in the background, and skipped when the disk falls behind.
+Source: docs/spec/reading.md, "The disk cache".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from dds.client.read.dag_host import Fetch
+from dds.client.read.edge_blocks import BlockSource
+from dds.content.block import Ref
+from dds.primitives.cid import CID
+from dds.primitives.foreign_cid import is_kept
+from dds.primitives.units import MIB
+from dds.runtime.tasks import finished
+
+if TYPE_CHECKING:
+    from dds.storage.node_state.home_cache import HomeCache
+
+QUEUED_BYTES_MAX: Final = 64 * MIB
+
+
+class DiskCache:
+    """Of one client; `close` ends it."""
+
+    def __init__(self, files: HomeCache) -> None:
+        self._files = files
+        self._queue: deque[tuple[CID, dict[CID, bytes]]] = deque()
+        self._queued_bytes = 0
+        self._writer: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    async def fetch(self, content: CID, refs: Sequence[Ref], fetch: Fetch) -> tuple[list[bytes], int]:
+        """The blocks in order, and how many of their bytes came from the disk. Raises what `fetch` raises for the others."""
+        found = await asyncio.to_thread(self._files.get, [ref.cid for ref in refs if is_kept(ref.cid)])
+        missing = [ref for ref in refs if ref.cid not in found or len(found[ref.cid]) > ref.bytes_max]
+        fetched = dict(zip((ref.cid for ref in missing), await fetch(missing), strict=True)) if missing else {}
+        self._write_later(content, {cid: block for cid, block in fetched.items() if is_kept(cid)})
+        blocks = found | fetched
+        return [blocks[ref.cid] for ref in refs], _size(found)
+
+    def _write_later(self, content: CID, blocks: dict[CID, bytes]) -> None:
+        if not blocks or self._is_closed or self._queued_bytes + _size(blocks) > QUEUED_BYTES_MAX:
+            return
+        self._queue.append((content, blocks))
+        self._queued_bytes += _size(blocks)
+        if self._writer is None or self._writer.done():
+            self._writer = asyncio.create_task(self._write())
+
+    async def _write(self) -> None:
+        while self._queue:
+            content, blocks = self._queue.popleft()
+            await asyncio.to_thread(self._files.put, content, blocks)
+            self._queued_bytes -= _size(blocks)
+
+    async def close(self) -> None:
+        """Finish the queued writes."""
+        self._is_closed = True
+        try:
+            if self._writer is not None:
+                await finished(asyncio.wait_for(self._writer, None))
+        finally:
+            self._files.close()
+
+
+class CachedSource:
+    """A BlockSource for one read of `content`."""
+
+    def __init__(self, cache: DiskCache, content: CID, source: BlockSource) -> None:
+        self.root, self.kind, self.content_bytes = source.root, source.kind, source.content_bytes
+        self.cached_bytes = 0
+        self._cache, self._content, self._source = cache, content, source
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        blocks, cached_bytes = await self._cache.fetch(self._content, refs, self._source.fetch)
+        self.cached_bytes += cached_bytes
+        return blocks
+
+
+def _size(blocks: dict[CID, bytes]) -> int:
+    return sum(map(len, blocks.values()))

@@ -1,0 +1,58 @@
+"""Follows symbolic links inside one content, as a file system does. A link that is absolute or leaves the content dangles."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Final
+
+from dds.client.read.opened import Held, OpenedContent, open_content, open_ref
+from dds.client.read.paths import find_path, split_path
+from dds.content.block import Ref
+from dds.primitives.errors import NoEntryError
+
+SYMLINKS_FOLLOWED_MAX: Final = 40  # for one path, as on Linux
+
+
+async def open_following(held: Held, path: str) -> OpenedContent:
+    """Like `open_content`, through symbolic links; the result's `path` has none. A dangling link is returned as itself.
+
+    Raises:
+        NoEntryError: the path does not exist. Otherwise as `open_content`.
+    """
+    try:
+        opened = await open_content(held, path)
+    except NoEntryError:
+        found = await _resolve(held, split_path(path))
+        if found is None:
+            raise
+        return found
+    return opened if opened.kind != "symlink" or not path else await _resolve(held, split_path(path)) or opened
+
+
+async def _resolve(held: Held, names: Sequence[bytes]) -> OpenedContent | None:
+    """None: the path does not exist, leaves the content, or has a loop."""
+    todo, followed = list(reversed(names)), 0
+    trail: list[tuple[bytes, Ref]] = [(b"", held.root)]  # from the root down, without links
+    while todo:
+        name = todo.pop()
+        if name == b"..":
+            trail.pop()
+            if not trail:
+                return None
+        elif name not in (b"", b"."):
+            try:
+                ref = await find_path(trail[-1][1], [name], held.fetch)
+            except NoEntryError:
+                return None
+            entry = await open_ref(held, ref, "")
+            if entry.kind == "symlink":
+                followed += 1
+                if followed > SYMLINKS_FOLLOWED_MAX or entry.target[:1] in (b"", b"/"):
+                    return None
+                todo += reversed(entry.target.split(b"/"))
+            elif todo and entry.kind != "directory":
+                return None
+            else:
+                trail.append((name, ref))
+    return await open_ref(held, trail[-1][1], os.fsdecode(b"/".join(name for name, _ in trail[1:])))

@@ -1,0 +1,277 @@
+"""The reading half of the client: get, open, list, export and stat, for any content. client.py adds the home's own contents.
+
+An operation imports what it alone needs: loading all of them takes longer than reading a post.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+from dds.client.find.network import Network
+from dds.client.find.upkeep import upkeep
+from dds.client.read.disk_cache import DiskCache
+from dds.client.read.get import Reading
+from dds.client.read.held import HeldContent, HeldContents
+from dds.client.read.opened import OpenedContent, open_content
+from dds.client.read.paths import check_kept
+from dds.client.read.private import Key, PlainContents
+from dds.client.read.single_blocks import SingleBlocks
+from dds.client.read.symlinks import open_following
+from dds.client.results import ContentStat, Entry, GetResult, Progress
+from dds.content.block import Ref
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError
+from dds.primitives.foreign_cid import inline_block, kept_cid
+from dds.primitives.ids import NodeID
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.home import Home
+
+if TYPE_CHECKING:
+    from dds.client.check.content import AuditResult
+    from dds.client.own_terms import OwnTerms
+    from dds.client.read.content_stat import Payers
+    from dds.client.read.exporting import ExportResult
+    from dds.runtime.ledger_client import LedgerClient
+
+
+def silent(progress: Progress) -> None:
+    """Nobody is watching."""
+
+
+class Reader:
+    """Reads through one session's connections. Use `open_client`."""
+
+    def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
+        self.network = network
+        self._catalog, self._home = catalog, home
+        self._plain = PlainContents()
+        self._contents = HeldContents(network, self._holders, catalog)
+        self._blocks = SingleBlocks(self._contents)
+
+    def use_disk_cache(self) -> None:
+        """From now on `get`, `export`, `open`, `reading` and `block` use the home's disk cache. Nothing else ever does."""
+        from dds.storage.node_state.home_cache import HomeCache
+        from dds.storage.node_state.refused import RefusedList
+
+        if self._contents.disk is None:
+            home = self._home
+            files = HomeCache(home.cache_dir, home.client_config().cache_bytes_max, RefusedList.of_home(home))
+            self._contents.disk = DiskCache(files)
+
+    async def name_inside(self, content: CID, key: bytes) -> str:
+        """What its author called a private content, where a file here may be called so; else nothing. Raises as `open`."""
+        async with self.telling_its_end(content):
+            return await self._plain.name_of(self._contents.of(content), key)
+
+    async def get(
+        self,
+        content: CID,
+        out: Path | BinaryIO,
+        *,
+        path: str = "",
+        name: str = "",
+        byte_range: tuple[int, int | None] | None = None,
+        overwrite: bool = False,
+        into: bool = False,
+        size_max: int | None = None,
+        progress: Callable[[Progress], None] = silent,
+        key: Key = b"",
+    ) -> GetResult:
+        """Fetch content, or what lies at `path` in it, or bytes [a, b) of one file; (-n, None) are its last n bytes.
+
+        Where `out` is a directory, a directory is laid into it, and a file goes there by `name`, or its own; with `into` it has
+        to be one, and is made if nothing is there. Nothing that is there is replaced, but with `overwrite` files of the same
+        names. More than `size_max` bytes are refused before any is written. `key`: of a private content.
+
+        Raises:
+            InputError: no such path, something is in the way, a range of a directory or behind a file's end.
+            DiskFullError, LimitError: there is no room for it, or it has more than `size_max`.
+            NotFoundError: nobody has it. NotEnoughFragments: too many holders are gone.
+            FormatError, IntegrityError: no manifest gives what the ContentID says.
+        """
+        if byte_range is not None and byte_range[1] is not None and byte_range[1] <= byte_range[0]:
+            raise InputError(f"invalid range: {byte_range[0]}-{byte_range[1] - 1}")
+        reading = self._reading(content, progress, size_max, key)
+        reading.disk = self._contents.disk
+        async with self.telling_its_end(content):
+            if isinstance(out, Path):
+                result = await reading.to_path(out, path, byte_range, overwrite=overwrite, into=into, name=name)
+            else:
+                result = await reading.to_stream(out, path, byte_range)
+        return replace(result, paid=0 if self.network.purse is None else await self.network.purse.settle())
+
+    async def export(
+        self,
+        content: CID,
+        out: Path | BinaryIO,
+        *,
+        path: str = "",
+        spelled: bytes = b"",
+        overwrite: bool = False,
+        partial: bool = False,
+        progress: Callable[[Progress], None] = silent,
+    ) -> ExportResult:
+        """Write a content, or what lies at `path` in it, with all its blocks to a CAR file. `spelled`: the ContentID as whoever
+        wants the file writes it. Where `out` is a path, all of the file appears or nothing. With `partial`, blocks that were
+        never stored are left out.
+
+        Raises:
+            InputError: no such path, or something is in the way. DiskFullError: there is no room for it.
+            NotFoundError, NotEnoughFragments: a block is not to be had.
+        """
+        from dds.client.read.completeness import StoredBlocks
+        from dds.client.read.exporting import export_car
+
+        async with self.telling_its_end(content):
+            with closing(StoredBlocks(self.network, content, self._holders(content))) as stored:
+                held = self._contents.of(content)
+                return await export_car(held, out, path, spelled, progress, overwrite=overwrite, stored=stored, partial=partial)
+
+    async def open(self, content: CID, path: str = "", key: Key = b"", *, follow_symlinks: bool = False) -> OpenedContent:
+        """A file, directory or symbolic link, to be read piece by piece, in any order and as often as wanted. What is found out
+        about the content is kept for the next who opens it.
+
+        Raises:
+            InputError: there is no such path. NotFoundError, UnavailableError: nobody has it. FormatError: as of `get`.
+        """
+        async with self.telling_its_end(content):
+            held = await self._plain.of(self._contents.of(content), key)
+            return await (open_following if follow_symlinks else open_content)(held, path)
+
+    @asynccontextmanager
+    async def reading(self, cid: CID) -> AsyncIterator[tuple[HeldContent, Ref]]:
+        """By what the blocks of a content are fetched, and where they begin. `cid` may be a part of one whose block that links
+        to it was seen (`saw`)."""
+        content, ref = self._blocks.place(cid)
+        async with self.telling_its_end(content):
+            yield self._contents.of(content), ref
+
+    def saw(self, content: CID, ref: Ref, block: bytes) -> None:
+        """Let what this block links to be read by its own CID too."""
+        self._blocks.remember(content, ref, block)
+
+    def has_at_hand(self, cid: CID) -> bool:
+        """Whether a block is in memory: nobody needs to be asked for it."""
+        return inline_block(cid) is not None or self._contents.shelf.has(cid)
+
+    async def block(self, cid: CID, *, within: CID | None = None) -> bytes:
+        """One block of a content, as it is: its bytes match `cid`. `within`: which content; not needed for the root of one, nor
+        for what is linked from a block that was asked for before.
+
+        Raises:
+            NotFoundError: the content has no such block, or nobody has it. UnavailableError: nobody gives it now.
+        """
+        cid = kept_cid(cid) or cid
+        check_kept(cid)
+        async with self.telling_its_end(within or cid):
+            return await self._blocks.block(cid, within)
+
+    async def ls(self, content: CID, path: str = "", key: Key = b"") -> list[Entry]:
+        """A directory's entries."""
+        async with self.telling_its_end(content):
+            return await self._reading(content, silent, key=key).entries(path)
+
+    async def first_path(self, content: CID, paths: Sequence[str], key: Key = b"") -> str:
+        """The first of the paths at which there is something in a content.
+
+        Raises:
+            InputError: there is nothing at any; about the first.
+        """
+        refused: InputError | None = None
+        for path in paths:
+            try:
+                await self._reading(content, silent, key=key).find(path)
+            except InputError as error:
+                refused = refused or error
+            else:
+                return path
+        assert refused is not None
+        raise refused
+
+    @upkeep
+    async def stat(self, content: CID) -> ContentStat:
+        """Sizes, savings, segments and how many of their fragments are live; on a paid network, what others pay for too."""
+        from dds.client.read.home_stat import index_from
+
+        async with self.telling_its_end(content):
+            found = await self._reading(content, silent).stat(index_from(self._catalog), self._payers())
+        if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
+            note = await asyncio.to_thread(self._catalog.content, content)  # an older release imported it without noting that
+            await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
+        return await self.with_term(found)
+
+    @upkeep
+    async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
+        """Have every holder prove that it has every byte; with `read`, fetch and verify all fragments.
+
+        Raises:
+            DDSError: the manifest cannot be read, or the ledger is unreachable.
+        """
+        from dds.client.check.content import audit_content
+
+        async with self.telling_its_end(content):
+            hints = self._holders(content)
+            return await audit_content(self.network, self._paying_ledger(), content, hints, read=read, progress=progress)
+
+    def _payers(self) -> Payers | None:
+        from dds.ledger.records import SEGMENTS
+
+        address = self._home.client_config().ledger
+        if not address:
+            return None
+        ledger = self.network.ledger(address)
+        return lambda segments: ledger.find_many([(SEGMENTS, segment) for segment in segments])
+
+    async def with_term(self, stat: ContentStat) -> ContentStat:
+        """The same with until when it is paid for, by the ledger; where that cannot be asked, as this home noted it."""
+        from dds.client.pay.content_term import add_term
+
+        return await add_term(stat, self._paying_ledger(), self._catalog, self.network.now_ms())
+
+    @asynccontextmanager
+    async def telling_its_end(self, content: CID) -> AsyncIterator[None]:
+        """What fails inside because nobody has the content any more says so, where its term is over."""
+        await self.network.keep_current()
+        try:
+            yield
+        except (NotFoundError, NotEnoughFragments) as error:
+            await self._own_terms().explain_absence(content, error)
+            raise
+
+    def _own_terms(self) -> OwnTerms:
+        from dds.client.own_terms import OwnTerms
+
+        return OwnTerms(self.network, self._catalog, self._home, self._paying_ledger())
+
+    def ledger(self) -> LedgerClient:
+        """
+        Raises:
+            InputError: the network has no ledger.
+        """
+        if (ledger := self._paying_ledger()) is None:
+            raise InputError("this network has no ledger, so nothing is paid for")
+        return ledger
+
+    def _paying_ledger(self) -> LedgerClient | None:
+        address = self._home.client_config().ledger
+        return self.network.ledger(address) if address else None
+
+    def _reading(
+        self, content: CID, progress: Callable[[Progress], None], size_max: int | None = None, key: Key = b""
+    ) -> Reading:
+        journals, own = self._home.downloads_dir, self._contents.own
+        return Reading(self.network, content, self._holders(content), progress, size_max, key, journals, own)
+
+    def _holders(self, content: CID) -> Sequence[NodeID]:
+        """Of its manifest, as this home remembers them."""
+        note = self._catalog.content(content)
+        return note.holders if note else ()
+
+    async def close(self) -> None:
+        """End what is still being asked for contents that were opened. `open_client` does it."""
+        await self._contents.close()

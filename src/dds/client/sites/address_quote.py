@@ -1,0 +1,64 @@
+"""Adds what a publication pays for the site's address to the quote of its content."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Final
+
+from dds.client.client import Client
+from dds.client.pay.offers import Confirm, Offer, accept
+from dds.client.pay.put_terms import PRICE_SLACK_PPM
+from dds.client.results import PutOptions
+from dds.client.sites.site_head import SiteHead, anchors_of
+from dds.erasure.geometry import CUSTOM_CLASS, SMALL_GEOMETRIES, STANDARD, class_geometry
+from dds.ledger.records import CHAIN, PARAMS
+from dds.placement.roles import storage_role
+from dds.primitives.errors import InsufficientBalance
+from dds.primitives.money import format_tokens, share_ppm
+from dds.protocol.quote import packed_bytes_max, put_quote
+from dds.protocol.terms import paid_until_ms
+from dds.wire.heads import ANCHOR_BYTES
+
+DEFAULT_GEOMETRIES: Final = (STANDARD, *SMALL_GEOMETRIES)  # the size of the network decides, and the quote takes the dearest
+
+
+async def with_address(client: Client, head: SiteHead, options: PutOptions, confirm: Confirm) -> Confirm:
+    """`confirm`, asked with a quote that includes every anchor which is not paid for as long as the new version will be.
+
+    The returned function raises InsufficientBalance if the account cannot pay for both.
+    """
+    ledger = client.network.configured_ledger()
+    if ledger is None or confirm is accept:
+        return confirm
+    params, chain = await ledger.find_many([(PARAMS, b""), (CHAIN, b"")])
+    ends = await asyncio.to_thread(lambda: [client.catalog.terms.end(each) for each in anchors_of(head)])
+    price, is_custom = chain.lane(storage_role("standard")).price, options.class_name == CUSTOM_CLASS
+    price += share_ppm(price, PRICE_SLACK_PPM)
+    geometries = [class_geometry(CUSTOM_CLASS, options.k, options.m)] if is_custom else DEFAULT_GEOMETRIES
+
+    def confirm_both(offer: Offer) -> bool:
+        quote = offer.quote
+        until_ms = paid_until_ms(params, max(chain.epoch, params.epoch_of(client.network.now_ms())) + quote.term_epochs + 1)
+        count = sum(end is None or end.ends_ms < until_ms for end in ends)
+        anchor = max(
+            (put_quote(params, each, packed_bytes_max(each, ANCHOR_BYTES, 1), price, quote.term_epochs) for each in geometries),
+            key=lambda each: each.total,
+        )
+        both = replace(
+            quote,
+            stored_bytes=quote.stored_bytes + count * anchor.stored_bytes,
+            rent=quote.rent + count * anchor.rent,
+            fee=quote.fee + count * anchor.fee,
+            reserve=quote.reserve + count * anchor.reserve,
+        )
+        deposit = max(0, both.total - offer.escrow)
+        if offer.balance < deposit:
+            raise InsufficientBalance(
+                f"insufficient balance: the account has {format_tokens(offer.balance)} but needs {format_tokens(deposit)} for "
+                "the site and its address",
+                hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
+            )
+        return confirm(replace(offer, quote=both, deposit=deposit))
+
+    return confirm_both

@@ -1,0 +1,135 @@
+"""A key for a build server: an identity of its own that publishes one site, and whose account holds the budget.
+
+The site's head points at the build key's head. The owner revokes the key by pointing at content again, so the build server
+never has the key of the address. Source: docs/spec/heads.md, "Build keys".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec import structs
+
+from dds.client.client import Client
+from dds.client.results import PutOptions
+from dds.client.sites.site_head import (
+    SiteHead,
+    build_head_key,
+    build_identity,
+    find_site,
+    label_of,
+    read_head,
+    require_published,
+    write_head,
+)
+from dds.client.sites.sites import Site, pay_for, site_of
+from dds.erasure.geometry import CUSTOM_CLASS
+from dds.ledger.records import ACCOUNTS
+from dds.primitives.cid import CID
+from dds.primitives.errors import FormatError, InputError, LedgerRefused, UnavailableError
+from dds.primitives.keys import SigningKey
+from dds.primitives.money import format_tokens
+from dds.storage.homes.home import ClientConfig, Home, write_client_config
+from dds.storage.homes.keyfile import create_key
+from dds.wire.ledger import Transfer
+from dds.wire.site_history import SALT_BYTES, History
+
+if TYPE_CHECKING:
+    from dds.client.pay.renewal import RenewalOffer
+
+
+@dataclass(frozen=True, slots=True)
+class BuildKey:
+    site: Site
+    account: bytes
+    budget: int  # base units
+
+
+@dataclass(frozen=True, slots=True)
+class Revocation:
+    site: Site
+    returned: int  # base units of the budget
+
+
+async def create_build_key(client: Client, name: str, budget: int, config: ClientConfig, directory: Path) -> BuildKey:
+    """Make `directory` a home on the network of `config` that can publish `name` and spend `budget`.
+
+    Raises:
+        InputError: the directory exists, the site has a build key, or the budget does not fit. As `Heads.update`.
+    """
+    if await asyncio.to_thread(directory.exists):
+        raise InputError(f"{directory} already exists", hint="name a new directory for the build server's home")
+    own = require_published(await read_head(client, client.heads.key(label_of(name))), name)
+    if own.history.build_salt or own.history.parent:
+        raise InputError(f"{name} has a build key already", hint=f"its owner revokes that first: dds site revoke {name}")
+    ledger = client.network.configured_ledger()
+    if (ledger is None) == bool(budget):
+        raise InputError("a build key needs a budget on a paid network, and only there", hint="for example: --budget 5")
+    if ledger is not None and (balance := await _balance(client, client.network.key)) < budget:
+        raise InputError(f"the account has {format_tokens(balance)}, less than the budget", hint="lower --budget")
+
+    salt = secrets.token_bytes(SALT_BYTES)
+    identity, key = build_identity(client, name, salt), build_head_key(client, name, salt)
+    await client.heads.keep(key, await asyncio.to_thread(_like, client, own))
+    history = structs.replace(own.history, parent=own.address)
+    built = await write_head(client, SiteHead(key, None, History()), history, own.ttl_s)
+    await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")
+    if ledger is not None:  # after the salt is in the head, from which revoking finds the account
+        await ledger.submit(client.network.key, Transfer(identity.public, budget))
+    await asyncio.to_thread(_make_home, directory, identity, config)
+    return BuildKey(site_of(name, built), identity.public, budget)
+
+
+async def revoke_build_key(
+    client: Client, name: str, *, discard: bool = False, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+) -> Revocation:
+    """Point the site at its newest version directly, pay for that from now on, and take back what is left of the budget.
+    With `discard` the site goes back to the versions from before the key; nothing that the key has done can prevent that.
+
+    Raises:
+        InputError: the site has no build key, or the quote was declined. As `Heads.update`.
+    """
+    own = require_published(await read_head(client, client.heads.key(label_of(name))), name)
+    if not own.history.build_salt:
+        raise InputError(f"{name} has no build key that this identity can revoke")
+    history, ledger = own.history, client.network.configured_ledger()
+    if not discard:
+        try:
+            history = require_published(await find_site(client, name), name).history
+            if ledger is not None:
+                await pay_for(client, name, CID(history.versions[0].content), 0, confirm)
+        except (FormatError, UnavailableError) as error:
+            error.hint = "try again, or add --discard to go back to the versions from before the key"
+            raise
+    identity, returned = build_identity(client, name, own.history.build_salt), 0
+    if ledger is not None and (returned := await _balance(client, identity)):  # before the head forgets the salt
+        with suppress(LedgerRefused):  # the build server has just spent some of it
+            await ledger.submit(identity, Transfer(client.network.key.public, returned))
+        returned = max(0, returned - await _balance(client, identity))
+    after = await write_head(client, own, structs.replace(history, build_salt=b"", parent=""))
+    return Revocation(site_of(name, after), returned)
+
+
+async def _balance(client: Client, key: SigningKey) -> int:
+    ledger = client.network.configured_ledger()
+    account = None if ledger is None else await ledger.find(ACCOUNTS, key.public)
+    return 0 if account is None else account.balance
+
+
+def _like(client: Client, head: SiteHead) -> PutOptions:
+    """The geometry of a site's anchor, if its publisher chose one."""
+    anchor = head.key.anchor.content
+    note, tier = client.catalog.content(anchor), client.catalog.tier(anchor)
+    return PutOptions(CUSTOM_CLASS, tier.k, tier.m) if note is not None and note.class_name == CUSTOM_CLASS else PutOptions()
+
+
+def _make_home(directory: Path, identity: SigningKey, config: ClientConfig) -> None:
+    home = Home.open(directory)
+    create_key(home.identity_file, identity.seed)
+    write_client_config(home.config_file, replace(config, accept_quotes=True, ack="all", host="127.0.0.1"))

@@ -1,0 +1,83 @@
+"""Which of a home's objects are the address or a version of one of its sites, and which removals would take a site down."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Literal
+
+from dds.client.client import Client
+from dds.client.log.logs import ANCHOR_ENDING
+from dds.client.sites.site_head import SiteHead, anchors_of, find_site, label_of, recall_head
+from dds.client.sites.sites import CATALOG_PREFIX, site_names
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError
+from dds.wire import buckets
+
+
+@dataclass(frozen=True, slots=True)
+class SitePart:
+    content: CID
+    site: str
+    role: Literal["address", "live", "old", "unknown"]  # unknown: a version that may be live
+    version: int | None = None
+
+
+async def site_parts(client: Client, *, ask: bool = True) -> list[SitePart]:
+    """Of every site that this home knows. Without `ask`, or where a site's holders do not answer, its versions are as this
+    home saw them last; in the second case none counts as old."""
+    parts: list[SitePart] = []
+    for name in await site_names(client):
+        try:
+            parts.append(SitePart(client.heads.key(label_of(name)).anchor.content, name, "address"))
+        except InputError:  # a file that is only named like an address
+            continue
+        head, is_current = await _head(client, name, ask=ask)
+        other: Literal["old", "unknown"] = "old" if is_current or not ask else "unknown"
+        if head is not None:
+            parts += [SitePart(each, name, "address") for each in anchors_of(head) if each != parts[-1].content]
+        numbers = {CID(each.content): each.number for each in reversed(head.history.versions if head else ())}
+        live = CID(head.history.versions[0].content) if head and numbers else None
+        parts += [SitePart(cid, name, "live" if cid == live else other, number) for cid, number in numbers.items()]
+        stored = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name)
+        parts += [SitePart(note.cid, name, other) for note in stored if note.cid not in numbers]
+    return parts
+
+
+async def _head(client: Client, name: str, *, ask: bool) -> tuple[SiteHead | None, bool]:
+    """And whether it is certainly the newest."""
+    if ask:
+        with suppress(DDSError):
+            return await find_site(client, name), True
+    with suppress(DDSError):
+        return await find_site(client, name, recall_head), False
+    return None, False
+
+
+async def removal_harm(client: Client, contents: Sequence[CID]) -> list[str]:
+    """What removing these objects would do to sites and buckets, one sentence each; empty if nothing."""
+    effects = {
+        "address": "{content} is the address of the site {site}: without it the address stops working",
+        "live": "{content} is the live version of the site {site}: without it the site goes offline",
+        "unknown": "{content} may be the live version of the site {site}, whose address cannot be resolved now",
+    }
+    return await asyncio.to_thread(harm_to_buckets, client, contents) + [
+        effects[part.role].format(content=cid_text(part.content), site=part.site)
+        for part in await site_parts(client)
+        if part.content in contents and part.role in effects
+    ]
+
+
+def harm_to_buckets(client: Client, contents: Sequence[CID]) -> list[str]:
+    return [
+        f"{cid_text(note.cid)} holds data of your buckets, which are damaged without it (delete objects through S3 instead)"
+        for note in filter(None, map(client.catalog.content, contents))
+        if is_of_buckets(note.name)
+    ]
+
+
+def is_of_buckets(name: str) -> bool:
+    """Whether the catalog's object of this name is a pack or the log of a store of buckets."""
+    return name.startswith(buckets.CATALOG_PREFIX) or name.endswith(buckets.LABEL_ENDING + ANCHOR_ENDING)

@@ -1,0 +1,270 @@
+"""Publishing a site under a stable name, rolling it back, and removing the versions that it no longer keeps.
+
+The order makes an interruption harmless: store the content, move the head, and only then remove old versions.
+Source: docs/spec/heads.md, "Sites".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec import structs
+
+from dds.client.client import Client
+from dds.client.heads.anchors import ANCHOR_ENDING
+from dds.client.heads.names import TTL_S_MAX
+from dds.client.pay.offers import Confirm, accept
+from dds.client.pay.put_terms import TERM
+from dds.client.reader import silent
+from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.sites.address_quote import with_address
+from dds.client.sites.site_head import LABEL_ENDING, SiteHead, anchors_of, change_site, find_site, require_published
+from dds.primitives.amounts import parse_duration_ms
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError, NotFoundError
+from dds.primitives.ipns_names import ed25519_public
+from dds.runtime.dates import date_text
+from dds.storage.trees.named_path import readable
+from dds.storage.trees.source import SourceOptions, build_dag
+from dds.wire.heads import anchor_of
+from dds.wire.site_history import KEEP_MAX, History, Version
+
+if TYPE_CHECKING:
+    from dds.client.pay.renewal import RenewalOffer
+
+CATALOG_PREFIX: Final = "site/"  # of the versions that retention may remove; no file that is put has such a name
+TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
+ABANDONED_MS: Final = 24 * 3_600_000  # a version that no history lists may belong to a publication under way until then
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    name: str
+    address: str  # the IPNS name, k51...
+    ttl_s: int
+    keep: int
+    versions: tuple[Version, ...]  # the newest first
+    has_build_key: bool
+
+    @property
+    def path(self) -> str:
+        return f"/ipns/{self.address}"
+
+
+@dataclass(frozen=True, slots=True)
+class Publication:
+    site: Site
+    is_new: bool  # False: this content was the newest version already
+    stored: PutResult | None = None  # None for a rollback
+    removed: list[CID] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+
+def site_of(name: str, head: SiteHead) -> Site:
+    return Site(name, head.address, head.ttl_s, head.history.keep, head.history.versions, bool(head.history.parent))
+
+
+def catalog_names(name: str) -> tuple[str, str]:
+    """What the catalog calls a site's versions and its address."""
+    return CATALOG_PREFIX + name, name + LABEL_ENDING + ANCHOR_ENDING
+
+
+async def site_names(client: Client) -> list[str]:
+    """The sites that this home's catalog knows."""
+    await client.refresh_catalog(to_list=True)
+    ending = LABEL_ENDING + ANCHOR_ENDING
+    return sorted({note.name.removesuffix(ending) for note in await asyncio.to_thread(client.catalog.named, f"*{ending}")})
+
+
+async def show_site(client: Client, name: str) -> Site:
+    """
+    Raises:
+        NotFoundError: it was never published, or has expired. UnavailableError: too few of its holders answer.
+    """
+    return site_of(name, require_published(await find_site(client, name), name))
+
+
+async def site_contents(client: Client, name: str) -> list[CID]:
+    """What must be paid for to keep a site as it is now: its newest version and its anchors. Raises as `show_site`."""
+    head = require_published(await find_site(client, name), name)
+    return [CID(head.history.versions[0].content), *anchors_of(head)]
+
+
+async def publish(
+    client: Client,
+    source: Path,
+    name: str,
+    options: PutOptions | None = None,
+    progress: Callable[[Progress], None] = silent,
+    *,
+    keep: int | None = None,
+    ttl_s: int | None = None,
+    confirm: Confirm = accept,
+    index: bool = False,
+) -> Publication:
+    """Store a directory or file and make it the newest version of `name`. `keep` and `ttl_s` stay as they are unless given.
+    Without `options.term` it is paid for at least as long as this home has paid for the version that it replaces.
+    `index`: as `Client.index`.
+
+    Raises:
+        As `Client.put` and `Heads.update`. Running it again is safe.
+    """
+    options = replace(options or PutOptions(), ack="all")
+    if options.private or options.key_of is not None:
+        raise InputError("a site is public", hint="store private content with 'dds put --private'")
+    if keep is not None and not 1 <= keep <= KEEP_MAX:
+        raise InputError(f"a site keeps 1 to {KEEP_MAX} versions, not {keep}")
+    if ttl_s is not None and not 1 <= ttl_s <= TTL_S_MAX:
+        raise InputError(f"the TTL of a site is 1 to {TTL_S_MAX} seconds, not {ttl_s}")
+    await client.refresh_catalog()
+    head = await find_site(client, name)
+    replaced = CID(head.history.versions[0].content) if head.history.versions else None
+    end = None if replaced is None else await asyncio.to_thread(client.catalog.terms.end, replaced)
+    if end is not None and not options.term:
+        options = replace(options, until_ms_min=end.ends_ms)
+    following = replace(options, previous=replaced)
+    stored = await _store(client, source, name, following, progress, await with_address(client, head, options, confirm))
+    if index:
+        await client.index(stored.content)
+    paid = stored.payment
+    like = options if paid is None else replace(options, term=str(paid.term_epochs))  # the contract or a rule may have set it
+
+    async def change(head: SiteHead) -> History:
+        await keep_anchors(client, head, like, None if paid is None else paid.until_ms)
+        history = structs.replace(head.history, keep=keep or head.history.keep)
+        return history.with_version(stored.content, stored.content_bytes, client.network.now_ms())
+
+    shorter = []
+    if paid is not None and paid.until_ms and replaced not in (None, stored.content):
+        assert replaced is not None
+        shorter = await _shorter_term(client, name, replaced, paid.until_ms)
+    done = await _finish(client, name, *await change_site(client, name, head, change, ttl_s))
+    return replace(done, stored=stored, notes=[*shorter, *done.notes])
+
+
+async def _shorter_term(client: Client, name: str, replaced: CID, until_ms: int) -> list[str]:
+    """A note if the version that is replaced is paid for longer. What others paid is reported, but never matched unasked."""
+    end = await asyncio.to_thread(client.catalog.terms.end, replaced)
+    before_ms = None if end is None else end.ends_ms
+    if end is None:
+        with suppress(DDSError):
+            before_ms = (await client.stat(replaced)).paid_until_ms
+    if before_ms is None or before_ms <= until_ms + TERM_SLACK_MS:
+        return []
+    return [
+        f"this version is paid only until {date_text(until_ms)}, but the one before it until {date_text(before_ms)}; "
+        f"to extend it, run: dds site renew {name} --term TERM"
+    ]
+
+
+async def rollback(
+    client: Client,
+    name: str,
+    number: int | None = None,
+    *,
+    confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
+    on_ready: Callable[[], None] = lambda: None,
+) -> Publication:
+    """Publish a kept version again; without `number` the one before what the site shows. If its term would end before that of
+    the newest version it is renewed, and `confirm` is asked. `on_ready` is called before the head changes, and may raise.
+
+    Raises:
+        InputError: no such version is kept. NotFoundError: it has expired. As `Heads.update`.
+    """
+    await client.refresh_catalog()
+    head = require_published(await find_site(client, name), name)
+    wanted = _version(head.history, name, number)
+    await client.ls(CID(wanted.content))  # unlike `open`, never from a cache of this home
+    until_ms = None
+    if client.network.configured_ledger() is not None:
+        newest = await asyncio.to_thread(client.catalog.terms.end, CID(head.history.versions[0].content))
+        until_ms = await pay_for(client, name, CID(wanted.content), 0 if newest is None else newest.ends_ms, confirm)
+    on_ready()
+
+    async def change(head: SiteHead) -> History:
+        if not any(each.content == wanted.content for each in head.history.versions):
+            raise InputError(f"another publication has just dropped version {wanted.number} of {name}")
+        await keep_anchors(client, head, PutOptions(), until_ms)
+        return head.history.with_version(wanted.content, wanted.size_bytes, client.network.now_ms(), wanted.number)
+
+    return await _finish(client, name, *await change_site(client, name, head, change))
+
+
+def _version(history: History, name: str, number: int | None) -> Version:
+    newest = history.versions[0]
+    number = (newest.restores or newest.number) - 1 if number is None else number
+    found = next((each for each in history.versions if each.number == number), None)
+    if found is None:
+        what = f"version {number}" if number else "earlier version"
+        raise InputError(f"{name} keeps no {what}", hint=f"see which it keeps: dds site history {name}")
+    return found
+
+
+async def _store(
+    client: Client, source: Path, name: str, options: PutOptions, progress: Callable[[Progress], None], confirm: Confirm
+) -> PutResult:
+    """Content that the home has for another reason, put by hand or for another site, is never left to retention."""
+    with readable(source) as opened:
+        if not isinstance(opened, Path):
+            raise InputError(f"{source} is a pipe, and cannot be published", hint="write it to a file first")
+        tree = await asyncio.to_thread(build_dag, opened, SourceOptions.of(options), lambda block, position: None)
+    with suppress(NotFoundError):  # the log has expired
+        await client.pack([tree.root.cid])  # one that was put by hand may not be in the catalog yet
+    before = await asyncio.to_thread(client.catalog.content, tree.root.cid)
+    stored = await client.put(source, options, progress, confirm=confirm)
+    if stored.content == tree.root.cid and (before is None or before.name == CATALOG_PREFIX + name):
+        await asyncio.to_thread(client.catalog.rename, stored.content, CATALOG_PREFIX + name)
+    return stored
+
+
+async def pay_for(client: Client, name: str, content: CID, until_ms: int, confirm: Callable[[RenewalOffer], bool]) -> int:
+    """Have this home pay for a version, until `until_ms` and by at least one more term if it ends earlier.
+    Until when it is paid for.
+
+    Raises:
+        NotFoundError: it cannot be renewed. As `Client.renew`.
+    """
+    end = await asyncio.to_thread(client.catalog.terms.end, content)
+    is_known = await asyncio.to_thread(client.catalog.content, content) is not None
+    if is_known and end is not None and end.ends_ms >= max(until_ms, client.network.now_ms()):
+        return end.ends_ms
+    missing_ms = until_ms - max(end.ends_ms if is_known and end is not None else 0, client.network.now_ms())
+    term = f"{-(-missing_ms // 1000)}s" if missing_ms > parse_duration_ms(TERM) else ""
+    (row,) = (await client.renew([content], term, confirm=confirm, adopt=True)).contents
+    if row.after_ms is None:
+        raise NotFoundError(f"that version of {name} cannot be renewed: {row.problem}", hint="publish its files again")
+    if not is_known:
+        await asyncio.to_thread(client.catalog.rename, content, CATALOG_PREFIX + name)
+    return row.after_ms
+
+
+async def keep_anchors(client: Client, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
+    """The name must last as long as the version. A build server keeps the owner's head alive too."""
+    await client.heads.keep(head.key, like, until_ms)
+    parent = ed25519_public(head.history.parent)
+    if parent is not None and client.network.configured_ledger() is not None:
+        await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
+
+
+async def _finish(client: Client, name: str, before: SiteHead, after: SiteHead) -> Publication:
+    """Remove the versions that the site no longer keeps. The publication stands whatever becomes of that."""
+    done = Publication(site_of(name, after), before.history.versions[:1] != after.history.versions[:1])
+    kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))
+    notes, now_ms = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name), client.network.now_ms()
+    dropped = [
+        each.cid for each in notes if each.cid not in kept and (each.cid in listed or each.put_ms < now_ms - ABANDONED_MS)
+    ]
+    if not dropped:
+        return done
+    if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):
+        return replace(done, notes=["old versions stay for now: they may share data with versions from another home"])
+    try:
+        await client.remove(dropped)
+    except DDSError as error:
+        return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
+    return replace(done, removed=dropped)

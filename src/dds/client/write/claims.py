@@ -1,0 +1,32 @@
+"""Tells the other homes of this identity that a put relies on a segment which one of them stored.
+
+They pay from the same contract, so the ledger shows no second user. Source: docs/spec/compaction.md, "Claims".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from dds.client.find.annotations import annotate
+from dds.client.write.stored_segments import StoredSegments
+from dds.ledger.records import SEGMENTS, Course
+from dds.primitives.ids import NodeID, SegmentID
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.annotations import Annotation, Purpose
+
+
+async def claim_if_borrowed(
+    segments: StoredSegments, catalog: Catalog, segment_id: SegmentID, holders: Sequence[NodeID]
+) -> bool:
+    """Whether the put may rely on this healthy segment: it needs no claim, or every holder has one now."""
+    if (desk := segments.desk) is None:
+        return True
+    if await asyncio.to_thread(lambda: bool(catalog.holders([segment_id])) or segment_id in catalog.compaction.retiring()):
+        return True
+    entry = await desk.ledger.find(SEGMENTS, segment_id)
+    if entry is None or not any(
+        each.contract == desk.terms.contract and each.course != Course.LEAVING for each in entry.sponsors
+    ):
+        return True
+    return await annotate(segments.network, Annotation(Purpose.CLAIM, segment_id), holders) == len(holders)

@@ -1,0 +1,146 @@
+"""Renewing, removing and rolling back from the page: the commands' client calls, and what a person is told about them.
+
+Each asks for consent before it changes anything (changes.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dds.client.client import Client
+from dds.client.heads.anchors import ANCHOR_ENDING
+from dds.client.sites import sites
+from dds.client.sites.site_head import LABEL_ENDING
+from dds.client.sites.site_parts import harm_to_buckets
+from dds.gateway.page.changes import Consent, Proposal
+from dds.gateway.page.sites import OwnSite, address_cost, own_sites, removal_effects, retention_effects
+from dds.gateway.refusal import Refusal
+from dds.primitives.amounts import duration_text
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.money import about_tokens, short_tokens
+from dds.primitives.text import counted
+from dds.runtime.dates import date_text
+
+if TYPE_CHECKING:
+    from dds.client.pay.content_removal import RemovalPlan
+    from dds.client.pay.renewal import RenewalOffer, Renewed
+
+
+async def renew(client: Client, contents: Sequence[CID], term: str, consent: Consent, *, adopt: bool = False) -> list[str]:
+    def confirm(offer: RenewalOffer) -> bool:
+        failing = [_term_line(row) for row in offer.contents if row.problem is not None]
+        ends = [_term_line(row, "will be") for row in offer.contents if row.problem is None]
+        return consent.require(Proposal(offer.total, failing, [*_quote_lines(offer), *ends]))
+
+    result = await client.renew(contents, term, confirm=confirm, adopt=adopt)
+    lines, spent = [_term_line(row) for row in result.contents], result.rent + result.fee + result.reserve
+    if failed := [row for row in result.contents if row.problem is not None]:
+        raise UnavailableError(" ".join(lines), hint=failed[0].hint)
+    return [f"Renewed for {about_tokens(spent)}.", *lines]
+
+
+async def renew_site(client: Client, name: str, term: str, consent: Consent) -> list[str]:
+    return await renew(client, await sites.site_contents(client, name), term, consent, adopt=True)
+
+
+async def remove(client: Client, content: CID, consent: Consent) -> list[str]:
+    if harm := await asyncio.to_thread(harm_to_buckets, client, [content]):
+        raise InputError(harm[0], hint="to remove it anyway, run: dds rm --force")
+    return await _remove(client, [content], await own_sites(client), [], consent)
+
+
+async def remove_site(client: Client, name: str, consent: Consent) -> list[str]:
+    """Its address, and the versions that were stored for it and that no other site keeps."""
+    every = await own_sites(client)
+    own = next((each for each in every if each.name == name), None)
+    if own is None:
+        raise Refusal(404, "this home has no such site", "reload the page")
+    if isinstance(own.found, sites.Site) and own.found.has_build_key:
+        raise InputError(f"{name} has a build key, which would keep it online", hint=f"first run: dds site revoke {name}")
+    needed = {content for other in every if other is not own for content in other.kept}
+    going = [content for content in own.stored if content not in needed]
+    effects = [f"This removes the address and {counted(len(going), 'stored version')}."]
+    if staying := set(own.kept).difference(going):
+        effects.append(f"Not removed: {counted(len(staying), 'version')} stored separately, elsewhere or for another site.")
+    return await _remove(client, [*going, *own.anchors], every, effects, consent)
+
+
+async def _remove(client: Client, going: list[CID], every: list[OwnSite], effects: list[str], consent: Consent) -> list[str]:
+    effects = [*effects, *(line for own in every for line in removal_effects(own, going))]
+
+    def confirm(plan: RemovalPlan) -> bool:
+        is_paid = client.network.configured_ledger() is not None
+        return consent.require(Proposal(0, [*effects, *_data_effects(plan, is_paid=is_paid)], _refund_lines(plan)))
+
+    plan = await client.remove(going, confirm=confirm, progress=consent.progress)
+    problems = [] if plan.compaction is None else plan.compaction.problems
+    return ["Removed.", *_refund_lines(plan), *(f"Not compacted: {each}. See: dds compact" for each in problems)]
+
+
+async def roll_back(client: Client, name: str, number: int, consent: Consent) -> list[str]:
+    site = await sites.show_site(client, name)
+    effects = [f"Version {number} is published again and replaces version {site.versions[0].number}.", *retention_effects(site)]
+    address = await address_cost(client, name, "")
+
+    def confirm(offer: RenewalOffer) -> bool:
+        why = f"Version {number} would expire before the present one, so it is renewed."
+        ends = [_term_line(row, "will be") for row in offer.contents]
+        return consent.require(Proposal(offer.total, effects, [why, *_quote_lines(offer), *ends, *address]))
+
+    def on_ready() -> None:
+        consent.require(Proposal(0, effects, ["Nothing is uploaded, and this version needs no renewal.", *address]))
+
+    done = await sites.rollback(client, name, number, confirm=confirm, on_ready=on_ready)
+    return publication_lines(done)
+
+
+def publication_lines(done: sites.Publication) -> list[str]:
+    site = done.site
+    what = f"version {site.versions[0].number} of {site.name}"
+    first = f"Published {what}. Readers see it within {site.ttl_s} s." if done.is_new else f"Nothing changed: this is {what}."
+    removed = [f"Removed {counted(len(done.removed), 'old version')}."] if done.removed else []
+    return [first, *removed, *(f"Note: {note}." for note in done.notes)]
+
+
+def _quote_lines(offer: RenewalOffer) -> list[str]:
+    if offer.deposit in (0, offer.total):
+        source = "your account" if offer.deposit else "your escrow"
+    else:
+        source = f"your escrow and {short_tokens(offer.deposit)} of your account"
+    return [f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}, paid from {source}."]
+
+
+def _term_line(row: Renewed, verb: str = "is") -> str:
+    name = row.name
+    if name.startswith(sites.CATALOG_PREFIX):
+        name = f"This version of {name.removeprefix(sites.CATALOG_PREFIX)}"
+    elif name.endswith(ending := LABEL_ENDING + ANCHOR_ENDING):
+        name = f"The address of {name.removesuffix(ending)}"
+    if row.after_ms is None:
+        return f"{name} cannot be renewed: {row.problem}."
+    return f"{name} {verb} paid until {date_text(row.after_ms)}."
+
+
+def _data_effects(plan: RemovalPlan, *, is_paid: bool) -> list[str]:
+    if not is_paid:
+        return ["It leaves this home's list. Nodes on this unpaid network keep the data, so its links go on working."]
+    lines = ["Rent stops and nodes will delete the data. Its links stop working. This cannot be undone."] * bool(plan.segments)
+    if plan.others_pay:
+        lines.append(f"Others also pay for {counted(plan.others_pay, 'segment')}, which will stay on the network.")
+    if plan.shared:
+        lines.append(
+            f"You keep paying for {counted(plan.shared, 'segment')} that your other content uses. "
+            "It may be repacked, if that saves more than it costs."
+        )
+    if plan.unread:
+        lines.append(f"The manifest of {', '.join(plan.unread)} is unavailable, so its term runs out without a refund.")
+    return lines or ["It leaves this home's list. No further rent is due for it."]
+
+
+def _refund_lines(plan: RemovalPlan) -> list[str]:
+    if plan.refund_ms is None:
+        return []
+    return [f"About {short_tokens(plan.refund)} returns to your escrow on {date_text(plan.refund_ms)}."]

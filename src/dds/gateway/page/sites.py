@@ -1,0 +1,126 @@
+"""The home's sites as the page shows them, and what publishing or removing content does to them. Changes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dds.client.client import Client
+from dds.client.heads.anchors import ANCHOR_ENDING, is_anchor
+from dds.client.results import PutOptions
+from dds.client.sites.site_head import label_of
+from dds.client.sites.sites import CATALOG_PREFIX, Site, show_site, site_names
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError, NotFoundError
+from dds.primitives.money import short_tokens
+from dds.runtime.tasks import gather_all
+from dds.storage.disk.fileops import disk_errors
+from dds.wire.heads import anchor_block
+
+SITES_SHOWN_MAX: Final = 50
+LOOKUPS_AT_ONCE: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class OwnSite:
+    name: str
+    anchors: list[CID]  # that this home pays for
+    stored: list[CID]  # the versions that this home stored for this site only
+    found: Site | DDSError
+
+    @property
+    def kept(self) -> list[CID]:
+        """The newest first; none if the history cannot be read."""
+        return [CID(each.content) for each in self.found.versions] if isinstance(self.found, Site) else []
+
+
+async def own_site(client: Client, name: str) -> OwnSite:
+    """
+    Raises:
+        InputError: not a name for a site.
+    """
+    anchors = await asyncio.to_thread(client.catalog.named, label_of(name) + ANCHOR_ENDING)
+    stored = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name)
+    found: Site | DDSError
+    try:
+        found = await show_site(client, name)
+    except DDSError as error:
+        found = error
+    return OwnSite(name, [note.cid for note in anchors if is_anchor(note)], [note.cid for note in stored], found)
+
+
+async def own_sites(client: Client, limit: int | None = None) -> list[OwnSite]:
+    lookups = asyncio.Semaphore(LOOKUPS_AT_ONCE)
+
+    async def look_up(name: str) -> OwnSite | None:
+        async with lookups:
+            with suppress(InputError):  # an ordinary file whose name ends like an anchor's
+                return await own_site(client, name)
+        return None
+
+    found = await gather_all([look_up(name) for name in (await site_names(client))[:limit]])
+    return [each for each in found if each is not None and each.anchors]
+
+
+def site_json(own: OwnSite) -> dict[str, object]:
+    known = {"name": own.name, "anchors": [cid_text(each) for each in own.anchors]}
+    if not isinstance(site := own.found, Site):
+        return {**known, "versions": [], "error": {"message": site.message, "hint": site.hint}}
+    versions = [
+        {"content": cid_text(CID(each.content))}
+        | {name: getattr(each, name) for name in ("number", "size_bytes", "published_ms", "restores")}
+        for each in site.versions
+    ]
+    return {**known, "path": site.path, "keep": site.keep, "build_key": site.has_build_key, "versions": versions}
+
+
+def removal_effects(own: OwnSite, going: Collection[CID]) -> list[str]:
+    """What happens to a site when these objects are removed."""
+    if any(each in going for each in own.anchors):
+        return [f"The address of {own.name} stops working when nodes delete it, and so does any domain that points to it."]
+    if isinstance(own.found, NotFoundError):
+        return []
+    if not isinstance(own.found, Site):
+        return [f"The history of {own.name} cannot be read now, so that site may depend on this."]
+    if own.kept[0] in going:
+        return [f"The site {own.name} shows this now. It goes offline unless you publish or roll back."]
+    numbers = [each.number for each in own.found.versions if each.content in going]
+    return [f"You will not be able to roll {own.name} back to version {number}." for number in numbers]
+
+
+def retention_effects(site: Site) -> list[str]:
+    """What one more version pushes out of the history."""
+    dropped = site.versions[site.keep - 1 :]
+    return [f"Version {each.number} leaves the history and may be deleted: {site.name} keeps {site.keep}." for each in dropped]
+
+
+async def publication_effects(client: Client, name: str) -> list[str]:
+    """
+    Raises:
+        InputError: not a name for a site. UnavailableError: its history cannot be read now.
+    """
+    try:
+        site = await show_site(client, name)
+    except NotFoundError:
+        return [f"This creates the site {name}. Anyone with its address can read every version that it keeps."]
+    return [f"This replaces version {site.versions[0].number} of {name}, at the same address.", *retention_effects(site)]
+
+
+async def address_cost(client: Client, name: str, term: str) -> list[str]:
+    """A rollback's quote leaves the anchor out, so it is quoted here as a put of its own. Nothing on an unpaid network."""
+    if client.network.configured_ledger() is None:
+        return []
+    key = client.heads.key(label_of(name))
+    with disk_errors("quoting the address"), tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, key.label + ANCHOR_ENDING)
+        await asyncio.to_thread(path.write_bytes, anchor_block(key.signer.public))
+        found = await client.explain(path, PutOptions(term=term, private=False))
+    if found.offer is None:
+        return [f"The address may need paying too, and cannot be quoted: {found.no_offer}."]
+    cost = short_tokens(found.offer.quote.total, up=True)
+    return [f"The address costs about {cost} extra, unless it is already paid for as long as this version."]

@@ -1,0 +1,1 @@
+"""Programs that exercise the product: demo, outages, soak test and simulators. Nothing in the product imports them."""

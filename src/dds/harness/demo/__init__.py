@@ -1,0 +1,1 @@
+"""`make demo`: a local network stores real files, loses nodes and repairs itself."""

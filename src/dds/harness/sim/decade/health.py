@@ -1,0 +1,104 @@
+"""What must hold throughout the decade, judged by the truth on the disks.
+
+A funded segment is lost when fewer than k of its shares are on living nodes. It is findable while k of the holders that the
+ledger names are online and have their share. For a segment that the ledger does not have, the holders named by its manifest
+count instead. The DHT is not simulated and not relied on. Outages may make a segment unfindable, but not for long. Nor may a
+segment wait long for a repair that is due: surviving that would be luck.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from dds.erasure.geometry import STANDARD
+from dds.harness.sim.decade.network import Network, Stored
+from dds.harness.sim.decade.publishers import CUSTOMER
+from dds.harness.sim.decade.scenario import DAY_EPOCHS, WEEK_EPOCHS
+from dds.harness.sim.upload_run import Violation
+from dds.ledger.records import SEGMENTS, Holding
+from dds.primitives.ids import SegmentID
+
+UNFINDABLE_EPOCHS_MAX: Final = DAY_EPOCHS
+DUE_SHARES: Final = STANDARD.n - 2  # the published level at which repair begins
+DUE_EPOCHS_MAX: Final = 2 * WEEK_EPOCHS
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """One point of the plot. Money in base units."""
+
+    epoch: int
+    shares_min: int  # on living nodes, of the worst funded segment since the last sample
+    shares_mean: float
+    price: int
+    gain_min: int  # of the operators
+    gain_median: int
+    escrow: int
+    endowment: int
+
+
+class Health:
+    def __init__(self, network: Network) -> None:
+        self.network = network
+        self.unfindable_epochs_max = self.due_epochs_max = 0
+        self.shares_mean = float(STANDARD.n)
+        self._shares_min = STANDARD.n
+        self._unfindable: dict[SegmentID, int] = {}  # since when
+        self._due: dict[SegmentID, int] = {}  # since when
+        self._online = 0
+
+    def check(self) -> None:
+        """Once an epoch, before repairs.
+
+        Raises:
+            Violation: a funded segment is lost, or has been unfindable or unrepaired for too long.
+        """
+        network = self.network
+        went_offline, self._online = self._online & ~network.online, network.online
+        if went_offline or self._unfindable or network.epoch % DAY_EPOCHS == 0:
+            self.check_all()
+
+    def check_all(self) -> None:
+        funded = [each for each in self.network.stored.values() if self.network.epoch < each.funded_until]
+        self._check_shares(funded)
+        self._check_findable(funded)
+
+    def _check_shares(self, funded: list[Stored]) -> None:
+        epoch, due = self.network.epoch, {}
+        counts = [len(each.indices()) for each in funded]
+        self._shares_min = min([self._shares_min, *counts])
+        self.shares_mean = sum(counts) / len(counts) if counts else self.shares_mean
+        for each, count in zip(funded, counts, strict=True):
+            if count < STANDARD.k:
+                raise Violation(f"a segment funded by the {each.publisher} is lost: {count} of its shares are left")
+            if count <= DUE_SHARES and self.network.ledger.find(SEGMENTS, each.segment_id) is not None:
+                since = due[each.segment_id] = self._due.get(each.segment_id, epoch)
+                self.due_epochs_max = max(self.due_epochs_max, epoch - since)
+                if epoch - since > DUE_EPOCHS_MAX:
+                    raise Violation(f"a segment funded by the {each.publisher} was not repaired for two weeks: {count} shares")
+        self._due = due
+
+    def _check_findable(self, funded: list[Stored]) -> None:
+        epoch = self.network.epoch
+        found = {each.segment_id: count for each in funded if (count := self._findable(each)) < STANDARD.k}
+        self._unfindable = {each: self._unfindable.get(each, epoch) for each in found}
+        for segment_id, since in self._unfindable.items():
+            self.unfindable_epochs_max = max(self.unfindable_epochs_max, epoch + 1 - since)
+            if epoch - since >= UNFINDABLE_EPOCHS_MAX:
+                publisher = self.network.stored[segment_id].publisher
+                raise Violation(f"a segment funded by the {publisher} was unfindable for a day: {found[segment_id]} holders")
+
+    def take_shares_min(self) -> int:
+        """The minimum since the last call."""
+        found, self._shares_min = self._shares_min, STANDARD.n
+        return found
+
+    def _findable(self, stored: Stored) -> int:
+        segment, hosts = self.network.ledger.find(SEGMENTS, stored.segment_id), self.network.hosts
+        named = stored.first_holders
+        if (segment is None or not segment.sponsors) and stored.publisher != CUSTOMER:
+            raise Violation(f"the ledger has ended a segment that the {stored.publisher} still funds")
+        if segment is not None:
+            named = [(hosts[each.node], at) for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE]
+        return sum(share[0].is_online and share in stored.shares for share in named)

@@ -1,0 +1,103 @@
+"""How the segments of a soak are: who holds what, what may be lost now, and how long repairs take.
+
+Counts from what the ledger says of holders and from what the soak did to them; asks nobody. Times are seconds since 1970.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from dds.harness.soak.record import Record
+from dds.protocol.repair.policy import Policy, Urgency, urgency
+from dds.storage.node_state.repair_notes import Outcome
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    """A segment. `holders`: names by index; None: nobody who is paid for it now."""
+
+    k: int  # fragments that rebuild it
+    holders: tuple[str | None, ...]
+
+    def left(self, gone: Collection[str]) -> int:
+        """How many of its fragments are there without these nodes."""
+        return sum(name is not None and name not in gone for name in self.holders)
+
+
+@dataclass(slots=True)
+class _Hurt:
+    """A segment that lacks something."""
+
+    since_s: float
+    is_detected: bool = False
+
+
+@dataclass(slots=True)
+class Health:
+    """Use: `heard` for what nodes noted, then `see`, again and again."""
+
+    record: Record
+    policy: Policy = field(default_factory=lambda: Policy(after_losses=1))  # the nodes'
+    segments: Mapping[bytes, Held] = field(default_factory=dict)
+    _hurt: dict[bytes, _Hurt] = field(default_factory=dict)
+    _seen: set[tuple[str, int, bytes]] = field(default_factory=set)
+
+    def see(self, segments: Mapping[bytes, Held], at_fault: Mapping[str, float], now_s: float) -> None:
+        """`at_fault`: nodes that do not serve all that they hold, and since when."""
+        self.segments = segments
+        for segment, held in segments.items():
+            lost = [at_fault[name] for name in held.holders if name is not None and name in at_fault]
+            if lost or None in held.holders:
+                self._hurt.setdefault(segment, _Hurt(min(lost, default=now_s)))
+            else:
+                self._hurt.pop(segment, None)
+        for segment in self._hurt.keys() - segments.keys():
+            del self._hurt[segment]
+
+    def heard(self, node: str, outcome: Outcome) -> None:
+        """What a node noted of a repair; the same again is passed over."""
+        key = (node, outcome.at_ms, outcome.segment_id)
+        if key in self._seen:
+            return
+        self._seen.add(key)
+        record, hurt = self.record, self._hurt.get(outcome.segment_id)
+        record.made += outcome.made
+        record.repair_read_bytes += outcome.read_bytes
+        record.repair_written_bytes += outcome.written_bytes
+        if hurt is not None and not hurt.is_detected:
+            hurt.is_detected = True
+            record.detected.append(max(0.0, (outcome.at_ms - outcome.took_ms) / 1000 - hurt.since_s))
+        if outcome.made and not outcome.problem:
+            record.repairs += 1
+            if hurt is not None:
+                record.repaired.append(max(0.0, outcome.at_ms / 1000 - hurt.since_s))
+
+    def needs_repair(self, k: int, width: int, there: int) -> bool:
+        """With production parameters a standard segment rightly waits for its second loss."""
+        found = urgency(k, width - k, there)
+        return found == Urgency.HOPELESS or self.policy.is_due(found, width - there, silent_ppm=0)
+
+    def lacking(self) -> dict[bytes, str]:
+        """Segments that have too few holders on the ledger, and how many they have, in words."""
+        return {
+            segment: f"{held.left(())} of {len(held.holders)} holders"
+            for segment, held in self.segments.items()
+            if self.needs_repair(held.k, len(held.holders), held.left(()))
+        }
+
+    def shares_of(self, node: str) -> int:
+        return sum(node in held.holders for held in self.segments.values())
+
+    def not_handed_over(self) -> list[str]:
+        """What nodes that leave hold still, in words."""
+        return [
+            f"{node} is leaving and still holds {count} shares"
+            for node in self.record.leaving
+            if (count := self.shares_of(node))
+        ]
+
+    def may_lose(self, node: str, at_fault: Collection[str]) -> bool:
+        """Whether every segment can be read when this node is at fault, too."""
+        gone = {*at_fault, node}
+        return all(held.left(gone) >= held.k for held in self.segments.values() if node in held.holders)

@@ -1,0 +1,64 @@
+"""Whether a node serves readers (rules 7): the witnesses' reports of refusals, and what they do to its weight.
+
+Witnesses read as ordinary readers do (node/audit/probing.py). A refusal counts only in an epoch in which a majority of the
+committee reports it, and the node has no say. It lowers the node's weight in selections, and never costs money.
+Source: docs/spec/ledger.md, "Serving readers".
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.records import EPOCHS, REFUSALS, STANDINGS, EpochRecord, Refusals, Standing, number_key
+from dds.ledger.state import State
+from dds.primitives.money import MILLION, mul_div_ceil
+from dds.wire.ledger import ReportRefusals, Tx
+
+FALL_PART: Final = 8  # a refusal takes an eighth of the serving score: half of it in 5 epochs
+RISE_PART: Final = 64  # any other judged epoch gives back so much of what is missing: half of it in 44 epochs
+WITNESSES_MIN: Final = 2  # however small the committee, one witness's word counts for nothing
+
+
+def serving_ppm(standing: Standing) -> int:
+    """The serving score: 10^6 for a node that no majority has seen refuse lately."""
+    return MILLION - standing.refusing_ppm
+
+
+def report_refusals(state: State, tx: Tx, body: ReportRefusals) -> None:
+    """By a member of the epoch's committee, once, in that epoch or the next."""
+    require_ascending(body.nodes, "nodes")
+    now, key = state.epoch, number_key(body.epoch)
+    require(body.epoch <= now, "report-too-early", f"it is epoch {now}, the report is about {body.epoch}")
+    require(body.epoch + 1 >= now, "report-too-late", f"it is epoch {now}; reporting for epoch {body.epoch} has closed")
+    record, number = state.get(EPOCHS, key, "no-such-epoch", "record of epoch"), state.node_number(tx.sender)
+    if number is None or number not in record.committee:
+        raise Refused("not-a-witness", f"the sender is not in the committee of epoch {body.epoch}")
+    require(body.nodes[-1] < record.node_count, "no-such-node", f"epoch {body.epoch} began with {record.node_count} nodes")
+    before, bit = state.find(REFUSALS, key) or Refusals(), 1 << record.committee.index(number)
+    require(not before.reported & bit, "already-reported", f"node {number} has already reported refusals in epoch {body.epoch}")
+    votes = dict(before.votes)
+    votes |= {node: votes.get(node, 0) + 1 for node in body.nodes}
+    state.put(REFUSALS, key, Refusals(before.reported | bit, tuple(sorted(votes.items()))))
+
+
+def close_refusals(state: State, epoch: int, record: EpochRecord, *, is_judged: bool) -> None:
+    """`epoch` is closed. One without a quorum of audit reports changes no score."""
+    said = state.find(REFUSALS, number_key(epoch))
+    if said is not None:
+        state.delete(REFUSALS, number_key(epoch))
+    if not is_judged:
+        return
+    needed = max(WITNESSES_MIN, len(record.committee) // 2 + 1)
+    refusing = {node: count for node, count in (said.votes if said else ()) if count >= needed}
+    changing = [(node.number, each) for node, _, each in state.members() if each.refusing_ppm or node.number in refusing]
+    for number, standing in changing:
+        if number in refusing:
+            after = standing.refusing_ppm + serving_ppm(standing) // FALL_PART
+            detail = f"epoch {epoch}: {refusing[number]} of {len(record.committee)} witnesses could not read from it"
+            state.emit("not-serving", node=number, detail=detail)
+        else:
+            after = standing.refusing_ppm - mul_div_ceil(standing.refusing_ppm, 1, RISE_PART)
+        state.put(STANDINGS, number_key(number), replace(standing, refusing_ppm=after))

@@ -1,0 +1,254 @@
+"""Tiering without the publisher (rules 7): its consent and budget, the holders' votes, the lease, and the move.
+
+    AllowMoves     the publisher names the segment's other encoding by its hashes, so no mover can substitute anything
+    VoteMoves      holders say that their own read counts call for the other encoding
+    BeginMove      with a majority of them, the holder whose turn it is has new nodes selected
+    FinishMove     it brings a receipt for every index; the encodings change places, and the budget pays
+
+The segment keeps its contract, its sponsorship and the end of its term, so renewals and endowments go on as before.
+ledger/tiering.py has the conditions. Source: docs/spec/ledger.md, "Tiering".
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from dds.ledger import money, rent
+from dds.ledger.awaited import members
+from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.records import (
+    MOVE_BUDGETS,
+    SEGMENTS,
+    Lease,
+    MoveBudget,
+    MoveVote,
+    Reservation,
+    Segment,
+    SponsorEntry,
+    Tiering,
+)
+from dds.ledger.rules.draws import Draws
+from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract, living_contract, own_contract
+from dds.ledger.rules.gaps import return_aid
+from dds.ledger.rules.holding import FREED, release_holders, touch_living
+from dds.ledger.rules.rates import keep
+from dds.ledger.rules.reencoding import former_of
+from dds.ledger.rules.reservations import numbers_of
+from dds.ledger.rules.segments import assign
+from dds.ledger.rules.weights import Wanted
+from dds.ledger.state import State
+from dds.ledger.tiering import (
+    Obstacle,
+    budget_obstacle,
+    lacking_rent,
+    move_pay,
+    obstacle,
+    open_lease,
+    sponsorship_obstacle,
+    total_bytes,
+    voted,
+    voters,
+    votes_needed,
+)
+from dds.ledger.turns import repairer
+from dds.placement.explain import Drawing
+from dds.placement.roles import ASN, storage_role
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.money import format_tokens
+from dds.primitives.units import N_MAX, STRIPES_PER_SEGMENT_MAX
+from dds.wire.ledger import (
+    AllowMoves,
+    BeginMove,
+    Encoding,
+    FinishMove,
+    ForbidMoves,
+    SegmentEntry,
+    SetMoveBudget,
+    Tx,
+    VoteMoves,
+)
+
+# -- the publisher ----------------------------------------------------------------------------------------------------------
+
+
+def set_move_budget(state: State, tx: Tx, body: SetMoveBudget) -> None:
+    """The difference comes from the account, or goes back to it."""
+    before = state.find(MOVE_BUDGETS, tx.sender) or MoveBudget()
+    money.debit(state, tx.sender, max(0, body.amount - before.pool), "move-budget")
+    money.credit(state, tx.sender, max(0, before.pool - body.amount), "move-budget-returned")
+    state.put(MOVE_BUDGETS, tx.sender, replace(before, pool=body.amount, archive_rent_ppm=body.archive_rent_ppm))
+
+
+def allow_moves(state: State, tx: Tx, body: AllowMoves) -> None:
+    """Replaces an earlier consent, with its votes and its lease."""
+    own_contract(state, body.contract, tx.sender)
+    segment = touch_living(state, body.segment_id)
+    _refuse(sponsorship_obstacle(segment, body.contract))
+    named = body.present.segment_root, body.present.encoding_hash, tuple(body.present.stripes)
+    is_present = named == (segment.segment_root, segment.encoding_hash, segment.stripes)
+    require(is_present, "other-encoding", "the segment has another encoding than the consent names")
+    is_across = storage_role(body.present.class_name) == segment.role != storage_role(body.other.class_name)
+    require(is_across, "bad-geometry", "one of the two encodings must be of the archive class, and the other not")
+    count, width = rent.stripe_count(body.other.stripes), rent.width(body.other.stripes)
+    fits = count <= STRIPES_PER_SEGMENT_MAX and width <= N_MAX
+    require(fits, "bad-geometry", f"a segment has at most {STRIPES_PER_SEGMENT_MAX} stripes of {N_MAX} fragments")
+    consent = Tiering(body.contract, body.after_epochs, body.present, body.other)
+    keep(state, body.segment_id, replace(segment, tiering=consent))
+    detail = f"to the archive after {body.after_epochs} epochs without reads, and back"
+    state.emit("moves-allowed", contract=body.contract, segment=body.segment_id, detail=detail)
+
+
+def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
+    """The segments stay as they are; a move under way cannot finish. Those without a consent are passed over."""
+    require_ascending(body.segments, "segments")
+    for segment_id in body.segments:
+        segment = state.find(SEGMENTS, segment_id)
+        if segment is not None and segment.tiering is not None:
+            contract = segment.tiering.contract
+            is_own = find_contract(state, contract).publisher == tx.sender
+            require(is_own, "not-the-publisher", f"another publisher has allowed moves of segment {segment_id.hex()[:16]}")
+            state.put(SEGMENTS, segment_id, replace(segment, tiering=None))
+            state.emit("moves-forbidden", contract=contract, segment=segment_id)
+
+
+# -- the holders ------------------------------------------------------------------------------------------------------------
+
+
+def vote_moves(state: State, tx: Tx, body: VoteMoves) -> None:
+    """Segments that have moved or ended since the node looked are passed over."""
+    require_ascending(body.segments, "segments")
+    number, counted = _node_number(state, tx), 0
+    for segment_id in body.segments:
+        segment = state.find(SEGMENTS, segment_id)
+        if segment is not None and segment.tiering is not None and number in (present := voters(segment)):
+            others = (vote for vote in segment.tiering.votes if vote.node != number and vote.node in present)
+            tiering = replace(segment.tiering, votes=(*others, MoveVote(number, state.epoch)))
+            state.put(SEGMENTS, segment_id, replace(segment, tiering=tiering))
+            counted += 1
+    require(counted > 0, "not-a-voter", f"node {number} holds a data fragment of none of these segments that may move")
+
+
+def begin_move(state: State, tx: Tx, body: BeginMove) -> None:
+    """Select the new holders, among the nodes that hold nothing of the segment."""
+    move_begun(state, tx, body)
+
+
+def move_begun(state: State, tx: Tx, body: BeginMove, *, explained: bool = False) -> tuple[bytes, Drawing]:
+    """What `begin_move` does; the lease's id and how it was drawn, for whoever explains it."""
+    segment, tiering, budget = _movable(state, body.segment_id)
+    now, other = state.epoch, tiering.other
+    require(open_lease(segment, now) is None, "move-leased", "another move of the segment is under way")
+    has_failed = tiering.lease is not None and tiering.lease.mover == tx.sender
+    is_its_turn = repairer(body.segment_id, segment, now, state.params, state.node) == tx.sender
+    require(is_its_turn and not has_failed, "not-its-turn", "it is another holder's turn to move the segment")
+    votes, needed = len(voted(segment, tiering, now)), votes_needed(segment)
+    require(votes >= needed, "too-few-votes", f"{votes} holders have voted for the move, {needed} are needed")
+    role = storage_role(other.class_name)
+    price = state.chain.lane(role).price
+    lacking = cost_of(state, lacking_rent(segment, other.stripes, price))
+    _refuse(budget_obstacle(budget, move_pay(state.params, other.stripes) + lacking.total))
+    identifier = tagged_hash(b"dds/move/v1", body.segment_id, segment.reservation, now.to_bytes(8, "big"))
+    draws = Draws(
+        state, Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1), barred=members(segment), explained=explained
+    )
+    drawing = draws.draw(rent.width(other.stripes), _loss_tolerance(other), identifier)
+    chosen, spares = numbers_of(state, drawing.found.chosen), numbers_of(state, drawing.found.spares)
+    lease = Lease(identifier, body.segment_id, tx.sender, price, now + state.params.reservation_epochs, chosen, spares)
+    keep(state, body.segment_id, replace(segment, tiering=replace(tiering, lease=lease)))
+    about = {"node": _node_number(state, tx), "contract": tiering.contract, "segment": body.segment_id}
+    state.emit("move-begun", detail=f"to {other.class_name}, on {votes} votes", evidence=identifier, **about)
+    return identifier, drawing
+
+
+def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
+    """Consent, sponsors and budget are checked again: each may have changed during the lease."""
+    old, tiering, budget = _movable(state, body.segment_id)
+    lease, other = open_lease(old, state.epoch), tiering.other
+    if lease is None or lease.mover != tx.sender:
+        raise Refused("not-leased", "the sender has no open lease on the segment")
+    there, wanted = len(body.receipts), len(lease.chosen)
+    require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: every index must be stored before a release")
+    emptied = release_holders(state, body.segment_id, old, "the segment moved to another class")
+    lacking = cost_of(state, lacking_rent(emptied, other.stripes, lease.price))
+    pay = move_pay(state.params, other.stripes)
+    cost = pay + lacking.total
+    _refuse(budget_obstacle(budget, cost))
+    spent = replace(budget, pool=budget.pool - cost, spent=budget.spent + cost, moves=budget.moves + 1)
+    state.put(MOVE_BUDGETS, find_contract(state, tiering.contract).publisher, spent)
+    mover, about = state.node(_node_number(state, tx)), {"contract": tiering.contract, "segment": body.segment_id}
+    money.credit(state, mover.payout, pay, "move-pay", node=mover.number, **about)
+    book_rent(state, tiering.contract, lacking, body.segment_id, is_told=False)
+    count_sponsored(state, tiering.contract, 0, total_bytes(other.stripes) - total_bytes(old.stripes))
+    begun = Segment(
+        segment_root=other.segment_root,
+        encoding_hash=other.encoding_hash,
+        reservation=lease.identifier,
+        price=lease.price,
+        loss_tolerance=_loss_tolerance(other),
+        stripes=tuple(other.stripes),
+        released=0,
+        assignments=(FREED,) * wanted,
+        sponsors=(_sponsorship(state, emptied, other, lease.price, lacking),),
+        registered_epoch=state.epoch,
+        role=storage_role(other.class_name),
+        former=former_of(state, old),
+        charged=emptied.charged,
+        tiering=_turned(old, tiering),
+    )
+    entry = SegmentEntry(
+        lease.identifier, body.segment_id, other.segment_root, other.encoding_hash, other.stripes, body.receipts
+    )
+    drawn = Reservation(tiering.contract, lease.price, lease.expires_epoch, 0, lease.chosen, lease.spares)
+    keep(state, body.segment_id, assign(state, entry, begun, drawn))
+    detail = (
+        f"from {tiering.present.class_name} to {other.class_name}; {format_tokens(pay)} of it to the mover, the rest is rent"
+    )
+    state.emit("segment-moved", amount=cost, detail=detail, **about)
+
+
+def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget]:
+    segment = touch_living(state, segment_id)
+    if segment.tiering is None:
+        raise Refused("no-consent", "the publisher has not allowed moves of the segment")
+    contract = living_contract(state, segment.tiering.contract)
+    budget = state.find(MOVE_BUDGETS, contract.publisher) or MoveBudget()
+    _refuse(obstacle(segment, segment.tiering, contract, budget, state.chain, state.params))
+    require(segment.sponsors[0].end_epoch > segment.charged + 1, "term-ends", "the segment's term is ending")
+    return segment, segment.tiering, budget
+
+
+def _sponsorship(state: State, emptied: Segment, other: Encoding, price: int, more: rent.Quote) -> SponsorEntry:
+    """The same one, for the new stripes from the next epoch on. Rent that they do not need stays prepaid."""
+    (entry,) = emptied.sponsors
+    return_aid(state, entry.aid)
+    return replace(
+        entry,
+        stripes=(1 << rent.stripe_count(other.stripes)) - 1,
+        price=price,
+        start_epoch=emptied.charged + 1,
+        prepaid=entry.prepaid + more.rent,
+        reserve=entry.reserve + more.reserve,
+        ceiling=0,
+        aid=0,
+    )
+
+
+def _turned(old: Segment, tiering: Tiering) -> Tiering:
+    """The consent after a move: the way back."""
+    return Tiering(tiering.contract, tiering.after_epochs, tiering.other, tiering.present, tiering.returns + (old.role == ASN))
+
+
+def _loss_tolerance(encoding: Encoding) -> int:
+    return min(run.m for run in encoding.stripes)
+
+
+def _node_number(state: State, tx: Tx) -> int:
+    number = state.node_number(tx.sender)
+    if number is None:
+        raise Refused("not-a-node", "the sender is not a registered node")
+    return number
+
+
+def _refuse(found: Obstacle | None) -> None:
+    if found is not None:
+        raise Refused(*found)

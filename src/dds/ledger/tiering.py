@@ -1,0 +1,114 @@
+"""When a segment may move between its two encodings without its publisher (rules 7). Pure, so that nodes and rules agree.
+
+rules/tiering.py applies these conditions and moves the money. Source: docs/spec/ledger.md, "Tiering".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from dds.ledger import rent
+from dds.ledger.params import Params
+from dds.ledger.records import Chain, Contract, Course, Holding, Lease, MoveBudget, Segment, Tiering
+from dds.placement.roles import ASN, storage_role
+from dds.primitives.money import MILLION, format_tokens, mul_div_ceil
+from dds.primitives.units import KIB
+from dds.wire.ledger import StripeRun
+
+VOTE_EPOCHS: Final = 48  # that a vote counts: a large node needs hours for one pass over its segments
+DOUBLINGS_MAX: Final = 20  # of the stay: a century, where it began as one hour
+
+
+class Obstacle(NamedTuple):
+    """Why a segment cannot move now. `code` is the ledger's refusal."""
+
+    code: str
+    message: str
+
+
+def total_bytes(stripes: Sequence[StripeRun]) -> int:
+    """Of all fragments."""
+    return sum(run.count * (run.k + run.m) * run.slot_bytes for run in stripes)
+
+
+def move_pay(params: Params, stripes: Sequence[StripeRun]) -> int:
+    """What the mover earns: the price of reading the segment once."""
+    return mul_div_ceil(sum(run.count * run.k * run.slot_bytes for run in stripes), params.retrieval_price, KIB)
+
+
+def earliest_epoch(segment: Segment, tiering: Tiering) -> int:
+    """The first epoch in which it may move. Each return from the archive doubles the stay outside, which bounds flapping."""
+    if segment.role == ASN:
+        return segment.registered_epoch + 1
+    return segment.registered_epoch + (tiering.after_epochs << min(tiering.returns, DOUBLINGS_MAX))
+
+
+def open_lease(segment: Segment | None, epoch: int) -> Lease | None:
+    lease = None if segment is None or segment.tiering is None else segment.tiering.lease
+    return lease if lease is not None and epoch < lease.expires_epoch else None
+
+
+def voters(segment: Segment) -> set[int]:
+    """The nodes that see the reads: the holders of the data fragments, or all where the fragments are copies."""
+    k = max(run.k for run in segment.stripes)
+    return {each.node for each in segment.assignments[: k if k > 1 else None] if each.state == Holding.ACTIVE}
+
+
+def votes_needed(segment: Segment) -> int:
+    """A majority of the data fragments. Copies share the reads, so there it takes all."""
+    k = max(run.k for run in segment.stripes)
+    return k // 2 + 1 if k > 1 else len(segment.assignments)
+
+
+def voted(segment: Segment, tiering: Tiering, epoch: int) -> set[int]:
+    """The voters whose vote counts in `epoch`."""
+    return {vote.node for vote in tiering.votes if epoch < vote.epoch + VOTE_EPOCHS} & voters(segment)
+
+
+def sponsorship_obstacle(segment: Segment, contract: bytes) -> Obstacle | None:
+    """Whether `contract` alone pays for all of the segment, and goes on doing so."""
+    if [entry.contract for entry in segment.sponsors] != [contract]:
+        return Obstacle("foreign-sponsor", "another contract also pays for the segment")
+    if segment.released:
+        return Obstacle("stripe-released", "a part of the segment is no longer stored")
+    if segment.sponsors[0].sealed:
+        return Obstacle("sealed-stripes", "a move would end the seals that were paid for")
+    if segment.sponsors[0].course != Course.PAID:
+        return Obstacle("term-ends", "the segment's term is ending")
+    return None
+
+
+def obstacle(
+    segment: Segment, tiering: Tiering, contract: Contract, budget: MoveBudget | None, chain: Chain, params: Params
+) -> Obstacle | None:
+    """Everything but the votes, and the rent that the new encoding may lack."""
+    if contract.cancelled_epoch >= 0:
+        return Obstacle("contract-cancelled", "the contract is cancelled")
+    if budget is None or not budget.pool:
+        return Obstacle("no-budget", "the publisher has no tiering budget")
+    if (found := sponsorship_obstacle(segment, tiering.contract)) is not None:
+        return found
+    if chain.epoch < (earliest := earliest_epoch(segment, tiering)):
+        return Obstacle("too-early", f"the segment stays in its class until epoch {earliest}")
+    role = storage_role(tiering.other.class_name)
+    if (price := chain.lane(role).price) > contract.price_max:
+        return Obstacle("price-above-limit", f"the price is {price} per MiB-epoch, above the limit of {contract.price_max}")
+    now, then = total_bytes(segment.stripes) * chain.lane(segment.role).price, total_bytes(tiering.other.stripes) * price
+    if role == ASN and then * MILLION > now * budget.archive_rent_ppm:
+        percent, limit = mul_div_ceil(then, 100, now), budget.archive_rent_ppm * 100 // MILLION
+        return Obstacle("archive-too-dear", f"the archive would cost {percent} % of the present rent; the limit is {limit} %")
+    return budget_obstacle(budget, move_pay(params, tiering.other.stripes))
+
+
+def budget_obstacle(budget: MoveBudget, cost: int) -> Obstacle | None:
+    if cost <= budget.pool:
+        return None
+    return Obstacle("over-budget", f"the move costs {format_tokens(cost)}, but the budget has {format_tokens(budget.pool)}")
+
+
+def lacking_rent(segment: Segment, stripes: Sequence[StripeRun], price: int) -> int:
+    """What the one sponsor's prepaid rent lacks to pay for `stripes` at `price` from the next epoch to the end of its term."""
+    (entry,) = segment.sponsors
+    due = rent.rent(total_bytes(stripes), price, entry.end_epoch - segment.charged - 1) + (1 if entry.part else 0)
+    return max(0, due - entry.prepaid)

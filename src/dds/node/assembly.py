@@ -1,0 +1,224 @@
+"""Which parts a node has, in which order they start, and how they are connected to each other and to the routes.
+
+roles.py makes each part; node.py starts and stops them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from dds.node.audit.committee import Committee
+from dds.node.context import NodeContext
+from dds.node.keep.folds import Folds
+from dds.node.keep.let_go import keep_without_ledger
+from dds.node.keep.manifest_keeper import ManifestKeeper
+from dds.node.keep.routes import NodeFaces, NodeRoutes
+from dds.node.keep.service import NodeService, Receipted
+from dds.node.keep.staging import StagingQuota
+from dds.node.keep.upkeep import StoreKeeper, pace_for
+from dds.node.part import Part
+from dds.node.peers.announcements import AllHeld
+from dds.node.peers.lan_peers import NodeOnLan
+from dds.node.peers.provider_lists import ListSender
+from dds.node.peers.reach import NodeReach
+from dds.node.reads.popularity import PopularityCounter
+from dds.node.roles import (
+    make_asking,
+    make_audits,
+    make_dialback,
+    make_edge,
+    make_exit,
+    make_heads,
+    make_home,
+    make_letting_go,
+    make_manifest_sync,
+    make_meter,
+    make_own_losses,
+    make_paying,
+    make_peer_cache,
+    make_provider_index,
+    make_recovery,
+    make_rendezvous,
+    make_repair,
+)
+from dds.primitives.cid import CID
+from dds.primitives.ids import NodeID
+from dds.storage.node_state.head_file import HeadFile
+from dds.storage.node_state.leaving_notes import LeavingFiles
+from dds.storage.node_state.refused import RefusedList
+from dds.transport.routes import Route
+from dds.wire.annotations import annotation_of
+from dds.wire.manifest import Manifest
+from dds.wire.providers import content_key
+
+if TYPE_CHECKING:
+    from dds.client.pay.purse import Purse
+    from dds.node.audit.audits import NodeAudits
+    from dds.node.keep.let_go import LetGo
+    from dds.node.log import LogKeeper
+    from dds.node.reads.meter import PaidMeter
+    from dds.node.repair.service import NodeRepair
+
+
+class Assembly:
+    """`health` and `metrics_page` answer the routes of those names; `on_sweep` runs after the store was swept."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        purse: Purse | None,
+        reach: NodeReach,
+        quota: StagingQuota,
+        refused: RefusedList,
+        *,
+        health: Callable[[], dict[str, object]],
+        metrics_page: Callable[[], Awaitable[str]],
+        on_sweep: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._context, self._node_id = context, NodeID(context.key.public)
+        self._quota, self._refused = quota, refused
+        self._health, self._metrics_page, self._on_sweep = health, metrics_page, on_sweep
+        self._service = NodeService(context.store, context.key, context.config.network, refused)
+        self.parts = self._make_parts(context, purse, reach)
+
+    def all_routes(self) -> list[Route]:
+        own = self._context.repairs.routes(self.routes.routes(stores=self._context.stores))
+        own = own if self._logs is None else self._logs.with_posts(own)
+        return [*self._committee.routes(own), *(route for part in self.parts for route in part.routes())]
+
+    def _make_parts(self, context: NodeContext, purse: Purse | None, reach: NodeReach) -> list[Part]:
+        """Everything that the node does, in the order in which it starts."""
+        config, store = context.config, context.store
+        audits = make_audits(context)
+        self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
+        self._manifests = make_manifest_sync(context, audits, self._service, self._published)
+        self._heads = make_heads(context, audits, self._service)
+        self._logs = self._make_logs(audits)
+        meter, let_go = make_meter(context, audits), make_letting_go(context, audits)
+        popularity = context.repairs.popularity = PopularityCounter(store, context.files.root) if context.stores else None
+        (origin, home), edge = make_home(context), make_edge(context, meter)
+        self.edge = None if edge is None else edge.edge
+        self._keeper = ManifestKeeper(store, None if audits is None else audits.ledger, HeadFile(context.files.root).is_alarmed)
+        self.routes = self._routes(audits, meter, popularity, let_go)
+        self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
+        if self.edge is not None:
+            self.routes.count_contents(self.edge.popularity.served_bytes)
+        repair = make_repair(context, audits, let_go)
+        losses = make_own_losses(context, audits, repair, let_go, self._refused)
+        recheck = partial(keep_without_ledger, store, context.announcer) if let_go is None else let_go.recheck
+        pace = replace(
+            pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
+        )
+        providers = make_provider_index(context, audits)
+        self._lists = next((each for each in providers if isinstance(each, ListSender)), None)
+        if self._lists is not None:
+            self._lists.logs = context.logs
+        parts = [
+            make_paying(context, purse, audits),
+            reach,
+            context.announcer,
+            make_peer_cache(context),
+            context.peers,
+            make_rendezvous(context, audits),
+            *providers,
+            NodeOnLan(self._node_id, config, context.client, context.peers, context.port) if config.lan else None,
+            *home,
+            edge,
+            make_dialback(context),
+            audits,
+            None if audits is None else audits.probing(reach, config.probe_period_s),
+            make_asking(context, audits),
+            meter,
+            popularity,
+            let_go,
+            make_recovery(context, audits, let_go, self._refused),
+            repair,
+            *make_exit(context, repair, self._refused),
+            losses,
+            self._tiering(repair, let_go, popularity),
+            None if audits is None or let_go is None else audits.sealing(store, let_go, context.repairs.others_wait),
+            Folds(store, None if losses is None else losses.damaged, self._committee.includes) if context.stores else None,
+            StoreKeeper(
+                store,
+                pace,
+                context.metrics,
+                on_sweep=self._on_sweep,
+                recheck=recheck,
+                damaged=None if losses is None else losses.damaged,
+            ),
+            self._manifests,
+            self._heads,
+            self._logs,
+            self._keeper,
+            AllHeld(store, context.announcer),
+        ]
+        return [part for part in parts if part is not None]
+
+    def _make_logs(self, audits: NodeAudits | None) -> LogKeeper | None:
+        """Of a node that keeps heads, whose connections it shares."""
+        if self._heads is None:
+            return None
+        from dds.node.log import LogKeeper
+
+        context, ledger = self._context, None if audits is None else audits.ledger
+
+        def posted(content: CID) -> None:
+            """Only the provider index is told: the DHT would be told again when the post is packed."""
+            context.announcer.on_stored(content_key(content))
+
+        return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
+
+    def _tiering(self, repair: NodeRepair | None, let_go: LetGo | None, popularity: PopularityCounter | None) -> Part | None:
+        """Of a node that is paid for what it keeps. It moves segments with the client of its repairs."""
+        if repair is None or let_go is None or popularity is None:
+            return None
+        from dds.node.tiering import SPOOL_DIRECTORY, NodeTiering
+
+        tiering = NodeTiering(repair.node, repair.client, repair.ledger, popularity, self._context.files.root / SPOOL_DIRECTORY)
+        tiering.follow(let_go)
+        return tiering
+
+    def _routes(
+        self, audits: NodeAudits | None, meter: PaidMeter | None, popularity: PopularityCounter | None, let_go: LetGo | None
+    ) -> NodeRoutes:
+        context, service = self._context, self._service
+        if not context.config.ledger:  # a ledger draws it no more, and what was drawn before is taken and handed over
+            service.is_leaving = LeavingFiles(context.files.root).is_wished
+        faces = NodeFaces(
+            context.peers.own_record,
+            context.peers.shared,
+            self._health,
+            self._metrics_page,
+            self._committed,
+            self._published,
+            None if audits is None else audits.admission(),
+            meter,
+            popularity,
+            None if let_go is None else let_go.committed,
+            self._keeper.make_room,
+        )
+        return NodeRoutes(service, context.pool, self._quota, faces)
+
+    # ---- news from requests
+
+    def _committed(self, done: Receipted) -> None:
+        segment_id, manifest = done.encoding.segment_id, done.manifest
+        rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
+        hinted = any(row.segment_id == segment_id and self._node_id in row.holders for row in rows)
+        self._context.announcer.announce_segment(segment_id, done.index, hinted=hinted)
+        for keeper in (self._heads, self._logs):
+            if keeper is not None:
+                keeper.arrived(done.encoding)
+        if done.manifest is not None:
+            self._published(done.manifest)
+        elif self._manifests is not None:
+            self._manifests.arrived(done.encoding.segment_id)
+
+    def _published(self, manifest: Manifest) -> None:
+        if (annotation := annotation_of(manifest)) is None:
+            self._context.announcer.announce_content(manifest.content, "manifest")
+        elif self._lists is not None:
+            self._lists.annotated(annotation)

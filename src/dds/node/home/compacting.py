@@ -1,0 +1,56 @@
+"""The daemon compacts what removals leave over, and versions that are all kept. It takes no money from the account unasked."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from dds.client.move.compaction import DAEMON_BYTES_MAX, Compaction
+from dds.client.pay.offers import Offer, accept
+from dds.node.home.rounds import Rounds
+from dds.node.home.session import HomeSession
+from dds.node.home.syncing import releasing
+from dds.node.part import Job, Part
+from dds.primitives.errors import InputError
+from dds.runtime.logs import event
+
+COMPACT_EVERY_MS: Final = 24 * 3_600_000
+
+_log: Final = logging.getLogger("dds.home")
+
+
+class Compacting(Part):
+    def __init__(self, session: HomeSession) -> None:
+        self._session = session
+        self.rounds = Rounds("compact", COMPACT_EVERY_MS, session, self.compact)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"home-compact": self.rounds.run}
+
+    async def compact(self, now_ms: int) -> None:
+        """
+        Raises:
+            UnavailableError, RemoteError: the home is busy, or the network or the ledger does not answer.
+        """
+        home, catalog = self._session.home, await self._session.catalog()
+        if not home.config_file.exists() or not (config := home.client_config()).ledger or not config.auto_compact:
+            return
+        if not await asyncio.to_thread(lambda: catalog.contents(limit=1) or catalog.compaction.retiring()):
+            return
+        network = await self._session.network()
+        compaction = Compaction(network, catalog, network.ledger(config.ledger_access), home.spool_dir, DAEMON_BYTES_MAX)
+        compaction.pay = accept if config.accept_quotes else _from_escrow
+        async with releasing(home):
+            result = await compaction.run()
+        if result.segments_before:
+            event(_log, logging.INFO, "compacted", before=result.segments_before, after=result.segments_after)
+        for problem in result.problems:
+            event(_log, logging.WARNING, "not compacted", why=problem)
+
+
+def _from_escrow(offer: Offer) -> bool:
+    if offer.deposit:
+        raise InputError("the escrow cannot advance the rent of a repacked segment: run 'dds compact'")
+    return True

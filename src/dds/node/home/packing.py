@@ -1,0 +1,47 @@
+"""The daemon packs the home's log of posts before it is full, so that no put has to wait for that."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import Final
+
+from dds.node.home.rounds import Rounds
+from dds.node.home.session import HomeSession
+from dds.node.part import Job, Part
+from dds.primitives.errors import NotFoundError
+from dds.runtime.logs import event
+
+LOOK_EVERY_MS: Final = 5 * 60_000
+AGE_MS_MAX: Final = 24 * 3_600_000  # of the oldest post: the log is not audited, and strangers cannot renew what is in it
+POSTS_MIN: Final = 100  # that share the 13 KiB which a segment costs the ledger
+POST_OVERHEAD_BYTES: Final = 1400  # about what a post takes in the log beside its blocks
+
+_log: Final = logging.getLogger("dds.home")
+
+
+class Packing(Part):
+    def __init__(self, session: HomeSession) -> None:
+        self._session = session
+        self.rounds = Rounds("packing", LOOK_EVERY_MS, session, self.pack)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"home-packing": self.rounds.run}
+
+    async def pack(self, now_ms: int) -> None:
+        """When the log is half full of many posts, or a post has waited for AGE_MS_MAX."""
+        if not (posts := await asyncio.to_thread((await self._session.catalog()).posts.unpacked)):
+            return
+        from dds.client.client import open_client
+        from dds.client.log.choice import ROOM_BYTES
+
+        used_bytes = sum(post.size_bytes + POST_OVERHEAD_BYTES for post in posts)
+        is_worthwhile = 2 * used_bytes >= ROOM_BYTES and len(posts) >= POSTS_MIN
+        if is_worthwhile or any(abs(now_ms - post.put_ms) >= AGE_MS_MAX for post in posts):
+            async with open_client(self._session.home) as client:  # the daemon's own session does not know the ledger
+                try:
+                    await client.pack()
+                except NotFoundError:  # the log has expired
+                    return
+            event(_log, logging.INFO, "log packed", posts=len(posts))

@@ -1,0 +1,61 @@
+"""The daemon synchronizes the home's catalog, if that is on: its own puts, renewals and repacks, and those of other homes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Final
+
+from dds.node.home.rounds import Rounds
+from dds.node.home.session import HomeSession
+from dds.node.part import Job, Part
+from dds.runtime.logs import event
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.home import Home
+
+SYNC_EVERY_MS: Final = 5 * 60_000  # if this home has changes
+IDLE_SYNC_EVERY_MS: Final = 3_600_000
+
+_log: Final = logging.getLogger("dds.home")
+
+
+class Syncing(Part):
+    def __init__(self, session: HomeSession) -> None:
+        self._session, self._synced_ms = session, 0
+        self.rounds = Rounds("catalog", SYNC_EVERY_MS, session, self.sync)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"home-catalog": self.rounds.run}
+
+    async def sync(self, now_ms: int) -> None:
+        home = self._session.home
+        if not (home.config_file.exists() and catalog_mode(home).is_on):
+            return
+        from dds.client.client import open_client
+        from dds.storage.client_state.sync_notes import SyncNotes
+
+        notes = SyncNotes((await self._session.catalog()).database)
+        is_due = abs(now_ms - self._synced_ms) >= IDLE_SYNC_EVERY_MS
+        if not await asyncio.to_thread(lambda: (is_due and notes.root()) or notes.unchecked() or notes.pending()):
+            return
+        async with open_client(home) as client:  # heads need a session that knows the ledger, and the daemon's does not
+            result = await client.catalog_sync.sync()
+        self._synced_ms = now_ms
+        if result.received or result.sent or result.spent:
+            event(_log, logging.INFO, "catalog synchronized", received=result.received, sent=result.sent, spent=result.spent)
+        for note in result.notes:
+            event(_log, logging.WARNING, "catalog needs attention", why=note)
+
+
+@asynccontextmanager
+async def releasing(home: Home) -> AsyncIterator[None]:
+    """See `CatalogSync.releasing`."""
+    if not catalog_mode(home).is_on:
+        yield
+        return
+    from dds.client.client import open_client
+
+    async with open_client(home) as client, client.catalog_sync.releasing():
+        yield

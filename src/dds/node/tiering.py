@@ -1,0 +1,199 @@
+"""A paid node's part in automatic tiering: it votes by its own read counts, and moves a segment when it is its turn.
+
+    its pass over the ledger -> segments with a consent -> votes
+                                                        -> a majority has voted, and it is this node's turn -> lease -> move
+
+It keeps nothing on disk: consent, votes and lease are on the ledger. protocol/tiering.py decides on a vote, ledger/tiering.py
+on what may move, and client/move/leased.py moves. Source: docs/spec/tiering.md, "Automatic tiering".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dds.client.move.leased import move_leased
+from dds.ledger import tiering
+from dds.ledger.params import Params
+from dds.ledger.records import CHAIN, CONTRACTS, MOVE_BUDGETS, NODES, NUMBERS, PARAMS, SEGMENTS, Chain, Segment, number_key
+from dds.ledger.turns import losers, repairer
+from dds.node.keep.let_go import LetGo
+from dds.node.part import Job, Part
+from dds.node.reads.popularity import PopularityCounter
+from dds.node.repair.manifests import hand_on
+from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.placement.roles import ASN
+from dds.primitives.errors import DDSError, LedgerRefused
+from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.tiering import wants_move
+from dds.runtime.ledger_client import LedgerClient
+from dds.runtime.logs import event
+from dds.wire.ledger import BATCH_MAX, BeginMove, VoteMoves
+
+WAITING_MAX: Final = 1024  # segments to look at, and as many to move; the next pass brings the others again
+SPOOL_DIRECTORY: Final = "moving"  # in the node's: the segment that is being sent
+ATTEMPTS_MAX: Final = 3  # under one lease
+
+_log: Final = logging.getLogger("dds.tiering")
+
+
+class NodeTiering(Part):
+    """One node's. `heard` is to be told what the ledger says of the segments that it holds."""
+
+    def __init__(
+        self, node: RepairContext, client: OwnClient, ledger: LedgerClient, popularity: PopularityCounter, spool_dir: Path
+    ) -> None:
+        self._node, self._client, self._ledger, self._popularity, self._spool_dir = node, client, ledger, popularity, spool_dir
+        self._heard: dict[SegmentID, Segment] = {}
+        self.due: dict[SegmentID, None] = {}  # this node's to move, the oldest first
+        self._attempts = Counter[bytes]()  # by lease
+        self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
+        self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"tiering-votes": self._watch, "tiering-moves": self._work}
+
+    def follow(self, let_go: LetGo) -> None:
+        """Hear, beside whoever does already, what the ledger has of each segment here."""
+        others = let_go.heard
+
+        def heard(after: bytes, last: bytes, entries: Mapping[SegmentID, Segment | None]) -> None:
+            if others is not None:
+                others(after, last, entries)
+            self.heard(entries)
+
+        let_go.heard = heard
+
+    def heard(self, entries: Mapping[SegmentID, Segment | None]) -> None:
+        for segment_id, entry in entries.items():
+            if entry is not None and entry.tiering is not None and len(self._heard) < WAITING_MAX:
+                self._heard[segment_id] = entry
+                self._has_heard.set()
+
+    # -- what is to be done -----------------------------------------------------------------------------------------------
+
+    async def _watch(self) -> None:
+        while await self._has_heard.wait():
+            self._has_heard.clear()
+            try:
+                await self.look()
+            except DDSError as error:
+                event(_log, logging.WARNING, "tiering waits for the next epoch", error=error)
+
+    async def look(self) -> None:
+        """Vote on what was heard of, and queue what is this node's to move.
+
+        Raises:
+            DDSError: the ledger cannot be asked.
+        """
+        heard, self._heard = self._heard, {}
+        chain, params, own = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b""), (NUMBERS, self._node.key.public)])
+        if own is None:
+            return
+        counts = await self._popularity.reads(list(heard))
+        wanted = {
+            each for each, reads in zip(heard, counts, strict=True) if _votes(heard[each], own.number, reads, chain, params)
+        }
+        agreed = {each for each, entry in heard.items() if _is_agreed(entry, chain.epoch)}
+        free = await self._free({each: heard[each] for each in wanted | agreed}, chain, params)
+        for segment_id in agreed & free:
+            if len(self.due) < WAITING_MAX and await self._is_ours(segment_id, heard[segment_id], chain.epoch, params):
+                self.due[segment_id] = None
+                self._has_due.set()
+        votes: list[bytes] = sorted(wanted & free)
+        for at in range(0, len(votes), BATCH_MAX):
+            with suppress(LedgerRefused):  # all of them have moved meanwhile
+                await self._ledger.submit(self._node.key, VoteMoves(votes[at : at + BATCH_MAX]))
+
+    async def _free(self, entries: Mapping[SegmentID, Segment], chain: Chain, params: Params) -> set[SegmentID]:
+        """Those whose move their publishers' terms allow now."""
+        consents = {each: entry.tiering for each, entry in entries.items() if entry.tiering is not None}
+        names = sorted({consent.contract for consent in consents.values()})
+        contracts = dict(zip(names, await self._ledger.find_many([(CONTRACTS, name) for name in names]), strict=True))
+        found = await self._ledger.find_many([(MOVE_BUDGETS, contracts[name].publisher) for name in names])
+        budgets = dict(zip(names, found, strict=True))
+        return {
+            each
+            for each, consent in consents.items()
+            if not tiering.obstacle(
+                entries[each], consent, contracts[consent.contract], budgets[consent.contract], chain, params
+            )
+        }
+
+    async def _is_ours(self, segment_id: SegmentID, entry: Segment, epoch: int, params: Params) -> bool:
+        own, last = self._node.key.public, None if entry.tiering is None else entry.tiering.lease
+        if (lease := tiering.open_lease(entry, epoch)) is not None:
+            return lease.mover == own and self._attempts[lease.identifier] < ATTEMPTS_MAX
+        if last is not None and last.mover == own:
+            return False
+        numbers = sorted({each.node for each in entry.assignments if each.node >= 0} | losers(entry))
+        nodes = dict(zip(numbers, await self._ledger.find_many([(NODES, number_key(each)) for each in numbers]), strict=True))
+        return repairer(segment_id, entry, epoch, params, nodes.__getitem__) == own
+
+    # -- doing it ---------------------------------------------------------------------------------------------------------
+
+    async def _work(self) -> None:
+        while await self._has_due.wait():
+            self._has_due.clear()
+            while self.due:
+                await self.move(next(iter(self.due)))
+
+    async def move(self, segment_id: SegmentID) -> None:
+        """Take the lease unless this node has it, and move. A failure is logged: the next pass may try again."""
+        try:
+            await self._move(segment_id)
+        except DDSError as error:
+            self._moves.add(1, "refused" if isinstance(error, LedgerRefused) else "failed")
+            event(_log, logging.INFO, "not moved", segment=id_text(segment_id), why=error.message)
+        finally:
+            self.due.pop(segment_id, None)
+
+    async def _move(self, segment_id: SegmentID) -> None:
+        key, ledger = self._node.key, self._ledger
+        chain, entry = await ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
+        if tiering.open_lease(entry, chain.epoch) is None:
+            await ledger.submit(key, BeginMove(segment_id))
+            (entry,) = await ledger.find_many([(SEGMENTS, segment_id)])
+        lease = tiering.open_lease(entry, chain.epoch)
+        if lease is None or lease.mover != key.public:
+            return
+        if len(self._attempts) >= WAITING_MAX:
+            self._attempts.clear()
+        self._attempts[lease.identifier] += 1
+        (contract,), network = await ledger.find_many([(CONTRACTS, entry.tiering.contract)]), await self._client.network()
+
+        async def give_manifests(holders: Sequence[NodeID]) -> int:
+            return await hand_on(network, self._node.store, {segment_id: holders})
+
+        sent = await move_leased(
+            network,
+            ledger,
+            lease,
+            entry.tiering.other,
+            contract.publisher,
+            spool_dir=self._spool_dir,
+            at_hand=self._client.at_hand,
+            give_manifests=give_manifests,
+        )
+        self._moves.add(1, "moved")
+        event(_log, logging.INFO, "moved", segment=id_text(segment_id), to=entry.tiering.other.class_name, sent_bytes=sent)
+
+
+def _votes(entry: Segment, number: int, reads: int, chain: Chain, params: Params) -> bool:
+    """Whether node `number` has a vote to cast."""
+    if entry.tiering is None or number not in tiering.voters(entry) - tiering.voted(entry, entry.tiering, chain.epoch):
+        return False
+    held_epochs = chain.epoch - next(each.first_epoch for each in entry.assignments if each.node == number)
+    after_ms = entry.tiering.after_epochs * params.epoch_ms
+    return wants_move(reads, held_epochs * params.epoch_ms, after_ms, is_archived=entry.role == ASN)
+
+
+def _is_agreed(entry: Segment, epoch: int) -> bool:
+    """Whether the holders have voted for the move, or it has begun."""
+    has_votes = entry.tiering is not None and len(tiering.voted(entry, entry.tiering, epoch)) >= tiering.votes_needed(entry)
+    return has_votes or tiering.open_lease(entry, epoch) is not None

@@ -1,0 +1,75 @@
+"""How names under /ipns/ are written: keys, which are peer IDs too, and the names of the DNS.
+
+Decides the one spelling of each. Source: libp2p's "Peer Ids and Keys"; the IPFS specification of the subdomain gateway.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from libipld import decode_multibase, encode_multibase
+
+from dds.primitives.errors import FormatError
+from dds.primitives.foreign_cid import HASH_IDENTITY, HASH_SHA2_256, split_cid
+
+KEY_CHARS_MAX: Final = 100
+DNS_CHARS_MAX: Final = 244  # with "_dnslink." before it, all that the DNS has room for
+_KEY_CID: Final = b"\x01\x72"  # version 1, libp2p-key
+_ED25519: Final = b"\x00\x24\x08\x01\x12\x20"  # an identity multihash of a PublicKey message, up to the key's own bytes
+_DNS_NAME: Final = re.compile(r"([a-z0-9_][a-z0-9_-]{0,62}\.)+[a-z][a-z0-9-]{0,62}")
+
+
+def read_key(text: str) -> bytes | None:
+    """The multihash that a key's name stands for, in any spelling; None where it is no such name."""
+    if not (0 < len(text) <= KEY_CHARS_MAX and text.isascii() and text.isalnum()):
+        return None
+    try:
+        raw = _KEY_CID + decode_multibase("z" + text)[1] if text.startswith(("1", "Qm")) else decode_multibase(text)[1]
+        parts = split_cid(raw)
+    except (ValueError, FormatError):
+        return None
+    if parts.end != len(raw) or parts.hash_code not in (HASH_IDENTITY, HASH_SHA2_256):
+        return None
+    return bytes((parts.hash_code, len(parts.digest))) + parts.digest
+
+
+def ed25519_key(public: bytes) -> bytes:
+    """The multihash that names it."""
+    return _ED25519 + public
+
+
+def key_text(key: bytes) -> str:
+    """`k51…`: short enough for one label of a host's name."""
+    return str(encode_multibase("k", _KEY_CID + key))
+
+
+def peer_text(key: bytes) -> str:
+    """`12D3Koo…` or `Qm…`."""
+    return str(encode_multibase("z", key))[1:]
+
+
+def is_dns_name(text: str) -> bool:
+    """Of two labels or more, in small letters; no address is one."""
+    return len(text) <= DNS_CHARS_MAX and _DNS_NAME.fullmatch(text) is not None
+
+
+def read_name(text: str) -> str | None:
+    """A key or a DNS name in its one spelling, which is safe as a file's name; None where it is neither."""
+    if (key := read_key(text)) is not None:
+        return key_text(key)
+    name = text.lower().removesuffix(".")
+    if "." not in name:
+        name = "-".join(part.replace("-", ".") for part in name.split("--"))
+    return name if is_dns_name(name) else None
+
+
+def label_of(name: str) -> str:
+    """As one label, which a wildcard certificate covers: `my-site.org` is `my--site-org`."""
+    return name.replace("-", "--").replace(".", "-")
+
+
+def ed25519_public(name: str) -> bytes | None:
+    """The Ed25519 key that a name stands for; None for any other name."""
+    key = read_key(name) or b""
+    return key.removeprefix(_ED25519) if key.startswith(_ED25519) else None

@@ -1,0 +1,1 @@
+"""Buckets, without I/O: changes to the index, listing, and choosing what to compact. Source: docs/spec/buckets.md."""

@@ -1,0 +1,35 @@
+"""Choosing the packs whose live pieces are copied into new ones. No I/O. Source: docs/spec/buckets.md, "Upkeep"."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from dds.primitives.units import MIB
+from dds.wire.buckets import Pack
+
+DEAD_SHARE_MAX: Final = 4  # one in so many bytes of a pack may be dead
+SMALL_PACK_BYTES: Final = MIB
+SMALL_PACKS_MAX: Final = 8
+COPIED_BYTES_MAX: Final = 1024 * MIB  # in one round
+
+
+def packs_to_compact(packs: Mapping[bytes, Pack], pieces_max: int, *, widen: bool = False) -> set[bytes]:
+    """The emptiest first. A pack without live pieces needs no copying, and one of a single large piece is never wasteful.
+
+    `pieces_max`: in a pack; merging those that are half full would make packs just as small. `widen`: narrow packs are due too.
+    """
+    used = {content: pack for content, pack in packs.items() if pack.live}
+    due = {content for content, pack in used.items() if DEAD_SHARE_MAX * (pack.size - pack.live) > pack.size}
+    small = {content for content, pack in used.items() if pack.size < SMALL_PACK_BYTES and 2 * pack.pieces < pieces_max}
+    if len(small) > SMALL_PACKS_MAX:
+        due |= small
+    if widen:
+        due |= {content for content, pack in used.items() if pack.is_narrow}
+    chosen, copied = set(), 0
+    for content in sorted(due, key=lambda each: used[each].live / used[each].size):
+        copied += used[content].live
+        if copied > COPIED_BYTES_MAX:
+            break
+        chosen.add(content)
+    return chosen

@@ -1,0 +1,109 @@
+"""Merging the catalogs of several homes, and choosing the packs that are read and rewritten. No I/O.
+
+The head puts all updates in one order, so a home merges as a rebase does: `base` is an entry as the network had it at the last
+synchronization, `ours` as the home has it, `theirs` as the network has it now. Source: docs/spec/catalog.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from dds.wire.catalog import Changes, Entry, Pack, Root
+
+T = TypeVar("T")
+END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one
+WRITERS_MAX: Final = 32
+PACK_GROWTH: Final = 2  # a pack has more than so many times the changes of the next
+
+
+def is_changed(base: Entry, ours: Entry) -> bool:
+    """Whether the difference is worth an upload."""
+    if replace(ours, holders=base.holders, ends_ms=base.ends_ms) != base:
+        return True
+    return ours.ends_ms is not None and abs(ours.ends_ms - (base.ends_ms or 0)) > END_DRIFT_MS_MAX
+
+
+def is_stored_again(base: Entry, entry: Entry) -> bool:
+    """Whether it was put again or repacked since `base`."""
+    return entry.put_ms != base.put_ms or (None not in (base.needs, entry.needs) and entry.needs != base.needs)
+
+
+def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry | None:
+    """None: absent, or removed since `base`. A removal loses against storing the object again, and wins against all else."""
+    if ours is None or theirs is None:
+        left = ours or theirs
+        return left if left is not None and (base is None or is_stored_again(base, left)) else None
+    if base is not None and not is_changed(base, ours):
+        return theirs
+    names = sorted((ours.name, theirs.name), key=lambda name: "/" in name)  # retention removes only "site/NAME"
+    return replace(
+        _stored(base, ours, theirs),
+        name=_pick(base.name, ours.name, theirs.name, names[0]) if base else names[0],
+        keep_term=_pick(base and base.keep_term, ours.keep_term, theirs.keep_term, ours.keep_term or theirs.keep_term),
+        private=ours.private or theirs.private,
+    )
+
+
+def _pick(base: T, ours: T, theirs: T, on_conflict: T) -> T:
+    return theirs if ours == base else ours if theirs == base else on_conflict
+
+
+def _stored(base: Entry | None, ours: Entry, theirs: Entry) -> Entry:
+    """The side that says how the object is stored. Where that is in doubt its segments become unknown, and the manifest
+    decides; until it has been read nothing is released."""
+
+    def place(entry: Entry) -> tuple[object, ...]:
+        return entry.put_ms, entry.move, entry.needs
+
+    later = max(theirs, ours, key=lambda each: (each.put_ms, each.move[1] if each.move else 0, each.needs is not None))
+    if place(ours) == place(theirs):
+        return replace(later, ends_ms=max(ours.ends_ms or 0, theirs.ends_ms or 0) or None)
+    if base is not None and place(base) in (place(ours), place(theirs)):
+        return theirs if place(base) == place(ours) else ours
+    if None in (ours.needs, theirs.needs) or ours.needs == theirs.needs or (base is None and ours.put_ms != theirs.put_ms):
+        return later
+    return replace(later, needs=None, ends_ms=None)
+
+
+def descends(root: Root, known: Root | None) -> bool:
+    """Whether `root` includes the update that made `known`. A read may have returned an update that never took effect."""
+    if known is None or known.generation != root.generation:
+        return False
+    numbers = dict(root.writers)
+    return all(numbers.get(writer, 0) >= number for writer, number in known.writers[-1:])
+
+
+def unread_packs(root: Root, known: Root | None) -> list[Pack]:
+    """What a home that has applied `known` must read, besides the tail."""
+    have = [pack.content for pack in known.packs] if known is not None and descends(root, known) else []
+    same = 0
+    while same < min(len(have), len(root.packs)) and root.packs[same].content == have[same]:
+        same += 1
+    return root.packs[same:]
+
+
+def packs_kept(packs: Sequence[Pack], changes: int) -> int:
+    """How many of the oldest packs stay when so many changes leave the tail; the others are merged with them."""
+    kept = len(packs)
+    while kept and packs[kept - 1].changes <= PACK_GROWTH * changes:
+        kept -= 1
+        changes += packs[kept].changes
+    return kept
+
+
+def overlay(layers: Iterable[Changes], *, is_complete: bool) -> Changes:
+    """`is_complete`: nothing lies below them, so removals need no record."""
+    merged: Changes = {}
+    for layer in layers:
+        merged.update(layer)
+    return {key: value for key, value in merged.items() if value is not None} if is_complete else merged
+
+
+def next_root(root: Root, writer: bytes, changes: Changes) -> Root:
+    """With `changes` in its tail."""
+    number = 1 + (root.writers[-1][1] if root.writers else 0)
+    writers = [*(each for each in root.writers if each[0] != writer), (writer, number)]
+    return replace(root, writers=writers[-WRITERS_MAX:], tail=overlay([root.tail, changes], is_complete=not root.packs))

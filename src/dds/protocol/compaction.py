@@ -1,0 +1,201 @@
+"""Which segments are worth repacking, and what a manifest says afterwards. No I/O.
+
+A block is *live* while a content of the home needs it. Repacking copies the live blocks of some segments into one new segment.
+Does not decide which segments may be touched at all (client/move/usage.py). Source: docs/spec/compaction.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes
+from dds.ledger.params import Params
+from dds.ledger.rent import quote_rent, rent
+from dds.primitives.cid import CID
+from dds.primitives.ids import SegmentID
+from dds.primitives.units import MIB, SEGMENT_ENTRIES_MAX
+from dds.protocol.quote import SEGMENT_FRAME_BYTES
+from dds.wire.manifest import Body, Run, SegmentRow
+
+WASTE_PART: Final = 4  # repacking starts when more than a quarter of the paid bytes could be saved,
+WASTE_LEFT_PART: Final = 8  # and goes on until at most an eighth can
+SMALL_BYTES: Final = 8 * MIB  # a segment is small below this much live data
+SMALL_BLOCKS: Final = SEGMENT_ENTRIES_MAX // 4  # and below this many live blocks
+SMALL_SEGMENTS_MAX: Final = 4  # of one content: each costs a reader two requests per data fragment
+SEGMENT_OVERHEAD_BYTES: Final = MIB  # one more segment costs a reader about as much as this much data
+OVERLAP_EPOCHS: Final = 2  # in which both the old and the new segment are paid
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A segment that may be repacked."""
+
+    segment_id: SegmentID
+    live_bytes: int  # live blocks as stored, with their index rows
+    live_blocks: int
+    paid_bytes: int  # fragments, parity included
+    price: int  # per MiB-epoch, as it was paid
+    epochs_left: int
+
+
+@dataclass(frozen=True, slots=True)
+class Terms:
+    """Of the contract that pays for the candidates."""
+
+    params: Params
+    geometry: Geometry
+    price: int  # per MiB-epoch, today
+    term_epochs: int
+    renews: bool
+
+    def fragment_bytes(self, live_bytes: int) -> int:
+        """What a segment of that much live data takes on the nodes."""
+        return stored_bytes(stripe_shapes(self.geometry, live_bytes + SEGMENT_FRAME_BYTES))
+
+
+@dataclass(frozen=True, slots=True)
+class Repack:
+    """Segments whose live blocks become one new segment. Money in base units."""
+
+    sources: tuple[Candidate, ...]
+    fragment_bytes: int  # of the new segment
+    epochs: int  # for which it is paid: never ending before a source does
+    cost: int  # its rent and fee
+    saving: int  # rent of the sources that comes back or is never due
+
+    @property
+    def live_bytes(self) -> int:
+        return sum(each.live_bytes for each in self.sources)
+
+
+@dataclass(frozen=True, slots=True)
+class CompactionResult:
+    """What a compaction did, or would do. Counts and sizes are of the repacked segments alone; money as in `Repack`."""
+
+    contents: list[CID] = field(default_factory=list)  # that get a new manifest
+    segments_before: int = 0
+    segments_after: int = 0
+    copied_bytes: int = 0
+    fragment_bytes_before: int = 0
+    fragment_bytes_after: int = 0
+    cost: int = 0
+    saving: int = 0
+    released: int = 0  # segments whose rent was ended, those of an interrupted run included
+    problems: list[str] = field(default_factory=list)
+    packed: int = 0  # small objects that were first moved from the append log into a segment
+
+
+def plan_repacks(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Repack]:
+    """For the segments of one content under one contract. No repack copies more than `bytes_max`."""
+    bytes_max = min(bytes_max, terms.geometry.segment_bytes - SEGMENT_FRAME_BYTES)
+    bands: dict[int, list[Candidate]] = {}  # what is paid for years is not mixed with what is paid for weeks
+    for each in candidates:
+        if 2 * each.epochs_left >= terms.term_epochs:
+            bands.setdefault((each.epochs_left // (2 * terms.term_epochs)).bit_length(), []).append(each)
+    groups = [group for band in bands.values() for group in _groups(_choose(band, terms, bytes_max), bytes_max)]
+    return [repack for group in groups if _pays(repack := _priced(group, terms), terms)]
+
+
+def _choose(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Candidate]:
+    """A small segment joins only what is at least as large, unless there are too many: so a byte is copied a logarithmic
+    number of times."""
+    chosen = _wasteful(candidates, terms, bytes_max)
+    taken, size = set(chosen), sum(each.live_bytes for each in chosen)
+    small = [each for each in candidates if each not in taken and _is_small(each, bytes_max)]
+    small.sort(key=lambda each: (each.live_bytes, each.segment_id))
+    for at, each in enumerate(small):
+        if len(small) - at + bool(chosen) <= SMALL_SEGMENTS_MAX and each.live_bytes > size:
+            break
+        chosen.append(each)
+        size += each.live_bytes
+    return chosen
+
+
+def _is_small(candidate: Candidate, bytes_max: int) -> bool:
+    return candidate.live_bytes < min(SMALL_BYTES, bytes_max) and candidate.live_blocks < SMALL_BLOCKS
+
+
+def _wasteful(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Candidate]:
+    """Those that free the most for each byte that is copied come first."""
+    waste = {each: max(0, each.paid_bytes - terms.fragment_bytes(each.live_bytes)) for each in candidates}
+    paid, left = sum(each.paid_bytes for each in candidates), sum(waste.values())
+    chosen: list[Candidate] = []
+    if left * WASTE_PART > paid:
+        for each in sorted(candidates, key=lambda each: (-waste[each] * MIB // each.paid_bytes, each.segment_id)):
+            if left * WASTE_LEFT_PART <= paid or waste[each] * WASTE_LEFT_PART <= each.paid_bytes:
+                break
+            if each.live_bytes <= bytes_max:
+                chosen.append(each)
+                left -= waste[each]
+    return chosen
+
+
+def _groups(chosen: Sequence[Candidate], bytes_max: int) -> Iterator[list[Candidate]]:
+    """Each fits one segment, with a row to spare for a mark."""
+    group: list[Candidate] = []
+    size = blocks = 0
+    for each in chosen:
+        if each.live_blocks >= SEGMENT_ENTRIES_MAX:
+            continue
+        if size + each.live_bytes > bytes_max or blocks + each.live_blocks >= SEGMENT_ENTRIES_MAX:
+            yield group
+            group, size, blocks = [], 0, 0
+        group.append(each)
+        size, blocks = size + each.live_bytes, blocks + each.live_blocks
+    if group:
+        yield group
+
+
+def _priced(group: Sequence[Candidate], terms: Terms) -> Repack:
+    size = terms.fragment_bytes(sum(each.live_bytes for each in group))
+    epochs = max(terms.term_epochs, *(each.epochs_left for each in group))
+    quote = quote_rent(terms.params, rent(size, terms.price, epochs))
+    saving = sum(rent(each.paid_bytes, each.price, max(0, each.epochs_left - OVERLAP_EPOCHS)) for each in group)
+    if terms.renews:
+        saving += sum(rent(each.paid_bytes, terms.price, epochs - each.epochs_left) for each in group)
+    return Repack(tuple(group), size, epochs, quote.rent + quote.fee, saving)
+
+
+def _pays(repack: Repack, terms: Terms) -> bool:
+    fewer_reads = rent((len(repack.sources) - 1) * SEGMENT_OVERHEAD_BYTES, terms.price, repack.epochs)
+    return repack.saving + fewer_reads > repack.cost
+
+
+# -- manifests --------------------------------------------------------------------------------------------------------------
+
+
+Moved = Mapping[SegmentID, Mapping[int, tuple[int, int]]]  # by source and entry: the new entry, and the block's raw bytes
+
+
+def moved_body(bodies: Sequence[Body], moved: Moved, target: SegmentRow) -> Body:
+    """One body that names `target` wherever `bodies` name a source.
+
+    A run that is split gets positions that ignore repeated blocks inside it. They may be too low, but all parts lie in the same
+    segment, and a reader takes only the segment from a position.
+    """
+    numbers: dict[SegmentID, int] = {}
+    rows: list[SegmentRow] = []
+    runs: list[Run] = []
+
+    def add(row: SegmentRow, first: int, count: int, position: int) -> None:
+        number = numbers.setdefault(row.segment_id, len(rows))
+        if number == len(rows):
+            rows.append(row)
+        if runs and (last := runs[-1]).segment == number and last.first + last.count == first:
+            runs[-1] = Run(number, last.first, last.count + count, last.position)
+        else:
+            runs.append(Run(number, first, count, position))
+
+    for body in bodies:
+        for run in body.runs:
+            row, position = body.segments[run.segment], run.position
+            if row.segment_id not in moved:
+                add(row, run.first, run.count, position)
+                continue
+            for entry in range(run.first, run.first + run.count):
+                new_entry, raw_bytes = moved[row.segment_id][entry]
+                add(target, new_entry, 1, position)
+                position += raw_bytes
+    return Body(tuple(rows), tuple(runs))

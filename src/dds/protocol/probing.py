@@ -1,0 +1,72 @@
+"""Which nodes a witness probes as a reader, and which it reports. No I/O; node/audit/probing.py reads.
+
+Every node is probed now and then, at times that it cannot foresee. One that any witness has named is probed in every epoch for
+a while, so that a majority can confirm it in one epoch, and serving for a moment does not shake the witnesses off.
+Source: docs/spec/retrieval.md, "Probes".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from dds.primitives.hashing import xof_integers
+from dds.wire.ledger import REFUSING_MAX
+
+READS_MAX: Final = 3  # that must all fail
+SUSPECT_EPOCHS: Final = 24
+
+
+class Outcome(Enum):
+    """Of one read. The values are metrics' labels."""
+
+    SERVED = "served"
+    FAILED = "failed"
+    DENIED = "denied"  # the segment is on the node's denylist
+    UNKNOWN = "unknown"  # it says nothing about the node
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    outcome: Outcome
+    segment_id: bytes = b""
+
+
+def is_refusing(reads: Sequence[Read]) -> bool:
+    """A denylist excuses a node for a segment or two, not for all that it holds."""
+    denied = [each.segment_id for each in reads if each.outcome is Outcome.DENIED]
+    failed = sum(each.outcome is Outcome.FAILED for each in reads)
+    return failed + len(set(denied)) >= READS_MAX
+
+
+class Suspects:
+    """One witness's, by node number."""
+
+    def __init__(self) -> None:
+        self._named: dict[int, int] = {}  # the last epoch in which a witness named the node
+        self._refusing: set[int] = set()  # by this witness's last probe
+
+    def hear(self, numbers: Iterable[int], epoch: int) -> None:
+        """Witnesses have named these nodes."""
+        self._named |= dict.fromkeys(numbers, epoch)
+
+    def found(self, number: int, *, is_refusing: bool) -> None:
+        if is_refusing:
+            self._refusing.add(number)
+        else:
+            self._refusing.discard(number)
+
+    def due(self, audited: Sequence[int], epoch: int, period_epochs: int | None, secret: bytes) -> list[int]:
+        """Whom to probe in `epoch`, of the nodes that hold something. `secret`: new in each epoch. `period_epochs` None: only
+        suspects. A finding is forgotten unless its node is probed again."""
+        self._refusing.intersection_update(audited)
+        self._named = {number: at for number, at in self._named.items() if epoch < at + SUSPECT_EPOCHS}
+        named = sorted(self._named.keys() & audited, key=lambda number: (-self._named[number], number))
+        routine = [] if period_epochs is None else zip(audited, xof_integers(secret, period_epochs), strict=False)
+        return list(dict.fromkeys([*self.report(), *named[:REFUSING_MAX], *(number for number, lot in routine if not lot)]))
+
+    def report(self) -> list[int]:
+        """Ascending."""
+        return sorted(self._refusing)[:REFUSING_MAX]

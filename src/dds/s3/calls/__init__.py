@@ -1,0 +1,1 @@
+"""One handler for each S3 operation."""

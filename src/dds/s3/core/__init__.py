@@ -1,0 +1,1 @@
+"""The rules of the S3 protocol: signatures, XML, conditions and access. No I/O; time is passed in."""

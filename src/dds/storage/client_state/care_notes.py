@@ -1,0 +1,245 @@
+"""The records that a home's daemon works from: the last health checks, renewal settings, and job schedules.
+
+    looks     one row a content: how many fragments its worst segment had when the nodes were asked last
+    keeps     one row a content that its owner wants paid for again and again: for how long at a time, and what went wrong
+    deposits  one row a deposit for automatic renewal: they count against its monthly limit
+    rounds    one row a job of the daemon's: when it is due, so that a restart does not begin anew
+    manifests one row a content: the manifest that this home signed, for when no node has it any more
+    privates  one row a private content: what is inside, and its salt, from which the home's identity gives its key
+    guarded   one row a name that was put privately, or begun to be: it is not published unless its owner says so
+    partials  one row a content of which only a part is stored; void once it is put again
+    unfindable one row a content whose manifest no node had at the last look; void once it is put again
+    lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
+
+These tables are part of the catalog (storage/client_state/catalog.py); older releases ignore them. node/home schedules checks
+and payments, and client/pay/care.py interprets the records.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dds.primitives.cid import CID
+from dds.primitives.ids import SegmentID
+from dds.primitives.text import valid_name
+from dds.storage.client_state.term_notes import Run
+from dds.storage.disk.database import Database
+from dds.storage.disk.sqlite_file import in_transaction
+
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS looks(cid BLOB PRIMARY KEY, looked_ms INT, live INT, k INT, n INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS keeps(cid BLOB PRIMARY KEY, term TEXT, paying_ms INT, problem TEXT, hint TEXT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS deposits(at_ms INT, amount INT)",
+    "CREATE TABLE IF NOT EXISTS rounds(name TEXT PRIMARY KEY, due_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS manifests(cid BLOB PRIMARY KEY, raw BLOB)",
+    "CREATE TABLE IF NOT EXISTS privates(cid BLOB PRIMARY KEY, salt BLOB, kind TEXT, size INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS guarded(name BLOB PRIMARY KEY) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS hooked(segment BLOB PRIMARY KEY) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS indexed_rows(segment BLOB PRIMARY KEY, bits BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS partials(cid BLOB PRIMARY KEY, put_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS unfindable(cid BLOB PRIMARY KEY, put_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS lacks(segment BLOB PRIMARY KEY, since_ms INT) WITHOUT ROWID",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """Of the segment that is worst off: `live` of `n` fragments were there, and any `k` give it back."""
+
+    looked_ms: int
+    live: int
+    k: int
+    n: int
+
+
+@dataclass(frozen=True, slots=True)
+class Keep:
+    """That a content is to be paid for again whenever its term nears its end."""
+
+    term: str  # as for 'dds renew --term'
+    paying_ms: int = 0  # a payment began then, and nobody has noted its end
+    problem: str = ""  # why it could not be renewed
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Private:
+    """`kind` and `size_bytes` are of what was encrypted."""
+
+    salt: bytes
+    kind: str
+    size_bytes: int
+
+
+class CareNotes:
+    """The catalog's; `run` is its own way to its database."""
+
+    def __init__(self, db: Database, run: Run) -> None:
+        self._db, self._run = db, run
+
+    # Looks
+
+    def note_looks(self, found: Mapping[CID, Look]) -> None:
+        rows = [(cid, look.looked_ms, look.live, look.k, look.n) for cid, look in found.items()]
+        statement = "INSERT OR REPLACE INTO looks VALUES (?, ?, ?, ?, ?)"
+        self._run("recording content health", lambda: self._db.executemany(statement, rows))
+
+    def looks(self) -> dict[CID, Look]:
+        rows = self._run("looking up content health", lambda: self._db.execute("SELECT * FROM looks").fetchall())
+        return {CID(cid): Look(*row) for cid, *row in rows}
+
+    # Keeps
+
+    def keep(self, cids: Iterable[CID], term: str) -> None:
+        """They are to be kept from now on, `term` at a time; what went wrong before is forgotten, and a payment under way is
+        not."""
+        rows = [(cid, term) for cid in cids]
+        statement = (
+            "INSERT INTO keeps VALUES (?, ?, 0, '', '') "
+            "ON CONFLICT(cid) DO UPDATE SET term = excluded.term, problem = '', hint = ''"
+        )
+        self._run("recording renewal settings", lambda: self._db.executemany(statement, rows))
+
+    def keep_no_more(self, cids: Iterable[CID]) -> None:
+        rows = [(cid,) for cid in cids]
+        self._run("recording renewal settings", lambda: self._db.executemany("DELETE FROM keeps WHERE cid = ?", rows))
+
+    def kept(self) -> dict[CID, Keep]:
+        rows = self._run("looking up renewal settings", lambda: self._db.execute("SELECT * FROM keeps").fetchall())
+        return {CID(cid): Keep(*row) for cid, *row in rows}
+
+    def note_paying(self, cids: Iterable[CID], now_ms: int) -> None:
+        """A payment for them begins. Whoever finds this note later does not know how it ended. A power loss may take the note:
+        the machine then needs longer to start than a ledger to settle."""
+        rows = [(now_ms, cid) for cid in cids]
+        self._run("recording a payment", lambda: self._db.executemany("UPDATE keeps SET paying_ms = ? WHERE cid = ?", rows))
+
+    def note_paid(self, problems: Mapping[CID, tuple[str, str]]) -> None:
+        """How it ended for each: (problem, hint), empty where it went well."""
+        rows = [(problem, hint, cid) for cid, (problem, hint) in problems.items()]
+        statement = "UPDATE keeps SET paying_ms = 0, problem = ?, hint = ? WHERE cid = ?"
+        self._run("recording a payment", lambda: self._db.executemany(statement, rows))
+
+    def count_deposit(self, amount: int, limit: int, now_ms: int, window_ms: int) -> int:
+        """How much of `amount` the deposits of the last `window_ms` leave room for; that is counted. Negative: taken back."""
+
+        def count() -> int:
+            self._db.execute("DELETE FROM deposits WHERE abs(? - at_ms) >= ?", (now_ms, window_ms))
+            spent: int = self._db.execute("SELECT coalesce(sum(amount), 0) FROM deposits").fetchone()[0]
+            if granted := min(amount, max(0, limit - spent)):
+                self._db.execute("INSERT INTO deposits VALUES (?, ?)", (now_ms, granted))
+            return granted
+
+        return self._run("noting a deposit", lambda: in_transaction(self._db, count))
+
+    # Rounds
+
+    def due_ms(self, name: str) -> int:
+        """0 where it was never noted."""
+        query = "SELECT due_ms FROM rounds WHERE name = ?"
+        row = self._run("looking up a round", lambda: self._db.execute(query, (name,)).fetchone())
+        return 0 if row is None else int(row[0])
+
+    def set_due(self, name: str, due_ms: int) -> None:
+        self._run("recording a round", lambda: self._db.execute("INSERT OR REPLACE INTO rounds VALUES (?, ?)", (name, due_ms)))
+
+    # Manifests
+
+    def note_manifest(self, cid: CID, raw: bytes) -> None:
+        statement = "INSERT OR REPLACE INTO manifests VALUES (?, ?)"
+        self._run("recording a manifest", lambda: self._db.execute(statement, (cid, raw)))
+
+    def manifest(self, cid: CID) -> bytes | None:
+        """Signed; None where it was put by an older release, and was not seen since."""
+        query = "SELECT raw FROM manifests WHERE cid = ?"
+        row = self._run("looking up a manifest", lambda: self._db.execute(query, (cid,)).fetchone())
+        return None if row is None else bytes(row[0])
+
+    def note_partial(self, cid: CID, put_ms: int | None) -> None:
+        """The put of that time stored only a part. None: the content is complete."""
+        self._run("recording partial content", lambda: self._db.execute("REPLACE INTO partials VALUES (?, ?)", (cid, put_ms)))
+
+    def partials(self) -> set[CID]:
+        query = "SELECT cid FROM partials JOIN contents USING(cid, put_ms)"
+        return {CID(cid) for (cid,) in self._run("looking up partial content", lambda: self._db.execute(query).fetchall())}
+
+    def note_unfindable(self, cids: Iterable[CID]) -> None:
+        """No node has the manifests of these, and of no others."""
+        rows = [(cid,) for cid in cids]
+
+        def note() -> None:
+            self._db.execute("DELETE FROM unfindable")
+            self._db.executemany("REPLACE INTO unfindable SELECT cid, put_ms FROM contents WHERE cid = ?", rows)
+
+        self._run("recording missing manifests", note)
+
+    def unfindable(self) -> set[CID]:
+        query = "SELECT cid FROM unfindable JOIN contents USING(cid, put_ms)"
+        return {CID(cid) for (cid,) in self._run("looking up missing manifests", lambda: self._db.execute(query).fetchall())}
+
+    # Private contents
+
+    def note_private(self, cid: CID, note: Private) -> None:
+        row = cid, note.salt, note.kind, note.size_bytes
+        self._run("recording private content", lambda: self._db.execute("REPLACE INTO privates VALUES (?, ?, ?, ?)", row))
+
+    def privates(self) -> dict[CID, Private]:
+        rows = self._run("looking up private content", lambda: self._db.execute("SELECT * FROM privates").fetchall())
+        return {CID(cid): Private(*row) for cid, *row in rows}
+
+    def guard(self, name: str) -> None:
+        self._run("recording a private name", lambda: self._db.execute("REPLACE INTO guarded VALUES (?)", (os.fsencode(name),)))
+
+    def is_guarded(self, name: str) -> bool:
+        query = "SELECT 1 FROM guarded WHERE name IN (?, ?)"
+        names = os.fsencode(name), os.fsencode(valid_name(name))  # the log of posts has only the second
+        return bool(self._run("looking up a private name", lambda: self._db.execute(query, names).fetchone()))
+
+    # Segments whose hooks a put has announced: of no others may a repair do so
+
+    def note_hooked(self, segments: Iterable[SegmentID]) -> None:
+        rows = [(segment,) for segment in segments]
+        self._run("recording deduplication fingerprints", lambda: self._db.executemany("REPLACE INTO hooked VALUES (?)", rows))
+
+    def is_hooked(self, segment: SegmentID) -> bool:
+        query = "SELECT 1 FROM hooked WHERE segment = ?"
+        return bool(self._run("looking up deduplication fingerprints", lambda: self._db.execute(query, (segment,)).fetchone()))
+
+    # Rows of segments whose blocks this home has made findable by their CIDs: bit r for row r
+
+    def note_indexed(self, segment: SegmentID, bits: int) -> None:
+        bits |= self.indexed(segment)
+        row = segment, bits.to_bytes(-(-bits.bit_length() // 8), "little")
+        self._run("recording indexed blocks", lambda: self._db.execute("REPLACE INTO indexed_rows VALUES (?, ?)", row))
+
+    def indexed(self, segment: SegmentID) -> int:
+        query = "SELECT bits FROM indexed_rows WHERE segment = ?"
+        row = self._run("looking up indexed blocks", lambda: self._db.execute(query, (segment,)).fetchone())
+        return 0 if row is None else int.from_bytes(row[0], "little")
+
+    # Segments that are not whole
+
+    def note_lacking(self, segments: Iterable[SegmentID], now_ms: int) -> dict[SegmentID, int]:
+        """These lack fragments now, and no others do; since when each was found so."""
+        rows = [(segment, now_ms) for segment in segments]
+
+        def note() -> dict[SegmentID, int]:
+            before = dict(self._db.execute("SELECT segment, since_ms FROM lacks").fetchall())
+            found = {segment: min(before.get(segment, now_ms), now_ms) for segment, _ in rows}
+            self._db.executemany("DELETE FROM lacks WHERE segment = ?", [(each,) for each in before if each not in found])
+            self._db.executemany("INSERT OR IGNORE INTO lacks VALUES (?, ?)", rows)
+            return found
+
+        return self._run("recording degraded segments", note)
+
+    def has_lacking(self) -> bool:
+        query = "SELECT 1 FROM lacks LIMIT 1"
+        return self._run("looking up degraded segments", lambda: self._db.execute(query).fetchone()) is not None
+
+    def forget(self, cid: CID) -> None:
+        """Inside a transaction of the catalog's."""
+        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable"):
+            self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

@@ -1,0 +1,494 @@
+"""A home's catalog (SQLite): the locations of its chunks, its unfinished uploads, and its published content.
+
+The *chunk catalog* maps a CID to its segment and entry, for deduplication. The *put journal* records every fragment that a node
+has acknowledged, so a repeated `dds put` sends nothing twice. The *contents* table backs `dds list`, together with the terms
+(term_notes.py) and the daemon's records (care_notes.py). Content can be read without the catalog, but content that it does
+not list is not renewed or repaired. sync_notes.py merges it with its copy on the network.
+
+Any number of processes may use it at once, through WAL, a long busy timeout and short transactions (disk/database.py).
+Acknowledgements are not synced, so after a power loss a fragment may be sent twice; the node stores it once.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from dds.primitives.cid import CID
+from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID
+from dds.protocol.tiering import Tier
+from dds.storage.client_state.care_notes import TABLES as CARE_TABLES
+from dds.storage.client_state.care_notes import CareNotes
+from dds.storage.client_state.compaction_notes import TABLES as COMPACTION_TABLES
+from dds.storage.client_state.compaction_notes import CompactionNotes
+from dds.storage.client_state.post_notes import TABLES as POST_TABLES
+from dds.storage.client_state.post_notes import PostNotes
+from dds.storage.client_state.term_notes import OWN_PREFIX, TermNotes
+from dds.storage.client_state.term_notes import TABLES as TERM_TABLES
+from dds.storage.disk.database import Database, Layout
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.read_only import add_table, not_writable, open_read_only, refusal
+from dds.storage.disk.sqlite_file import Durability
+from dds.wire.segment import decode_index
+
+CATALOG_VERSION = 1
+CACHE_KIB = 4096
+_CIDS_PER_QUERY = 500
+
+_SCHEMA = """
+CREATE TABLE segments(id INTEGER PRIMARY KEY, segment BLOB UNIQUE, holders BLOB, encoding BLOB, entries BLOB);
+CREATE TABLE chunks(cid BLOB PRIMARY KEY, segment INT, entry INT) WITHOUT ROWID;
+CREATE INDEX chunks_segment ON chunks(segment);
+CREATE TABLE uploads(upload BLOB PRIMARY KEY, source BLOB, number INT, nodes BLOB, UNIQUE(source, number)) WITHOUT ROWID;
+CREATE TABLE acks(upload BLOB, root BLOB, node BLOB, PRIMARY KEY(upload, root, node)) WITHOUT ROWID;
+CREATE TABLE contents(cid BLOB PRIMARY KEY, name TEXT, size INT, class TEXT, kind TEXT, put_ms INT, holders BLOB)
+WITHOUT ROWID;
+"""
+_INDEXES = (
+    "CREATE INDEX IF NOT EXISTS contents_name ON contents(name)",
+    "CREATE INDEX IF NOT EXISTS contents_newest ON contents(put_ms DESC, cid)",
+    "CREATE INDEX IF NOT EXISTS posts_position ON posts(position)",
+    "CREATE INDEX IF NOT EXISTS ends_ms ON ends(ends_ms)",
+    "CREATE INDEX IF NOT EXISTS aheads_state ON aheads(state)",
+    "CREATE INDEX IF NOT EXISTS keeps_problem ON keeps(problem)",
+)
+_MOVES = "CREATE TABLE IF NOT EXISTS moves(cid BLOB PRIMARY KEY, class TEXT, moved_ms INT) WITHOUT ROWID"
+_TIERS = """
+CREATE TABLE IF NOT EXISTS tiers(
+    cid BLOB PRIMARY KEY, k INT, m INT, archive_after_days INT, before_class TEXT, before_k INT, before_m INT
+) WITHOUT ROWID
+"""
+_SYNC_TABLES = (  # of sync_notes.py, which most sessions never load
+    "CREATE TABLE IF NOT EXISTS synced(key BLOB PRIMARY KEY, value BLOB, is_removed INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS sync_state(name TEXT PRIMARY KEY, value BLOB)",
+    "CREATE TABLE IF NOT EXISTS unchecked(cid BLOB PRIMARY KEY) WITHOUT ROWID",
+)
+AFTER_SALVAGE = (
+    "DELETE FROM synced",  # the catalog on the network is read again, whole
+    "DELETE FROM sync_state",
+    "DELETE FROM chunks WHERE segment NOT IN (SELECT id FROM segments)",  # the next segment would inherit them with the id
+    "DELETE FROM retiring",  # a content whose row was lost may need them
+    "DELETE FROM reading_cover",  # the purse asks the ledger again, and learns what it has paid
+)
+LOSS_ADVICE = (
+    "Content that 'dds list' no longer shows is still stored, but this home does not renew or repair it: "
+    "add it again with 'dds renew CONTENTID', or put it again, before you remove anything"
+)
+
+
+def _extend(db: sqlite3.Connection) -> None:
+    for statement in (
+        _MOVES,
+        _TIERS,
+        *TERM_TABLES,
+        *CARE_TABLES,
+        *COMPACTION_TABLES,
+        *POST_TABLES,
+        *_SYNC_TABLES,
+    ):  # older releases ignore them
+        add_table(db, statement)
+    with suppress(sqlite3.OperationalError):  # on a full or read-only disk all is found without them
+        for statement in _INDEXES:
+            db.execute(statement)
+
+
+_LAYOUT = Layout(
+    "the catalog",
+    LOSS_ADVICE,
+    Durability.LOSABLE,
+    CATALOG_VERSION,
+    _SCHEMA,
+    _extend,
+    CACHE_KIB,
+    is_shared=True,
+    after_salvage=AFTER_SALVAGE,
+)
+
+
+class Location(NamedTuple):
+    segment_id: SegmentID
+    entry: int  # row of the segment's index
+
+
+@dataclass(frozen=True, slots=True)
+class CachedSegment:
+    """What is needed to use a segment again without asking anyone: checked when it was put here, hints afterwards."""
+
+    segment_id: SegmentID
+    holders: tuple[NodeID, ...]  # by fragment index
+    encoding_raw: bytes  # the signed encoding record
+    index_raw: bytes  # the segment index
+
+
+@dataclass(frozen=True, slots=True)
+class UploadNote:
+    """One segment of one put that is under way."""
+
+    upload_id: UploadID
+    nodes: tuple[NodeID, ...]  # by fragment index
+
+
+@dataclass(frozen=True, slots=True)
+class ContentNote:
+    cid: CID
+    name: str
+    size_bytes: int
+    class_name: str
+    kind: str  # "file", "directory", "symlink"
+    put_ms: int
+    holders: tuple[NodeID, ...] = ()  # of the manifest, when it was put: asked first
+
+    @property
+    def holds_catalog(self) -> bool:
+        return self.name.startswith(OWN_PREFIX)
+
+
+@dataclass(frozen=True, slots=True)
+class MoveNote:
+    """That a content was moved to another class from this home."""
+
+    class_name: str
+    moved_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class TierNote:
+    """What tiering must know of a content beside its class."""
+
+    k: int | None = None  # where the class does not say it
+    m: int | None = None
+    archive_after_days: int | None = None  # of the class policy's rule by which it was put; None: no rule says so
+    before: Tier | None = None  # what it was before it moved to its present class
+
+
+class Catalog:
+    """Safe to use from several threads, and from several processes at once."""
+
+    def __init__(self, path: Path) -> None:
+        """Open the catalog file, making it (mode 0600) and its directory where there is none. One that may only be read is
+        opened as it is: then `refusal` says why, and nothing can be noted.
+
+        Raises:
+            ConfigError: it is of a newer release.
+            StorageError
+        """
+        self.path = path
+        with disk_errors(f"making {path.parent}"):
+            try:
+                path.parent.mkdir(parents=True, exist_ok=True)
+            except OSError as error:
+                if not refusal(error):
+                    raise
+        self._db = Database(path, _LAYOUT, read_only=open_read_only)
+        self.terms, self.care = TermNotes(self._db, self._db.run), CareNotes(self._db, self._db.run)
+        self.posts = PostNotes(self._db)
+        self.compaction = CompactionNotes(self._db, self._db.run)
+
+    @property
+    def refusal(self) -> str:
+        return self._db.refusal
+
+    @property
+    def database(self) -> Database:
+        """For sync_notes.py."""
+        return self._db
+
+    def check_writable(self) -> None:
+        """
+        Raises:
+            ConfigError: nothing can be noted here. CorruptError: the catalog is damaged and cannot be rebuilt.
+        """
+        self._db.check_intact()
+        if self.refusal:
+            raise not_writable(self.path.parent, self.refusal)
+
+    def close(self) -> None:
+        self._db.close()
+
+    def __enter__(self) -> Catalog:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    # Chunks
+
+    def lookup(self, cids: Sequence[CID]) -> dict[CID, Location]:
+        """Where those of `cids` that are known lie."""
+
+        def look() -> dict[CID, Location]:
+            found: dict[CID, Location] = {}
+            for at in range(0, len(cids), _CIDS_PER_QUERY):
+                some = cids[at : at + _CIDS_PER_QUERY]
+                marks = ", ".join("?" * len(some))
+                query = f"SELECT cid, s.segment, entry FROM chunks c JOIN segments s ON s.id = c.segment WHERE cid IN ({marks})"  # noqa: S608
+                for cid, segment, entry in self._db.execute(query, some):
+                    found[CID(cid)] = Location(SegmentID(segment), entry)
+            return found
+
+        return self._db.run("looking up chunks", look)
+
+    def add_segment(
+        self,
+        segment_id: SegmentID,
+        holders: Sequence[NodeID],
+        encoding_raw: bytes,
+        index_raw: bytes,
+        only: Collection[CID] | None = None,
+    ) -> None:
+        """Remember a segment and the chunks of its index; one that is known gets the new holders and record.
+
+        A chunk that is known in another segment stays there. `only`: the chunks that may be relied on (all where it is None).
+
+        Raises:
+            FormatError: `index_raw` is not a segment index.
+        """
+        entries = decode_index(index_raw)
+
+        def add() -> None:
+            row = (segment_id, b"".join(holders), encoding_raw, index_raw)
+            self._db.execute(
+                "INSERT INTO segments(segment, holders, encoding, entries) VALUES (?, ?, ?, ?) ON CONFLICT(segment) "
+                "DO UPDATE SET holders = excluded.holders, encoding = excluded.encoding, entries = excluded.entries",
+                row,
+            )
+            (at,) = self._db.execute("SELECT id FROM segments WHERE segment = ?", (segment_id,)).fetchone()
+            rows = ((entry.cid, at, number) for number, entry in enumerate(entries) if only is None or entry.cid in only)
+            self._db.executemany("INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)", rows)
+
+        self._db.write("recording a segment", add)
+
+    def segment(self, segment_id: SegmentID) -> CachedSegment | None:
+        def look() -> CachedSegment | None:
+            query = "SELECT holders, encoding, entries FROM segments WHERE segment = ?"
+            row = self._db.execute(query, (segment_id,)).fetchone()
+            return None if row is None else CachedSegment(segment_id, _nodes(row[0]), row[1], row[2])
+
+        return self._db.run("looking up a segment", look)
+
+    def holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, tuple[NodeID, ...]]:
+        """By segment, who took its fragments; those that are not known are left out."""
+
+        def look() -> dict[SegmentID, tuple[NodeID, ...]]:
+            query = "SELECT holders FROM segments WHERE segment = ?"
+            rows = ((segment, self._db.execute(query, (segment,)).fetchone()) for segment in segments)
+            return {segment: _nodes(row[0]) for segment, row in rows if row is not None}
+
+        return self._db.run("looking up holders", look)
+
+    def segment_ids(self) -> set[SegmentID]:
+        """Of every segment that this home has stored in, or that its contents need."""
+
+        def look() -> set[SegmentID]:
+            return {SegmentID(segment) for (segment,) in self._db.execute("SELECT segment FROM segments")}
+
+        needed = (segment for needs in self.terms.needs().values() for segment in needs)
+        return self._db.run("looking up segments", look).union(needed)
+
+    def forget_segment(self, segment_id: SegmentID) -> None:
+        """Forget a segment and its chunks: it is gone, or cannot be read back."""
+
+        def forget() -> None:
+            for (at,) in self._db.execute("DELETE FROM segments WHERE segment = ? RETURNING id", (segment_id,)).fetchall():
+                self._db.execute("DELETE FROM chunks WHERE segment = ?", (at,))
+            self._db.execute("DELETE FROM hooked WHERE segment = ?", (segment_id,))
+            self._db.execute("DELETE FROM indexed_rows WHERE segment = ?", (segment_id,))
+            self._db.execute("REPLACE INTO forgotten VALUES (?)", (segment_id,))
+
+        self._db.write("deleting a segment record", forget)
+
+    # Uploads under way
+
+    def open_upload(self, source_key: bytes, segment_number: int) -> UploadNote | None:
+        """The upload of a source's segment that an earlier run began and did not finish.
+
+        `source_key` identifies what is being put, how it is cut and its class: the same key must mean the same segments.
+        """
+
+        def look() -> UploadNote | None:
+            query = "SELECT upload, nodes FROM uploads WHERE source = ? AND number = ?"
+            row = self._db.execute(query, (source_key, segment_number)).fetchone()
+            return None if row is None else UploadNote(UploadID(row[0]), _nodes(row[1]))
+
+        return self._db.run("looking up an upload", look)
+
+    def open_uploads(self, source_key: bytes) -> list[UploadNote]:
+        """All of a source's uploads that an earlier run began and did not finish."""
+
+        def look() -> list[UploadNote]:
+            rows = self._db.execute("SELECT upload, nodes FROM uploads WHERE source = ? ORDER BY number", (source_key,))
+            return [UploadNote(UploadID(upload), _nodes(nodes)) for upload, nodes in rows]
+
+        return self._db.run("looking up uploads", look)
+
+    def note_upload(self, source_key: bytes, segment_number: int, upload_id: UploadID, nodes: Sequence[NodeID]) -> UploadNote:
+        """Note an upload's nodes by fragment index; returns what is noted.
+
+        Where another process began the same segment first, its upload id wins and is returned; nodes are replaced only by
+        the upload that is noted.
+        """
+
+        def note() -> UploadNote:
+            row = (upload_id, source_key, segment_number, b"".join(nodes))
+            self._db.execute("INSERT OR IGNORE INTO uploads VALUES (?, ?, ?, ?)", row)
+            self._db.execute("UPDATE uploads SET nodes = ? WHERE upload = ?", (row[3], upload_id))
+            query = "SELECT upload, nodes FROM uploads WHERE source = ? AND number = ?"
+            kept = self._db.execute(query, (source_key, segment_number)).fetchone()
+            return UploadNote(UploadID(kept[0]), _nodes(kept[1]))
+
+        return self._db.write("recording an upload", note)
+
+    def note_staged(self, upload_id: UploadID, root: FragmentRoot, node: NodeID) -> None:
+        """A node acknowledged that it has staged a fragment."""
+        self.note_staged_many(upload_id, [(root, node)])
+
+    def note_staged_many(self, upload_id: UploadID, pairs: Iterable[tuple[FragmentRoot, NodeID]]) -> None:
+        """The same for several (root, node) in one transaction."""
+        rows = [(upload_id, root, node) for root, node in pairs]
+
+        def note() -> None:
+            self._db.executemany("INSERT OR IGNORE INTO acks VALUES (?, ?, ?)", rows)
+
+        self._db.write("recording staged fragments", note)
+
+    def staged(self, upload_id: UploadID) -> dict[FragmentRoot, frozenset[NodeID]]:
+        """Which nodes acknowledged which fragments of an upload."""
+
+        def look() -> dict[FragmentRoot, frozenset[NodeID]]:
+            found: dict[FragmentRoot, set[NodeID]] = {}
+            for root, node in self._db.execute("SELECT root, node FROM acks WHERE upload = ?", (upload_id,)):
+                found.setdefault(FragmentRoot(root), set()).add(NodeID(node))
+            return {root: frozenset(nodes) for root, nodes in found.items()}
+
+        return self._db.run("looking up an upload", look)
+
+    def close_upload(self, upload_id: UploadID) -> None:
+        """The segment has its receipts, or was given up: forget the upload."""
+
+        def close() -> None:
+            self._db.execute("DELETE FROM acks WHERE upload = ?", (upload_id,))
+            self._db.execute("DELETE FROM uploads WHERE upload = ?", (upload_id,))
+
+        self._db.write("closing an upload", close)
+
+    # Contents
+
+    def add_content(self, note: ContentNote, tier: TierNote | None = None) -> None:
+        """Remember what was put from this home; a second put of the same content renews it."""
+        row = (note.cid, note.name, note.size_bytes, note.class_name, note.kind, note.put_ms, b"".join(note.holders))
+
+        def add() -> None:
+            self._db.check_intact()
+            self._db.execute("INSERT OR REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+            self._put_tier(note.cid, tier or TierNote())
+
+        self._db.write("recording content", add)
+
+    def content(self, cid: CID) -> ContentNote | None:
+        rows = self._contents("WHERE cid = ?", (cid,))
+        return rows[0] if rows else None
+
+    def contents(self, *, after: ContentNote | None = None, limit: int = 1000, with_own: bool = False) -> list[ContentNote]:
+        """Newest first, at most `limit`; go on with `after` = the last one of the page before. `with_own`: also the objects
+        that hold the catalog on the network."""
+        where, values = ("1", ()) if after is None else ("(-put_ms, cid) > (?, ?)", (-after.put_ms, after.cid))
+        where = f"WHERE {where} " + ("" if with_own else f"AND name NOT GLOB '{OWN_PREFIX}*' ")
+        page = self._contents(where + "ORDER BY put_ms DESC, cid LIMIT ?", (*values, limit))
+        self._db.check_intact()  # an empty list would be a lie
+        return page
+
+    def named(self, pattern: str) -> list[ContentNote]:
+        """Contents whose name matches a GLOB pattern, the newest first."""
+        return self._contents("WHERE name GLOB ? ORDER BY put_ms DESC, cid", (pattern,))
+
+    def rename(self, cid: CID, name: str) -> None:
+        self._db.run("renaming a content", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
+
+    def namesakes(self, cid: CID) -> list[ContentNote]:
+        """Other contents that have the same name, the newest first."""
+        where = "WHERE name = (SELECT name FROM contents WHERE cid = ?) AND cid != ? ORDER BY put_ms DESC, cid"
+        return self._contents(where, (cid, cid))
+
+    def note_move(self, cid: CID, to: Tier, moved_ms: int, holders: Sequence[NodeID]) -> None:
+        """The content is of another class from now on, and its manifest lies with other nodes."""
+
+        def note() -> None:
+            was = self._db.execute("SELECT class FROM contents WHERE cid = ?", (cid,)).fetchone()
+            tier = self._tier(cid)
+            before = tier.before if was is None or was[0] == to.class_name else Tier(was[0], tier.k, tier.m)
+            self._put_tier(cid, TierNote(to.k, to.m, tier.archive_after_days, before))
+            self._db.execute("INSERT OR REPLACE INTO moves VALUES (?, ?, ?)", (cid, to.class_name, moved_ms))
+            update = "UPDATE contents SET class = ?, holders = ? WHERE cid = ?"
+            self._db.execute(update, (to.class_name, b"".join(holders), cid))
+
+        self._db.write("recording a move", note)
+
+    def note_keepers(self, cid: CID, holders: Sequence[NodeID]) -> None:
+        """The content's manifest lies with these nodes now."""
+        update = "UPDATE contents SET holders = ? WHERE cid = ?"
+
+        def note() -> None:
+            self._db.execute(update, (b"".join(holders), cid))
+            self._db.execute("DELETE FROM unfindable WHERE cid = ?", (cid,))
+
+        self._db.run("recording a manifest's holders", note)
+
+    def last_move(self, cid: CID) -> MoveNote | None:
+        def look() -> MoveNote | None:
+            row = self._db.execute("SELECT class, moved_ms FROM moves WHERE cid = ?", (cid,)).fetchone()
+            return None if row is None else MoveNote(row[0], row[1])
+
+        return self._db.run("looking up a move", look)
+
+    def geometries(self) -> set[tuple[int, int]]:
+        """The k and m of contents whose class does not say them, now or before they were moved."""
+        queries = (
+            "SELECT k, m FROM tiers WHERE k IS NOT NULL",
+            "SELECT before_k, before_m FROM tiers WHERE before_k IS NOT NULL",
+        )
+        return self._db.run("looking up classes", lambda: {(k, m) for query in queries for k, m in self._db.execute(query)})
+
+    def tier(self, cid: CID) -> TierNote:
+        """Empty where an older release put the content."""
+        return self._db.run("looking up a storage class", lambda: self._tier(cid))
+
+    def _tier(self, cid: CID) -> TierNote:
+        query = "SELECT k, m, archive_after_days, before_class, before_k, before_m FROM tiers WHERE cid = ?"
+        row = self._db.execute(query, (cid,)).fetchone()
+        if row is None:
+            return TierNote()
+        k, m, archive_after_days, *before = row
+        return TierNote(k, m, archive_after_days, None if before[0] is None else Tier(*before))
+
+    def _put_tier(self, cid: CID, tier: TierNote) -> None:
+        before = (None, None, None) if tier.before is None else (tier.before.class_name, tier.before.k, tier.before.m)
+        row = (cid, tier.k, tier.m, tier.archive_after_days, *before)
+        self._db.execute("INSERT OR REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+
+    def forget_content(self, cid: CID) -> None:
+        def forget() -> None:
+            self._db.execute("DELETE FROM contents WHERE cid = ?", (cid,))
+            self._db.execute("DELETE FROM tiers WHERE cid = ?", (cid,))
+            self._db.execute("DELETE FROM packed_elsewhere WHERE cid = ?", (cid,))
+            self._db.execute("UPDATE synced SET is_removed = 1 WHERE key = ?", (b"c" + cid,))
+            self.terms.forget(cid)
+            self.care.forget(cid)
+
+        self._db.write("deleting a content record", forget)
+
+    def _contents(self, where: str, values: tuple[object, ...]) -> list[ContentNote]:
+        query = "SELECT cid, name, size, class, kind, put_ms, holders FROM contents " + where  # noqa: S608 - only the texts below
+
+        def look() -> list[ContentNote]:
+            rows = self._db.execute(query, values)
+            return [ContentNote(CID(row[0]), row[1], row[2], row[3], row[4], row[5], _nodes(row[6])) for row in rows]
+
+        return self._db.run("listing content", look)
+
+
+def _nodes(packed: bytes) -> tuple[NodeID, ...]:
+    return tuple(NodeID(packed[at : at + ID_BYTES]) for at in range(0, len(packed), ID_BYTES))

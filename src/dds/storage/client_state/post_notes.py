@@ -1,0 +1,76 @@
+"""A home's copy of the entries in its log of posts, so that it can list them and look up their names without the network.
+
+The table is part of the catalog; older releases ignore it. The log is authoritative. Source: docs/spec/log.md, "Posts".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from dds.primitives.cid import CID
+from dds.storage.disk.database import Database
+
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS posts(cid BLOB PRIMARY KEY, position INT, name TEXT, size INT, kind TEXT, put_ms INT, "
+    "ends_ms INT, class TEXT, k INT, m INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS packed_elsewhere(cid BLOB PRIMARY KEY) WITHOUT ROWID",
+)
+
+
+class PostRow(NamedTuple):
+    cid: CID
+    position: int
+    name: str
+    size_bytes: int
+    kind: str
+    put_ms: int
+    ends_ms: int
+    class_name: str  # that it is packed in
+    k: int | None
+    m: int | None
+
+
+class PostNotes:
+    def __init__(self, db: Database) -> None:
+        self._db = db
+
+    def add(self, row: PostRow) -> None:
+        self._db.run("recording a post", lambda: self._add([row]))
+
+    def get(self, cid: CID) -> PostRow | None:
+        """Also one that is packed already, while the log still has it."""
+        return next(iter(self._rows("WHERE cid = ?", cid)), None)
+
+    def unpacked(self, limit: int = -1) -> list[PostRow]:
+        """The newest first."""
+        return self._rows("WHERE cid NOT IN (SELECT cid FROM contents) ORDER BY position DESC LIMIT ?", limit)
+
+    def replace(self, end: int, rows: Iterable[PostRow] = (), stale: Iterable[PostRow] = ()) -> None:
+        """Below position `end` the log has only `rows`. `stale` are deleted wherever they are, unless they were put again."""
+        rows, keys = list(rows), [(row.cid, row.position, row.put_ms) for row in stale]
+
+        def write() -> None:
+            self._db.execute("DELETE FROM posts WHERE position < ?", (end,))
+            self._db.executemany("DELETE FROM posts WHERE cid = ? AND position = ? AND put_ms = ?", keys)
+            self._add(rows)
+
+        self._db.write("recording posts", write)
+
+    def forget(self, cid: CID) -> None:
+        self._db.run("deleting a post's record", lambda: self._db.execute("DELETE FROM posts WHERE cid = ?", (cid,)))
+
+    def note_packed_elsewhere(self, cid: CID) -> None:
+        """By a home that shares no catalog with this one, so its segment may hold posts that this home has never seen."""
+        self._db.run("recording a post", lambda: self._db.execute("REPLACE INTO packed_elsewhere VALUES (?)", (cid,)))
+
+    def packed_elsewhere(self) -> set[CID]:
+        query = "SELECT cid FROM packed_elsewhere"
+        return self._db.run("listing posts", lambda: {CID(cid) for (cid,) in self._db.execute(query)})
+
+    def _add(self, rows: Iterable[PostRow]) -> None:
+        self._db.executemany("REPLACE INTO posts VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+
+    def _rows(self, where: str, *values: object) -> list[PostRow]:
+        query = "SELECT * FROM posts " + where  # noqa: S608 - only the texts above
+        return self._db.run("listing posts", lambda: [PostRow(*row) for row in self._db.execute(query, values)])

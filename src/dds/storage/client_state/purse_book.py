@@ -1,0 +1,145 @@
+"""A home's payment channels: the amounts read from and promised to each node. Stored in the catalog; safe across processes.
+
+    reading_tabs     one row a (network, payer, node): the cumulative promise, and the bytes read that none was made for
+    reading_cover    one row a (network, payer): the money of its deposit that no promise counts on, and the ledger's last epoch
+    reading_names    one row a network: the name that vouchers are signed for
+
+Each promise is made in one transaction that sees those of other processes, and is written before the voucher is signed, so
+cumulative amounts never decrease. protocol/reading_purse.py computes the amounts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from dds.protocol.reading_purse import Step, Tab
+from dds.storage.client_state.catalog import AFTER_SALVAGE
+from dds.storage.disk.database import Database, Layout
+from dds.storage.disk.sqlite_file import connect_scratch
+
+_TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS reading_tabs(network TEXT, payer BLOB, node BLOB, promised INT, bytes INT, "
+    "PRIMARY KEY(network, payer, node)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS reading_cover(network TEXT, payer BLOB, cover INT, epoch INT, "
+    "PRIMARY KEY(network, payer)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS reading_names(network TEXT PRIMARY KEY, name TEXT) WITHOUT ROWID",
+)
+_LAYOUT: Final = Layout(
+    "the record of read payments",
+    "What was paid is read from the ledger again",
+    extend=lambda db: [db.execute(statement) for statement in _TABLES],
+    is_shared=True,
+    after_salvage=AFTER_SALVAGE,  # the file may be a catalog
+)
+
+
+class PurseBook:
+    """`payer`: an account, followed by a grant's name where its sponsor pays. Safe to use from several threads."""
+
+    def __init__(self, path: Path, network: str, payer: bytes) -> None:
+        """Where the file may only be read, `refusal` says why: what is read is counted for this session, and nothing may be
+        promised, because nobody would remember it.
+
+        Raises:
+            StorageError
+        """
+        self._network, self._payer = network, payer
+        self._db = Database(path, _LAYOUT, read_only=lambda _: connect_scratch(in_memory=True))
+
+    @property
+    def refusal(self) -> str:
+        return self._db.refusal
+
+    def close(self) -> None:
+        self._db.close()
+
+    def tab(self, node: bytes) -> Tab:
+        """Of this payer at this node."""
+        return self._db.run("reading the payment channels", lambda: self._tab(node))
+
+    def tabs(self) -> dict[bytes, Tab]:
+        """By node."""
+        query = "SELECT node, promised, bytes FROM reading_tabs WHERE network = ? AND payer = ? ORDER BY node"
+        rows = self._db.run(
+            "reading the payment channels", lambda: self._db.execute(query, (self._network, self._payer)).fetchall()
+        )
+        return {node: Tab(promised, count) for node, promised, count in rows}
+
+    def add_bytes(self, read: Mapping[bytes, int]) -> None:
+        """So many more bytes were read from these nodes."""
+        statement = "INSERT INTO reading_tabs VALUES (?, ?, ?, 0, ?) ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes"
+        rows = [(self._network, self._payer, node, count) for node, count in sorted(read.items())]
+        self._db.write("recording reads", lambda: self._db.executemany(statement, rows))
+
+    def promise(self, node: bytes, decide: Callable[[Tab, int, int], Step]) -> Step:
+        """Make a promise: `decide(tab, money at hand, what other payers promised this node)` says which.
+
+        Raises:
+            what `decide` raises; then nothing has changed.
+        """
+        assert not self.refusal, "a promise is written down"
+
+        def act() -> Step:
+            self._db.check_intact()
+            step = decide(self._tab(node), self._cover()[0], self._others(node))
+            self._db.execute(
+                "INSERT OR REPLACE INTO reading_tabs VALUES (?, ?, ?, ?, ?)",
+                (self._network, self._payer, node, step.tab.promised, step.tab.bytes),
+            )
+            self._db.execute(
+                "UPDATE reading_cover SET cover = cover - ? WHERE network = ? AND payer = ?",
+                (step.amount, self._network, self._payer),
+            )
+            return step
+
+        return self._db.write("recording a voucher", act)
+
+    def cover(self) -> tuple[int, int]:
+        """Money that no promise counts on, as far as is known here; the ledger's epoch when it was last asked."""
+        return self._db.run("reading the payment channels", self._cover)
+
+    def signed_for(self) -> str:
+        """The name that vouchers are signed for, as of the last `set_cover`; empty: none was said."""
+        query = "SELECT name FROM reading_names WHERE network = ?"
+        row = self._db.run("reading the payment channels", lambda: self._db.execute(query, (self._network,)).fetchone())
+        return row[0] if row else ""
+
+    def set_cover(self, available: int, epoch: int, paid: Mapping[bytes, int], signed_for: str = "") -> int:
+        """`available`: the deposit as it is on the ledger; `paid`: cumulative, by node, as it is there. A node that was paid
+        more than this file remembers was promised it by a file that is lost. Returns what no promise counts on."""
+
+        def act() -> int:
+            if signed_for:
+                self._db.execute("INSERT OR REPLACE INTO reading_names VALUES (?, ?)", (self._network, signed_for))
+            for node, amount in sorted(paid.items()):
+                self._db.execute(
+                    "INSERT INTO reading_tabs VALUES (?, ?, ?, ?, 0) "
+                    "ON CONFLICT DO UPDATE SET promised = max(promised, excluded.promised)",
+                    (self._network, self._payer, node, amount),
+                )
+            query = "SELECT node, promised FROM reading_tabs WHERE network = ? AND payer = ?"
+            rows = self._db.execute(query, (self._network, self._payer)).fetchall()
+            open_promises: int = sum(promised - paid.get(node, 0) for node, promised in rows)
+            cover = max(0, available - open_promises)
+            row = (self._network, self._payer, cover, epoch)
+            self._db.execute("INSERT OR REPLACE INTO reading_cover VALUES (?, ?, ?, ?)", row)
+            return cover
+
+        return self._db.write("counting the deposit", act)
+
+    def _tab(self, node: bytes) -> Tab:
+        query = "SELECT promised, bytes FROM reading_tabs WHERE network = ? AND payer = ? AND node = ?"
+        row = self._db.execute(query, (self._network, self._payer, node)).fetchone()
+        return Tab() if row is None else Tab(*row)
+
+    def _cover(self) -> tuple[int, int]:
+        query = "SELECT cover, epoch FROM reading_cover WHERE network = ? AND payer = ?"
+        row = self._db.execute(query, (self._network, self._payer)).fetchone()
+        return (0, 0) if row is None else (row[0], row[1])
+
+    def _others(self, node: bytes) -> int:
+        query = "SELECT coalesce(sum(promised), 0) FROM reading_tabs WHERE network = ? AND payer != ? AND node = ?"
+        total: int = self._db.execute(query, (self._network, self._payer, node)).fetchone()[0]
+        return total

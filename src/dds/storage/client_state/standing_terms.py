@@ -1,0 +1,47 @@
+"""The default term of each contract, in epochs: `terms/CONTRACT` in a home.
+
+The ledger stores one term per contract, so a put with its own term must change it. The previous value is saved here, so that
+the next put does not inherit the change.
+Source: docs/spec/ledger.md, "Contracts".
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from dds.primitives.errors import InputError
+from dds.primitives.ids import id_text, parse_id
+from dds.storage.homes.home import private_directory, write_atomic
+
+
+@dataclass(frozen=True, slots=True)
+class StandingTerms:
+    """Methods block on the disk."""
+
+    directory: Path
+
+    def of(self, contract: bytes) -> int | None:
+        """In epochs; None where no put and no command of this home has set it."""
+        try:
+            text = (self.directory / id_text(contract)).read_text("ascii")
+            return int(text) if int(text) > 0 else None
+        except (OSError, ValueError):
+            return None
+
+    def contracts(self) -> list[bytes]:
+        """Those that have one, of any wallet."""
+        found = []
+        for path in sorted(self.directory.glob("*")):
+            with suppress(InputError):  # a file that is being written
+                found.append(parse_id(path.name, "contract"))
+        return found
+
+    def note(self, contract: bytes, epochs: int) -> None:
+        """
+        Raises:
+            ConfigError: it cannot be written.
+        """
+        if self.of(contract) != epochs:
+            write_atomic(private_directory(self.directory) / id_text(contract), b"%d\n" % epochs)

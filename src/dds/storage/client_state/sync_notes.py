@@ -1,0 +1,272 @@
+"""What a home knows of its catalog on the network, and the translation between its tables and entries.
+
+    synced     one row a key: its value on the network at the last synchronization, and whether this home has removed it since
+    sync_state the last root, this home's id as a writer, and whether an update of its own is unconfirmed
+    unchecked  one row an object whose segments another home may have released before it learned of the object
+
+Pending changes are the difference between `synced` and the other tables, so a put records nothing extra. A row that is merely
+missing is no removal, and is restored. Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from dds.primitives.cid import CID
+from dds.primitives.ids import ID_BYTES
+from dds.protocol.catalog import descends, is_changed, is_stored_again, merge
+from dds.storage.client_state.term_notes import OWN_PREFIX, unpack_needs
+from dds.storage.disk.database import Database
+from dds.wire.catalog import CONTENT_KEY, PRIVATE_NAME_KEY, Changes, Entry, Root, decode_entry, decode_root, encode
+
+HOLDERS_SHARED_MAX: Final = 3
+WRITER_BYTES: Final = 8
+_ENTRIES: Final = f"""
+SELECT c.cid, c.name, c.size, c.class, c.kind, c.put_ms, substr(c.holders, 1, {HOLDERS_SHARED_MAX * ID_BYTES}), n.segments,
+    e.ends_ms, k.term, p.salt, p.kind, p.size, a.cid IS NOT NULL, m.class, m.moved_ms,
+    t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m
+FROM contents c LEFT JOIN moves m ON m.cid = c.cid
+LEFT JOIN needs n ON n.cid = c.cid AND n.put_ms = c.put_ms AND n.moved_ms = coalesce(m.moved_ms, 0)
+LEFT JOIN ends e ON e.cid = n.cid LEFT JOIN keeps k ON k.cid = c.cid LEFT JOIN privates p ON p.cid = c.cid
+LEFT JOIN partials a ON a.cid = c.cid AND a.put_ms = c.put_ms LEFT JOIN tiers t ON t.cid = c.cid
+"""  # noqa: S608 - a constant
+_LOST: Final = """
+SELECT key, value FROM synced
+WHERE NOT is_removed AND substr(key, 1, 1) = ? AND substr(key, 2) NOT IN (SELECT cid FROM contents)
+"""
+_LAST_END: Final = """
+WITH own AS MATERIALIZED (SELECT DISTINCT class, k, m FROM contents LEFT JOIN tiers USING(cid) WHERE name GLOB :own)
+SELECT max(CASE WHEN EXISTS (SELECT 1 FROM own WHERE (own.class, own.k, own.m) IS NOT (c.class, t.k, t.m))
+    THEN max(ends_ms, min(coalesce(kept_ms, 0), :most)) ELSE ends_ms END)
+FROM ends JOIN contents c USING(cid) LEFT JOIN tiers t USING(cid) LEFT JOIN aheads USING(cid, ends_ms) WHERE name NOT GLOB :own
+"""
+_RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
+_ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # that an entry replaces
+_FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
+
+
+class SyncNotes:
+    """Callers hold the home's synchronization lock for `apply`, `begin` and `commit`."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+
+    def root(self) -> Root | None:
+        """None if this home has never read or written one."""
+        return self._db.run("looking up the network's catalog", self._root)
+
+    def writer(self) -> bytes:
+        def make() -> bytes:
+            self._db.execute("INSERT OR IGNORE INTO sync_state VALUES ('writer', ?)", (os.urandom(WRITER_BYTES),))
+            return self._state("writer")
+
+        return self._db.write("recording this home's id", make)
+
+    def is_unconfirmed(self) -> bool:
+        """Whether an update failed. It may be readable and yet be lost, until another one succeeds."""
+        return bool(self._db.run("looking up the network's catalog", lambda: self._state("unconfirmed")))
+
+    def own(self) -> dict[CID, Entry]:
+        """The objects that hold the catalog itself."""
+        return self._db.run("listing the catalog's packs", lambda: self._entries("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
+
+    def pending(self) -> Changes:
+        """What the network does not have yet."""
+
+        def look() -> Changes:
+            self._db.check_intact()
+            synced, changes = dict(self._db.execute("SELECT key, value FROM synced")), Changes()
+            ours = self._entries("WHERE c.name NOT GLOB ?", OWN_PREFIX + "*")
+            for cid, entry in ours.items():
+                base, raw = synced.get(CONTENT_KEY + cid), encode(entry)
+                if base is None or (base != raw and is_changed(decode_entry(base), entry)):
+                    changes[CONTENT_KEY + cid] = raw
+            removed = self._db.execute("SELECT key FROM synced WHERE is_removed")
+            changes.update((key, None) for (key,) in removed if key[1:] not in ours)
+            names = (PRIVATE_NAME_KEY + name for (name,) in self._db.execute("SELECT name FROM guarded"))
+            return changes | {key: b"" for key in names if key not in synced}
+
+        return self._db.run("comparing the catalog with the network's", look)
+
+    def apply(self, root: Root, changes: Changes, own: Mapping[CID, Entry], *, is_complete: bool) -> int:
+        """Merge what was read; how many objects changed here. `is_complete`: `changes` is the whole catalog."""
+
+        def write() -> int:
+            if not descends(root, self._root()):  # then an absence says nothing: both sides are united
+                self._db.execute("DELETE FROM synced")
+            theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
+            released = {segment for (segment,) in self._db.execute(_RELEASED)}
+            count = sum(self._receive(key, value, released) for key, value in (theirs | changes).items())
+            rows = self._db.execute(_LOST, (CONTENT_KEY,)).fetchall()
+            for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in rows), *own.items()]:
+                if self._entry(cid) is None:
+                    self._write(cid, None, entry)
+            self._set("root", encode(root))
+            return count + len(rows)
+
+        return self._db.write("merging the network's catalog", write)
+
+    def adopt(self, entries: Mapping[CID, Entry]) -> None:
+        """List those that are not listed yet. They need not come from the network's catalog."""
+
+        def write() -> None:
+            for cid, entry in entries.items():
+                if self._entry(cid) is None:
+                    self._write(cid, None, entry)
+
+        self._db.write("recording another home's objects", write)
+
+    def reset(self) -> None:
+        """The network has no catalog, so everything is pending."""
+
+        def write() -> None:
+            self._db.execute("DELETE FROM synced")
+            self._set("root", b"")
+
+        self._db.write("resetting the network's catalog", write)
+
+    def begin(self, changes: Changes) -> None:
+        """Call before the update that carries them."""
+
+        def write() -> None:
+            self._set("unconfirmed", b"1")
+            if not self._state("root"):  # no other home takes part yet
+                return
+            for key, value in changes.items():
+                if value is not None and key.startswith(CONTENT_KEY):
+                    base = self._synced(key)[0]
+                    if base is None or is_stored_again(decode_entry(base), decode_entry(value)):
+                        self._db.execute("REPLACE INTO unchecked VALUES (?)", (key[1:],))
+
+        self._db.write("recording a catalog update", write)
+
+    def commit(self, root: Root, changes: Changes) -> None:
+        """The update was acknowledged."""
+
+        def write() -> None:
+            for key, value in changes.items():
+                self._note(key, value)
+            self._set("root", encode(root))
+            self._set("unconfirmed", b"")
+
+        self._db.write("recording a catalog update", write)
+
+    def unchecked(self) -> dict[CID, Entry]:
+        """As the network has them: a listing may since have noted a shortened term here."""
+
+        def look() -> dict[CID, Entry]:
+            cids = self._db.execute("SELECT cid FROM unchecked JOIN contents USING(cid)").fetchall()
+            return {CID(cid): decode_entry(raw) for (cid,) in cids if (raw := self._synced(CONTENT_KEY + cid)[0])}
+
+        return self._db.run("looking up new objects", look)
+
+    def note_checked(self, cids: Iterable[CID]) -> None:
+        rows = [(cid,) for cid in cids]
+        self._db.write("recording new objects", lambda: self._db.executemany("DELETE FROM unchecked WHERE cid = ?", rows))
+
+    def last_end_ms(self, kept_ms_max: int) -> int:
+        """Until when the longest object lasts. Renewals from escrow count up to `kept_ms_max`, unless the whole catalog is
+        under the same contract and so is renewed with the object."""
+        values = {"own": OWN_PREFIX + "*", "most": kept_ms_max}
+        return int(self._db.run("looking up terms", lambda: self._db.execute(_LAST_END, values).fetchone())[0] or 0)
+
+    # -- inside an operation ----------------------------------------------------------------------------------------------
+
+    def _receive(self, key: bytes, value: bytes | None, released: set[bytes]) -> bool:
+        base_raw, is_removed = self._synced(key)
+        if value == base_raw:
+            return False
+        if not key.startswith(CONTENT_KEY):
+            if value is not None and key.startswith(PRIVATE_NAME_KEY):
+                self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))
+            self._note(key, value)
+            return False
+        cid = CID(key[1:])
+        base, theirs = (None if raw is None else decode_entry(raw) for raw in (base_raw, value))
+        ours = self._entry(cid)
+        merged = merge(base, ours, theirs) if ours is not None or is_removed else theirs
+        self._note(key, value, is_removed=merged is None)
+        if merged == ours:
+            return False
+        self._write(cid, ours, merged)
+        if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
+            self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
+        return True
+
+    def _write(self, cid: CID, before: Entry | None, entry: Entry | None) -> None:
+        run = self._db.execute
+        if before is not None and (entry is None or (entry.put_ms, entry.needs) != (before.put_ms, before.needs)):
+            run("DELETE FROM manifests WHERE cid = ?", (cid,))  # another home has signed a later one
+            dropped = unpack_needs(before.needs or b"").keys() - unpack_needs((entry and entry.needs) or b"").keys()
+            self._db.executemany("REPLACE INTO forgotten VALUES (?)", [(each,) for each in dropped])
+        for table in () if before is None else _ROWS if entry is not None else (*_ROWS, *_FINDINGS):
+            run(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names
+        if entry is None:
+            return
+        row = cid, entry.name, entry.size_bytes, entry.class_name, entry.kind, entry.put_ms, entry.holders
+        run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+        run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
+        if entry.move is None:
+            run("DELETE FROM moves WHERE cid = ?", (cid,))  # it outlives a removal
+        else:
+            run("REPLACE INTO moves VALUES (?, ?, ?)", (cid, *entry.move))
+        if entry.needs is not None:
+            run("REPLACE INTO needs VALUES (?, ?, ?, ?)", (cid, entry.put_ms, entry.move[1] if entry.move else 0, entry.needs))
+        if entry.ends_ms is not None:
+            run("REPLACE INTO ends VALUES (?, ?, ?)", (cid, entry.put_ms, entry.ends_ms))
+        if entry.private is not None:
+            run("REPLACE INTO privates VALUES (?, ?, ?, ?)", (cid, *entry.private))
+        if entry.is_partial:
+            run("REPLACE INTO partials VALUES (?, ?)", (cid, entry.put_ms))
+        if entry.keep_term is not None:
+            statement = "INSERT INTO keeps VALUES (?, ?, 0, '', '') ON CONFLICT(cid) DO UPDATE SET term = excluded.term"
+            run(statement, (cid, entry.keep_term))
+        elif before is not None:
+            run("DELETE FROM keeps WHERE cid = ?", (cid,))
+
+    def _entry(self, cid: CID) -> Entry | None:
+        return self._entries("WHERE c.cid = ?", cid).get(cid)
+
+    def _entries(self, where: str, value: object) -> dict[CID, Entry]:
+        return {CID(row[0]): _entry_of(row) for row in self._db.execute(_ENTRIES + where, (value,))}
+
+    def _synced(self, key: bytes) -> tuple[bytes | None, bool]:
+        row = self._db.execute("SELECT value, is_removed FROM synced WHERE key = ?", (key,)).fetchone()
+        return (None, False) if row is None else (row[0], bool(row[1]))
+
+    def _note(self, key: bytes, value: bytes | None, *, is_removed: bool = False) -> None:
+        if value is None:
+            self._db.execute("DELETE FROM synced WHERE key = ?", (key,))
+        else:
+            self._db.execute("REPLACE INTO synced VALUES (?, ?, ?)", (key, value, is_removed))
+
+    def _root(self) -> Root | None:
+        return decode_root(raw) if (raw := self._state("root")) else None
+
+    def _state(self, name: str) -> bytes:
+        row = self._db.execute("SELECT value FROM sync_state WHERE name = ?", (name,)).fetchone()
+        return b"" if row is None else bytes(row[0])
+
+    def _set(self, name: str, value: bytes) -> None:
+        self._db.execute("REPLACE INTO sync_state VALUES (?, ?)", (name, value))
+
+
+def _entry_of(row: Any) -> Entry:
+    """From a row of `_ENTRIES`."""
+    return Entry(
+        name=row[1],
+        size_bytes=row[2],
+        class_name=row[3],
+        kind=row[4],
+        put_ms=row[5],
+        holders=row[6] or b"",
+        needs=row[7],
+        ends_ms=row[8],
+        keep_term=row[9],
+        private=None if row[10] is None else row[10:13],
+        is_partial=bool(row[13]),
+        move=None if row[14] is None else row[14:16],
+        tier=row[16:],
+    )

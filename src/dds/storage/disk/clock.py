@@ -1,0 +1,10 @@
+"""The only place where the wall clock is read. Pure packages have the time passed in."""
+
+from __future__ import annotations
+
+import time
+
+
+def wall_clock_ms() -> int:
+    """Milliseconds since 1970, as the system's clock says: it may be wrong, and may jump."""
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,401 @@
+"""An SQLite file that stays open for long: safe for threads, safe across fork, and rebuilt when it is found damaged.
+
+Fork. A child inherits SQLite's record of the locks that its parent holds, but not the locks. Even a connection that the child
+opens itself then runs unlocked, and loses its writes when the parent closes the last locked one. So every connection is closed
+before a fork, and opened again at its next use.
+
+Damage. When SQLite reports it, the file is kept as NAME.damaged (or NAME.damaged-2, ...), and a new one with the rows that can
+still be read (salvage.py) takes its place in one rename. Where several processes share a file, each holds NAME.lock shared
+during an operation and exclusively during a rebuild, and reconnects when the file was replaced.
+
+Source: https://www.sqlite.org/howtocorrupt.html, sections 2.5 and 2.7; docs/manual/databases.md.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import sqlite3
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from dds.primitives.errors import ConfigError, CorruptError, StorageError
+from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors, is_damage
+from dds.storage.disk.read_only import refusal, touch
+from dds.storage.disk.sqlite_file import (
+    BUSY_TIMEOUT_S,
+    Durability,
+    connect,
+    connect_scratch,
+    in_transaction,
+    promise,
+    version_of,
+)
+from dds.wire.codec import UPGRADE_HINT, newer
+
+T = TypeVar("T")
+LOCKED_RETRIES_MAX: Final = 20
+LOCKED_PAUSE_S: Final = 0.05
+_LOGS: Final = ("-wal", "-journal")
+_REBUILD_HINT: Final = "free some space and make its directory writable, then start again"
+
+_told: Final = logging.getLogger("dds.told.storage")  # shown without --verbose
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """One kind of file."""
+
+    what: str  # "the announce queue"
+    loss: str  # a sentence: what follows from a rebuild, and what to do
+    durability: Durability | None = None  # None: SQLite's default, or as another user of the file set it
+    version: int = 0  # 0: it has none of its own
+    schema: str = ""  # CREATE statements of that version
+    extend: Callable[[sqlite3.Connection], object] | None = None  # run at each opening, for tables that came later
+    cache_kib: int | None = None
+    is_shared: bool = False  # between processes
+    is_derived: bool = False  # it fills again by itself, so only the latest damaged file is kept
+    is_salvaged: bool = True  # False: some of its rows without the others would mislead
+    after_salvage: tuple[str, ...] = ()  # statements that delete what must not outlive lost rows
+
+
+def damaged_copies(path: Path) -> list[Path]:
+    """The damaged files that were set aside for `path` and are still there."""
+    found = path.parent.glob(f"{path.name}.damaged*")
+    return sorted(each for each in found if not each.name.endswith((*_LOGS, "-shm")))
+
+
+class Database:
+    """`execute` and the like are for use inside `run`, `using` or `transaction`."""
+
+    def __init__(
+        self,
+        path: Path,
+        layout: Layout,
+        *,
+        read_only: Callable[[Path], sqlite3.Connection] | None = None,
+        on_open: Callable[[sqlite3.Connection], object] | None = None,
+    ) -> None:
+        """Open the file, making it (mode 0600) where there is none. `on_open` is called with each new connection.
+
+        `read_only`: for a file that the caller can do without. It opens one that cannot be written; `refusal` then says why.
+        A damaged one that cannot be rebuilt is replaced by an empty database in memory, and `check_intact` raises.
+
+        Raises:
+            ConfigError: it is of a newer release, or SQLite is too old.
+            StorageError
+        """
+        self.path, self._layout, self._read_only, self._on_open = path, layout, read_only, on_open
+        self.refusal, self._is_abandoned = "", False
+        self.rebuilds = 0
+        self._lock = threading.RLock()
+        self._db: sqlite3.Connection | None = None
+        self._guard: int | None = None  # a descriptor of the lock file
+        self._inode: int | None = None  # of the file that was opened
+        self._is_in_use = self._is_closed = False
+        with _registry_lock:
+            _registry.add(self)
+        try:
+            self.run(f"opening {layout.what}", lambda: None)
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            self._suspend()
+
+    def __del__(self) -> None:
+        if self._guard is not None:
+            os.close(self._guard)
+
+    def check_intact(self) -> None:
+        """
+        Raises:
+            CorruptError: the file is damaged and could not be rebuilt.
+        """
+        if self._is_abandoned:
+            raise CorruptError(self.refusal, hint=_REBUILD_HINT)
+
+    # ---- operations
+
+    def run(self, doing: str, action: Callable[[], T]) -> T:
+        """What `action` gives. It is repeated after a rebuild, and where SQLite says "locked" without waiting (a change of
+        journal mode, a recovery by another process). `doing` completes "while ...".
+
+        Raises:
+            StorageError
+        """
+        with self._errors(doing), self._lock:
+            try:
+                return self._patiently(action)
+            except sqlite3.Error as error:
+                if not is_damage(error):
+                    raise
+                self._recover(error)
+            return self._patiently(action)
+
+    @contextmanager
+    def using(self, doing: str) -> Iterator[None]:
+        """As `run`, for work that cannot be repeated: damage rebuilds the file and fails this one operation."""
+        with self._errors(doing), self._lock:
+            try:
+                with self._connected():
+                    yield
+            except sqlite3.Error as error:
+                if not is_damage(error):
+                    raise
+                self._recover(error)
+                raise StorageError(f"{self.path} was found damaged while {doing}, and was rebuilt", hint="try again") from None
+
+    @contextmanager
+    def transaction(self, doing: str) -> Iterator[None]:
+        """As `using`; all that is written inside, or nothing."""
+        with self.using(doing), self._connection:
+            self.execute("BEGIN IMMEDIATE")
+            yield
+
+    def write(self, doing: str, action: Callable[[], T]) -> T:
+        """As `run`; all that `action` writes, or nothing."""
+        return self.run(doing, lambda: in_transaction(self._connection, action))
+
+    def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
+        return self._connection.execute(statement, values)
+
+    def executemany(self, statement: str, rows: Iterable[Any]) -> sqlite3.Cursor:
+        return self._connection.executemany(statement, rows)
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._connection.in_transaction
+
+    @property
+    def _connection(self) -> sqlite3.Connection:
+        assert self._db is not None, "used outside an operation"
+        return self._db
+
+    def _errors(self, doing: str) -> AbstractContextManager[None]:
+        return disk_errors(doing, database=f"{self._layout.what} {self.path}")
+
+    def _patiently(self, action: Callable[[], T]) -> T:
+        for _ in range(LOCKED_RETRIES_MAX):
+            try:
+                with self._connected():
+                    return action()
+            except sqlite3.OperationalError as error:
+                if "locked" not in str(error) and "busy" not in str(error):
+                    raise
+            time.sleep(LOCKED_PAUSE_S)
+        raise self._in_use()
+
+    def _in_use(self) -> StorageError:
+        message = f"{self._layout.what} {self.path} stays in use by another process"
+        return StorageError(message, hint="try again when it has finished")
+
+    # ---- connecting
+
+    @contextmanager
+    def _connected(self) -> Iterator[None]:
+        if self._is_closed:
+            raise StorageError(f"{self._layout.what} {self.path} is closed")
+        with self._guarded(fcntl.LOCK_SH):
+            if self._layout.is_shared and self._is_replaced():
+                self._disconnect()
+            if self._db is None:
+                self._connect()
+            yield
+
+    @contextmanager
+    def _guarded(self, how: int) -> Iterator[None]:
+        """Where the lock file cannot be made, nothing can be rebuilt either."""
+        if self._layout.is_shared and self._guard is None:
+            with suppress(OSError):
+                self._guard = os.open(f"{self.path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
+        guard, deadline = self._guard, time.monotonic() + BUSY_TIMEOUT_S
+        while guard is not None:
+            try:
+                fcntl.flock(guard, how | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if time.monotonic() > deadline:
+                    raise self._in_use() from None
+                time.sleep(LOCKED_PAUSE_S)
+            except OSError:  # a file system without locks
+                guard = None
+        self._is_in_use = True
+        try:
+            yield
+        finally:
+            self._is_in_use = False
+            if guard is not None:
+                fcntl.flock(guard, fcntl.LOCK_UN)
+
+    def _is_replaced(self) -> bool:
+        with suppress(OSError):
+            return self._inode is not None and self.path.stat().st_ino != self._inode
+        return False
+
+    def _connect(self) -> None:
+        if self._is_abandoned:
+            self._adopt(connect_scratch(in_memory=True))
+            return
+        self.refusal = ""
+        try:
+            touch(self.path)
+            self._inode = self.path.stat().st_ino
+            self._adopt(connect(self.path))
+        except (OSError, sqlite3.Error) as error:
+            if self._read_only is None or not refusal(error):
+                raise
+            self.refusal = refusal(error)
+            self._adopt(self._read_only(self.path))
+
+    def _adopt(self, db: sqlite3.Connection) -> None:
+        try:
+            _prepare(db, self.path, self._layout, is_writable=not self.refusal)
+            if self._on_open is not None:
+                self._on_open(db)
+        except BaseException:
+            db.close()
+            raise
+        self._db = db
+
+    def _disconnect(self) -> None:
+        db, self._db = self._db, None
+        if db is not None:
+            db.close()
+
+    def _suspend(self) -> None:
+        """Keep nothing open. Closing may checkpoint and delete the log, so it waits for a rebuild to end."""
+        if self._db is not None:
+            with suppress(StorageError), self._guarded(fcntl.LOCK_SH):
+                self._disconnect()
+            self._disconnect()
+        guard, self._guard = self._guard, None
+        if guard is not None:
+            os.close(guard)
+
+    # ---- damage
+
+    def _recover(self, error: sqlite3.Error) -> None:
+        damaged = f"{self._layout.what} {self.path} is damaged ({error})"
+        try:
+            with self._guarded(fcntl.LOCK_EX):
+                self._disconnect()
+                if self.refusal:
+                    raise OSError(None, self.refusal)
+                if not self._is_replaced():  # else another connection has rebuilt it
+                    kept, rows = _rebuild(self.path, self._layout)
+                    told = "%s. It was rebuilt with %s salvaged rows; the damaged file is kept as %s. %s"
+                    _told.warning(told, damaged, f"{rows:,}", kept.name, self._layout.loss)
+            self.rebuilds += 1
+        except (OSError, sqlite3.Error) as failure:
+            why = f"{damaged} and cannot be rebuilt: {getattr(failure, 'strerror', None) or failure}"
+            if self._read_only is None:
+                raise CorruptError(why, hint=_REBUILD_HINT) from None
+            _told.warning("%s. Reading content still works", why)
+            self.refusal, self._is_abandoned = why, True
+
+
+def _prepare(db: sqlite3.Connection, path: Path, layout: Layout, *, is_writable: bool) -> None:
+    found = version_of(db)
+    if found > layout.version > 0:
+        raise ConfigError(newer(str(path), found, layout.version), hint=UPGRADE_HINT)
+    if is_writable and layout.durability is not None:
+        promise(db, layout.durability)
+    if layout.cache_kib is not None:
+        db.execute(f"PRAGMA cache_size = -{layout.cache_kib}")
+    if found == 0 and layout.version:
+        in_transaction(db, lambda: _create(db, layout))
+    if layout.extend is not None:
+        layout.extend(db)
+
+
+def _create(db: sqlite3.Connection, layout: Layout) -> None:
+    if version_of(db) == 0:  # another process may have been first
+        for statement in layout.schema.split(";"):
+            db.execute(statement)
+        db.execute(f"PRAGMA user_version = {layout.version}")
+
+
+def _rebuild(path: Path, layout: Layout) -> tuple[Path, int]:
+    """Where the damaged file is kept, and how many rows were salvaged. Until the last step `path` is the damaged file."""
+    from dds.storage.disk.salvage import salvage
+
+    names = (Path(f"{path}.damaged" + (f"-{number}" if number > 1 else "")) for number in count(1))
+    kept, new = next(name for name in names if layout.is_derived or not name.exists()), Path(f"{path}.new")
+    _remove(new, kept)
+    with ExitStack() as undo:
+        undo.callback(_remove, new, kept)
+        _link(path, kept)
+        for log in _LOGS:
+            with suppress(FileNotFoundError):
+                _link(Path(f"{path}{log}"), Path(f"{kept}{log}"))
+        new.touch(mode=FILE_MODE)
+        with closing(connect(new)) as db:
+            _prepare(db, path, layout, is_writable=False)  # in SQLite's default mode: synced, and one file
+            rows = in_transaction(db, lambda: salvage(kept, db)) if layout.is_salvaged else 0
+            for statement in layout.after_salvage:
+                try:
+                    db.execute(statement)
+                except sqlite3.OperationalError as error:
+                    if "no such table" not in str(error):
+                        raise
+        FileOps().sync_directory(path.parent)
+        undo.pop_all()
+    for log in (*_LOGS, "-shm"):
+        Path(f"{path}{log}").unlink(missing_ok=True)
+    FileOps().sync_directory(path.parent)  # the old log must never be applied to the new file
+    new.replace(path)
+    FileOps().sync_directory(path.parent)
+    return kept, rows
+
+
+def _link(source: Path, target: Path) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # a file system without hard links
+        import shutil  # rarely needed, and it loads two compression libraries
+
+        shutil.copy(source, target)
+        with target.open("rb") as copy:
+            os.fsync(copy.fileno())
+
+
+def _remove(*paths: Path) -> None:
+    for path in paths:
+        for suffix in ("", *_LOGS, "-shm"):
+            Path(f"{path}{suffix}").unlink(missing_ok=True)
+
+
+_registry: Final[weakref.WeakSet[Database]] = weakref.WeakSet()
+_registry_lock: Final = threading.RLock()
+_paused: Final[list[Database]] = []
+
+
+def _before_fork() -> None:
+    """Waits for operations under way, and lets none begin."""
+    _registry_lock.acquire()
+    for database in list(_registry):
+        database._lock.acquire()
+        _paused.append(database)
+        if not database._is_in_use:  # by this very thread, in a signal handler
+            database._suspend()
+
+
+def _after_fork() -> None:
+    while _paused:
+        _paused.pop()._lock.release()
+    _registry_lock.release()
+
+
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)

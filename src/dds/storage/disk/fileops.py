@@ -1,0 +1,207 @@
+"""The few operating-system calls by which the fragment store touches its files, in one place.
+
+Everything that must survive a power loss goes through here: writes, syncs of files and directories, renames, unlinks. So a test
+can put another `FileOps` in their place which records their order, stops half-way, or answers "disk full" - and what is shown
+about that order is shown about the store. It decides nothing; it also maps the system's errors to ours (`disk_errors`).
+
+Source: open(2), pwritev(2), fdatasync(2): a file's bytes and size are durable after fdatasync, its name only after an fsync of
+the directory which holds it.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from dds.primitives.errors import ConfigError, DDSError, DiskFullError, StorageError
+from dds.primitives.hashing import Buffer
+
+FILE_MODE = 0o600
+DIRECTORY_MODE = 0o700
+_PAGE_BYTES = 4096
+_DAMAGE_WITHOUT_CODE = ("unsupported file format", "Could not decode to UTF-8")
+_FULL = (errno.ENOSPC, errno.EDQUOT)
+
+
+def sync_file(fd: int) -> None:
+    """fsync(2), down to the medium: on macOS plain fsync stops at the drive's cache."""
+    if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        with suppress(OSError):  # not every file system has it
+            fcntl.fcntl(fd, full_sync)
+            return
+    os.fsync(fd)
+
+
+def close_locked(fd: int) -> None:
+    """Close a file that may be locked by flock(2). Closing alone leaves it locked while a forked child has a copy."""
+    with suppress(OSError):
+        fcntl.flock(fd, fcntl.LOCK_UN)
+    os.close(fd)
+
+
+class FileOps:
+    """The real thing. Every method raises OSError; the store's public calls wrap them in `disk_errors`."""
+
+    def create(self, path: Path) -> int:
+        """A new, empty file for reading and writing; it must not exist."""
+        return os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, FILE_MODE)
+
+    def open(self, path: Path, *, write: bool = False) -> int:
+        return os.open(path, (os.O_RDWR if write else os.O_RDONLY) | os.O_CLOEXEC)
+
+    def close(self, fd: int) -> None:
+        os.close(fd)
+
+    def write(self, fd: int, parts: Sequence[Buffer], at: int) -> None:
+        """Write all parts end to end at an absolute offset."""
+        views = [memoryview(part).cast("B") for part in parts if len(part)]
+        while views:
+            done = os.pwritev(fd, views[:1024], at)
+            at += done
+            while views and done >= len(views[0]):
+                done -= len(views.pop(0))
+            if done:
+                views[0] = views[0][done:]
+
+    def sync(self, fd: int) -> None:
+        if hasattr(os, "fdatasync"):
+            os.fdatasync(fd)
+        else:
+            sync_file(fd)
+
+    def sync_directory(self, path: Path) -> None:
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            sync_file(fd)
+        finally:
+            os.close(fd)
+
+    def truncate(self, fd: int, size: int) -> None:
+        os.ftruncate(fd, size)
+
+    def rename(self, source: Path, target: Path) -> None:
+        os.rename(source, target)
+
+    def unlink(self, path: Path) -> None:
+        """Remove a file; one that is gone already is no error."""
+        path.unlink(missing_ok=True)
+
+    def make_directory(self, path: Path) -> None:
+        path.mkdir(DIRECTORY_MODE, exist_ok=True)
+
+    def read(self, fd: int, length: int, at: int) -> bytes:
+        """Up to `length` bytes; fewer only at the end of the file."""
+        first = os.pread(fd, length, at)
+        if len(first) == length or not first:
+            return first
+        parts, got = [first], len(first)
+        while got < length and (more := os.pread(fd, length - got, at + got)):
+            parts.append(more)
+            got += len(more)
+        return b"".join(parts)
+
+    def read_into(self, fd: int, buffer: memoryview, at: int) -> int:
+        """One read; returns the number of bytes."""
+        return os.preadv(fd, [buffer], at)
+
+    def set_direct(self, fd: int, is_direct: bool) -> bool:
+        """Make reads and writes bypass the page cache, or use it again. False where the file cannot."""
+        flag = getattr(os, "O_DIRECT", 0)
+        try:
+            fcntl.fcntl(fd, fcntl.F_SETFL, flag if is_direct else 0)
+        except OSError:
+            return False
+        return bool(flag)
+
+    def free_bytes(self, path: Path) -> int:
+        """What this user may still write to the device."""
+        status = os.statvfs(path)
+        return status.f_bavail * status.f_frsize
+
+    def forget_cached(self, fd: int, length: int, at: int) -> None:
+        """Drop a range from the page cache, so that the next read comes from the disk itself."""
+        start = at // _PAGE_BYTES * _PAGE_BYTES
+        stop = -(-(at + length) // _PAGE_BYTES) * _PAGE_BYTES
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(fd, start, stop - start, os.POSIX_FADV_DONTNEED)
+
+
+@contextmanager
+def disk_errors(doing: str, *, database: str = "the index", if_damaged: str = "") -> Iterator[None]:
+    """Turn what the system says into the store's own errors; `doing` completes "while ...". `database` names the SQLite file
+    that is used inside, if it is not the store's index, and `if_damaged` is the advice for that case.
+
+    Raises:
+        DiskFullError: the device or the user's disk quota is full.
+        StorageError: anything else (EIO, a read-only file system, a broken index).
+    """
+    try:
+        yield
+    except DDSError:
+        raise
+    except OSError as error:
+        raise _mapped(error, doing) from error
+    except sqlite3.Error as error:
+        if "disk is full" in str(error):
+            raise DiskFullError(f"the disk is full while {doing}", hint=_FULL_HINT) from error
+        advice = _INDEX_HINT if database == "the index" else if_damaged if if_damaged and is_damage(error) else _DISK_HINT
+        raise StorageError(f"{database} failed while {doing}: {error}", hint=advice) from error
+
+
+_FULL_HINT = "free space on the device; nothing that was acknowledged is lost"
+_INDEX_HINT = "stop the node and run `dds node fsck --repair`: the index can be rebuilt from the data"
+_DISK_HINT = "check the disk, and the permissions of the file and its directory"
+
+
+def is_damage(error: sqlite3.Error) -> bool:
+    """Whether the file's bytes are at fault, and not the disk, a lock or a permission."""
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # without the extended part
+    return code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or str(error).startswith(_DAMAGE_WITHOUT_CODE)
+
+
+def _mapped(error: OSError, doing: str) -> StorageError:
+    if error.errno in _FULL:
+        return DiskFullError(f"the disk is full while {doing}", hint=_FULL_HINT)
+    name = errno.errorcode.get(error.errno or 0, "error")
+    return StorageError(f"the disk failed while {doing}: {name}: {error.strerror or error}", errno=name)
+
+
+def write_atomic(path: Path, content: bytes) -> None:
+    """Replace `path` by `content`, private to its owner; a crash leaves the old file or the new one, whole. A symbolic link
+    stays one: what it leads to is replaced.
+
+    Raises:
+        ConfigError: it cannot be written.
+    """
+    target = Path(os.path.realpath(path))
+    temporary = target.with_name(f".{target.name}.{os.getpid()}.tmp")
+    try:
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content)
+            file.flush()
+            sync_file(file.fileno())
+        temporary.replace(target)
+        FileOps().sync_directory(target.parent)
+    except OSError as error:
+        temporary.unlink(missing_ok=True)
+        raise ConfigError(f"cannot write {path}: {error.strerror}") from None
+
+
+def write_file_durably(ops: FileOps, path: Path, data: bytes) -> None:
+    """Create or replace a small file so that, whenever the power goes, either the old or the new one is there whole."""
+    temporary = path.with_name(path.name + ".new")
+    ops.unlink(temporary)
+    fd = ops.create(temporary)
+    try:
+        ops.write(fd, [data], 0)
+        ops.sync(fd)
+    finally:
+        ops.close(fd)
+    ops.rename(temporary, path)
+    ops.sync_directory(path.parent)

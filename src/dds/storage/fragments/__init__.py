@@ -1,0 +1,1 @@
+"""A node's crash-safe fragment store (docs/spec/fragment-store.md)."""

@@ -1,0 +1,124 @@
+"""Finds a store's manifests by segment, without reading all of them.
+
+A manifest is filed under its *anchors*: at most three of the segments that it names, so the table stays small and the copies of
+a large content's manifest stay few. The table is derived. Triggers queue every manifest that changes, also when an older
+release or a replay writes the index, and `catch_up` files them later, off the path of a commit.
+Source: docs/spec/manifest.md, "Reconciling".
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final, NamedTuple
+
+from dds.primitives.cid import CID
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import SegmentID
+from dds.primitives.units import KIB
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.index import Blob, Index
+from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.manifest_order import named_segments, parse_stored
+from dds.storage.fragments.pointers import file_pointers
+from dds.storage.fragments.writer import Draft
+from dds.wire.manifest import Manifest
+from dds.wire.manifest_sync import DIGEST_BYTES
+
+FILED_AT_ONCE: Final = 64  # manifests; writers wait meanwhile
+FILED_BYTES_AT_ONCE: Final = 256 * KIB
+PER_SEGMENT_MAX: Final = 1 << 16  # that are looked at; a segment has fewer blocks
+
+
+class Anchored(NamedTuple):
+    """One manifest of a segment."""
+
+    cid: CID
+    publisher: bytes
+    created_ms: int
+    blob: Blob
+
+
+def anchors_of(manifest: Manifest, is_held: Callable[[SegmentID], bool]) -> set[SegmentID]:
+    """The first and the last segment that it names, and that of its root block: where puts send it. On a node that holds none
+    of these, also the first that the node does hold."""
+    named, body = named_segments(manifest), manifest.body
+    anchors = {*named[:1], *named[-1:], *(body.segments[run.segment].segment_id for run in body.runs[-1:])}
+    if not any(map(is_held, anchors)):
+        anchors.update(islice(filter(is_held, named), 1))
+    return anchors
+
+
+def catch_up(store: FragmentStore) -> bool:
+    """File some of the manifests that changed; whether more may be waiting.
+
+    Raises:
+        StorageError
+    """
+
+    def prepare(index: Index) -> Draft[bool]:
+        queued = index.db.execute("SELECT cid, publisher FROM manifests_unfiled LIMIT ?", (FILED_AT_ONCE,)).fetchall()
+        size = 0
+        for key in queued:
+            size += _file(store, index, key)
+            if size >= FILED_BYTES_AT_ONCE:
+                return Draft(True, noted=True)
+        return Draft(len(queued) == FILED_AT_ONCE, noted=True)
+
+    with disk_errors("indexing manifests"):
+        return bool(store.query("SELECT 1 FROM manifests_unfiled LIMIT 1")) and store.writer.submit(prepare)
+
+
+def _file(store: FragmentStore, index: Index, key: tuple[bytes, bytes]) -> int:
+    """Returns the bytes read. A damaged manifest keeps the anchors that it had."""
+    held = index.manifest_of(*key)
+    manifest = None if held is None else parse_stored(store.read_back(held[1]))
+    index.db.execute("DELETE FROM manifests_unfiled WHERE cid = ? AND publisher = ?", key)
+    if held is None or manifest is not None:
+        index.db.execute("DELETE FROM manifest_anchors WHERE cid = ? AND publisher = ?", key)
+        file_pointers(index, key, manifest, store.read_back)
+    if manifest is not None:
+        anchors = anchors_of(manifest, lambda segment: bool(index.holds_of(segment)))
+        index.db.executemany("INSERT INTO manifest_anchors VALUES (?, ?, ?)", [(segment, *key) for segment in anchors])
+    return 0 if held is None else held[1].length
+
+
+def anchored(store: FragmentStore, segment: SegmentID, rank_min: Rank = Rank.ALONE) -> list[Anchored]:
+    """The segment's manifests, ascending by content and publisher.
+
+    Raises:
+        StorageError
+    """
+    query = (
+        "SELECT cid, publisher, created_ms, pack, at, length, crc FROM manifest_anchors JOIN manifests USING(cid, publisher) "
+        "LEFT JOIN manifest_ranks USING(cid, publisher) WHERE segment = ? AND ifnull(rank, 0) >= ? ORDER BY 1, 2 LIMIT ?"
+    )
+    rows = store.query(query, (segment, rank_min, PER_SEGMENT_MAX))
+    return [Anchored(CID(row[0]), row[1], row[2], Blob(*row[3:])) for row in rows]
+
+
+def digest_of(manifests: Iterable[Anchored]) -> bytes:
+    """Equal on nodes that hold the same manifests of a segment."""
+    parts = (
+        each.cid + each.publisher + struct.pack(">QII", each.created_ms, each.blob.length, each.blob.crc) for each in manifests
+    )
+    return tagged_hash(b"dds/manifest-set/v1", b"".join(parts))[:DIGEST_BYTES]
+
+
+def unsettled_after(store: FragmentStore, cid: bytes, limit: int) -> tuple[list[CID], CID | None]:
+    """Of the next `limit` manifests behind a content: the contents with one that came alone or has no anchor here, and the last
+    content looked at; None at the end.
+
+    Raises:
+        StorageError
+    """
+    query = (
+        "SELECT cid, rank IS NOT NULL AND EXISTS(SELECT 1 FROM manifest_anchors a JOIN holds USING(segment) "
+        "WHERE a.cid = m.cid AND a.publisher = m.publisher) FROM manifests m LEFT JOIN manifest_ranks USING(cid, publisher) "
+        "WHERE cid > ?1 AND cid <= (SELECT max(cid) FROM (SELECT cid FROM manifests WHERE cid > ?1 ORDER BY cid LIMIT ?2)) "
+        "ORDER BY cid"
+    )
+    rows = store.query(query, (cid, limit))
+    return list(dict.fromkeys(CID(each) for each, is_settled in rows if not is_settled)), CID(rows[-1][0]) if rows else None

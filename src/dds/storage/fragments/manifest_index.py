@@ -1,0 +1,155 @@
+"""The manifests in a store's index: which are held, how each arrived, and the space used by those sent without a segment.
+
+Anyone can sign and send a manifest for any content at no cost. So the index records which manifests came with a segment, or
+from a publisher that stored a segment that they list (`Rank`). Those are served first and are never displaced by the others.
+This module counts; commit.py enforces the limits.
+
+That a manifest came with a segment is visible in the journal only until compaction. After an index rebuild some manifests
+therefore rank lower, without being deleted, until the node checks them again (node/keep/manifest_keeper.py).
+Source: docs/spec/manifest.md.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from enum import IntEnum
+from typing import NamedTuple
+
+from dds.storage.fragments.journal import Manifest
+
+
+class Rank(IntEnum):
+    """Why a manifest is here. The order is that in which readers get them."""
+
+    ALONE = 0  # sent by somebody who, as far as is known, has stored nothing of it here
+    OWNED = 1  # sent alone, by somebody who has stored a segment here that it names, or pays for one
+    STORED = 2  # came with a segment
+
+
+class Room(NamedTuple):
+    """What manifests take that did not come with a segment."""
+
+    size: int = 0  # bytes
+    manifests: int = 0
+
+
+_ALL = b""  # the row of all publishers together
+_TABLES = """
+BEGIN;
+CREATE TABLE IF NOT EXISTS manifest_ranks(cid BLOB, publisher BLOB, rank INT, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS manifest_room(publisher BLOB PRIMARY KEY, size INT, count INT) WITHOUT ROWID;
+DELETE FROM manifest_room;
+INSERT INTO manifest_room SELECT publisher, sum(length), count(*) FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher)
+  WHERE ifnull(rank, 0) < 2 GROUP BY publisher;
+INSERT INTO manifest_room SELECT x'', total(size), total(count) FROM manifest_room;
+COMMIT;
+"""
+_ANCHOR_TABLES = """
+BEGIN;
+CREATE TABLE manifest_anchors(segment BLOB, cid BLOB, publisher BLOB, PRIMARY KEY(segment, cid, publisher)) WITHOUT ROWID;
+CREATE INDEX manifest_anchors_content ON manifest_anchors(cid, publisher);
+CREATE TABLE manifests_unfiled(cid BLOB, publisher BLOB, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
+CREATE TRIGGER manifest_came AFTER INSERT ON manifests
+  BEGIN INSERT OR IGNORE INTO manifests_unfiled VALUES (new.cid, new.publisher); END;
+CREATE TRIGGER manifest_went AFTER DELETE ON manifests
+  BEGIN INSERT OR IGNORE INTO manifests_unfiled VALUES (old.cid, old.publisher); END;
+INSERT INTO manifests_unfiled SELECT cid, publisher FROM manifests;
+COMMIT;
+"""  # see manifest_anchors.py
+_POINTER_TABLES = """
+BEGIN;
+CREATE TABLE annotations(id INTEGER PRIMARY KEY, cid BLOB, publisher BLOB, segment BLOB, UNIQUE(cid, publisher));
+CREATE TABLE pointers(key BLOB, annotation INT, PRIMARY KEY(key, annotation)) WITHOUT ROWID;
+CREATE INDEX pointers_annotation ON pointers(annotation);
+INSERT OR IGNORE INTO manifests_unfiled SELECT cid, publisher FROM manifests;
+COMMIT;
+"""  # see pointers.py
+
+
+def prepare(db: sqlite3.Connection) -> None:
+    """Make the tables where they are missing, and count anew: an older release may have written meanwhile."""
+    db.executescript(_TABLES)
+    for table, script in (("manifest_anchors", _ANCHOR_TABLES), ("pointers", _POINTER_TABLES)):
+        if db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (table,)).fetchone() is None:
+            db.executescript(script)
+
+
+def put(db: sqlite3.Connection, op: Manifest, pack: int, at: int) -> int:
+    """A publisher's manifest of a content lies at `at` of `pack` now. Returns how many more bytes of manifests are held."""
+    rank = rank_of(db, op.cid, op.publisher)
+    freed = _remove(db, op.cid, op.publisher, rank)
+    row = (op.cid, op.publisher, op.created_ms, pack, at, op.length, op.crc)
+    db.execute("INSERT INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+    if rank < Rank.STORED:
+        _count(db, op.publisher, op.length, 1)
+    return op.length - freed
+
+
+def drop(db: sqlite3.Connection, cid: bytes, publisher: bytes) -> int:
+    """Forget one; returns how many bytes it had."""
+    freed = _remove(db, cid, publisher, rank_of(db, cid, publisher))
+    db.execute("DELETE FROM manifest_ranks WHERE cid = ? AND publisher = ?", (cid, publisher))
+    return freed
+
+
+def raise_rank(db: sqlite3.Connection, cid: bytes, publisher: bytes, rank: Rank) -> bool:
+    """Note how a publisher's manifest came, before it is put or after; what was better already stays. Whether that is news."""
+    before = rank_of(db, cid, publisher)
+    if rank <= before:
+        return False
+    db.execute("INSERT OR REPLACE INTO manifest_ranks VALUES (?, ?, ?)", (cid, publisher, rank))
+    if rank == Rank.STORED:
+        query = "SELECT length FROM manifests WHERE cid = ? AND publisher = ?"
+        for (length,) in db.execute(query, (cid, publisher)).fetchall():
+            _count(db, publisher, -length, -1)
+    return True
+
+
+def rank_of(db: sqlite3.Connection, cid: bytes, publisher: bytes) -> Rank:
+    row = db.execute("SELECT rank FROM manifest_ranks WHERE cid = ? AND publisher = ?", (cid, publisher)).fetchone()
+    return Rank.ALONE if row is None else Rank(row[0])
+
+
+def strangers(db: sqlite3.Connection, cid: bytes) -> int:
+    """How many manifests of a content are here that came alone, from nobody who has stored any of it."""
+    query = "SELECT count(*) FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher) WHERE cid = ? AND rank IS NULL"
+    count: int = db.execute(query, (cid,)).fetchone()[0]
+    return count
+
+
+def room_of(db: sqlite3.Connection, publisher: bytes = _ALL) -> Room:
+    """What one publisher's manifests take, or those of all, without those that came with a segment."""
+    row = db.execute("SELECT size, count FROM manifest_room WHERE publisher = ?", (publisher,)).fetchone()
+    return Room() if row is None else Room(*map(int, row))
+
+
+def rooms(db: sqlite3.Connection) -> dict[bytes, Room]:
+    """`room_of` every publisher."""
+    rows = db.execute("SELECT publisher, size, count FROM manifest_room WHERE publisher != ?", (_ALL,)).fetchall()
+    return {publisher: Room(size, count) for publisher, size, count in rows}
+
+
+def came_alone(db: sqlite3.Connection, publisher: bytes, limit: int) -> list[bytes]:
+    """Contents of which this publisher's manifest came without a segment."""
+    query = (
+        "SELECT cid FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher) "
+        "WHERE publisher = ? AND ifnull(rank, 0) < ? LIMIT ?"
+    )
+    return [cid for (cid,) in db.execute(query, (publisher, Rank.STORED, limit)).fetchall()]
+
+
+def _remove(db: sqlite3.Connection, cid: bytes, publisher: bytes, rank: Rank) -> int:
+    delete = "DELETE FROM manifests WHERE cid = ? AND publisher = ? RETURNING length"
+    lengths = [int(length) for (length,) in db.execute(delete, (cid, publisher)).fetchall()]
+    if lengths and rank < Rank.STORED:
+        _count(db, publisher, -sum(lengths), -1)
+    return sum(lengths)
+
+
+def _count(db: sqlite3.Connection, publisher: bytes, size: int, count: int) -> None:
+    add = (
+        "INSERT INTO manifest_room VALUES (?, ?, ?) "
+        "ON CONFLICT(publisher) DO UPDATE SET size = size + excluded.size, count = count + excluded.count"
+    )
+    db.executemany(add, [(publisher, size, count), (_ALL, size, count)])
+    db.execute("DELETE FROM manifest_room WHERE publisher = ? AND count = 0", (publisher,))

@@ -1,0 +1,438 @@
+"""The reading half of a fragment store: lookups, ranges, leaves with their paths, encoding records, manifests.
+
+Every byte is checked before it is returned. Readers never wait for writers: they see the index as of the last durable write,
+and look a fragment up again when compaction or a replacement has moved it in between. It decides and changes nothing.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple, TypeVar
+
+from dds.primitives.cid import CID
+from dds.primitives.errors import CorruptError, InputError, NotFoundError
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import FragmentRoot, PublisherID, SegmentID, SegmentRoot
+from dds.primitives.units import KIB, LEAF_BYTES
+from dds.storage.disk.checksum import crc32
+from dds.storage.disk.direct import read_uncached
+from dds.storage.disk.fileops import FileOps, disk_errors
+from dds.storage.fragments import image as images
+from dds.storage.fragments.fragment_files import FragmentFiles
+from dds.storage.fragments.image import ReadAt
+from dds.storage.fragments.index import OWN_FILE, Blob, FragmentPlace, Index, State, split_roots
+from dds.storage.fragments.manifest_index import Rank, rank_of
+from dds.storage.fragments.manifest_order import covered_bytes
+from dds.storage.fragments.packs import PackLog
+
+T = TypeVar("T")
+MANIFESTS_READ_MAX = 1024  # of one content, of which a reply's are drawn
+USES_READ_MAX = 4  # shares that have one fragment in common
+UNCACHED_BYTES_MIN = 256 * KIB  # a smaller read goes through the page cache
+READ_FILES_MAX = 4096  # remembered as read
+_ATTEMPTS = 3  # to read what compaction or a replacement moves at the same time
+
+
+class HoldKey(NamedTuple):
+    """One share: everything that an index of one encoding of a segment keeps."""
+
+    segment: SegmentID
+    root: SegmentRoot
+    place: int  # the fragment index
+
+
+class FragmentUse(NamedTuple):
+    hold: HoldKey
+    position: int  # among the share's fragments, which are in the order of their stripes
+
+
+class FragmentReader:
+    """Safe to call from any thread."""
+
+    def __init__(self, ops: FileOps, index: Index, log: PackLog, files: FragmentFiles) -> None:
+        self.ops, self.log, self.files = ops, log, files
+        self._reader, self._read_lock = index, threading.Lock()
+        self._read_files: OrderedDict[int, bool] = OrderedDict()  # the latest last
+
+    def read(self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False) -> bytes:
+        """Bytes [offset, offset + length) of a fragment, to its end by default, checked block by block.
+
+        `fresh` makes the bytes come from the disk, not from memory.
+
+        Raises:
+            NotFoundError: not held.
+            InputError: the range is not within the fragment.
+            CorruptError: the disk gave other bytes than were written; names the fragment.
+        """
+
+        def take(place: FragmentPlace) -> bytes:
+            span = place.size - offset if length is None else length
+            if offset < 0 or span < 0 or offset + span > place.size:
+                raise InputError(f"range {offset}+{span} is not within a fragment of {place.size} bytes")
+            return self._read_at(root, place, offset, span, fresh=fresh)
+
+        return self._at_its_place(root, take)
+
+    def read_chosen(self, root: FragmentRoot, choose: Callable[[int], tuple[int, int] | None]) -> tuple[int, bytes]:
+        """A fragment's size, and its bytes [start, stop) that `choose(size)` names, with one lookup. Raises as `read`."""
+
+        def take(place: FragmentPlace) -> tuple[int, bytes]:
+            start, stop = choose(place.size) or (0, 0)
+            assert 0 <= start <= stop <= place.size
+            return place.size, self._read_at(root, place, start, stop - start, fresh=False) if start < stop else b""
+
+        return self._at_its_place(root, take)
+
+    def read_leaves(
+        self, root: FragmentRoot, first: int, count: int, *, fresh: bool = True
+    ) -> tuple[int, list[bytes], list[list[bytes]]]:
+        """(fragment's bytes, leaves as stored, their Merkle paths), read from the disk itself unless `fresh` is off.
+
+        Raises:
+            NotFoundError, CorruptError.
+            InputError: the fragment has no such leaves.
+        """
+
+        def take(place: FragmentPlace) -> tuple[int, list[bytes], list[list[bytes]]]:
+            _check_leaves(place, first, count)
+            with self._reading(place, fresh=fresh) as read:
+                return place.size, *images.read_leaves(read, root, place.size, first, count)
+
+        return self._at_its_place(root, take)
+
+    def read_sealed(self, root: FragmentRoot, holder: bytes, first: int, count: int) -> bytes:
+        """Leaves as `holder` seals them, from the disk itself; slow where they do not lie so. Raises as `read_leaves` does."""
+
+        def take(place: FragmentPlace) -> bytes:
+            _check_leaves(place, first, count)
+            with self._reading(place, fresh=True) as read:
+                return images.read_sealed(read, root, place.size, holder, first, count)
+
+        return self._at_its_place(root, take)
+
+    def unsealed(self, segment_id: bytes, segment_root: bytes) -> list[FragmentRoot]:
+        """The fragments held of an encoding that are not sealed: a sealed image is longer."""
+        query = (
+            "SELECT DISTINCT f.root, size, length FROM holds JOIN refs USING(hid) JOIN fragments f ON f.root = refs.root "
+            "WHERE segment = ? AND segment_root = ? AND released_ms IS NULL"
+        )
+        with disk_errors("looking up segments"), self._read_lock:
+            rows = self._reader.db.execute(query, (segment_id, segment_root)).fetchall()
+        return [FragmentRoot(root) for root, size, length in rows if length == images.layout_of(size).length]
+
+    def check(self, root: FragmentRoot, *, deep: bool = False) -> None:
+        """Read a whole fragment from the disk and check it; `deep` also recomputes its root. One that is not held is no error.
+
+        Raises:
+            CorruptError
+        """
+
+        def take(place: FragmentPlace) -> None:
+            with self._reading(place, fresh=True) as read:
+                images.verify(read, root, place.size, deep=deep)
+
+        try:
+            self._at_its_place(root, take)
+        except NotFoundError:
+            return
+
+    def find(self, root: FragmentRoot) -> tuple[int, State] | None:
+        """(bytes, why it is kept) of a fragment, or None."""
+        with disk_errors("looking up a fragment"), self._read_lock:
+            place = self._reader.place_of(root)
+        return None if place is None else (place.size, place.state)
+
+    def users(self, root: FragmentRoot) -> list[tuple[SegmentID, SegmentRoot, int]]:
+        """(segment, segment root, index) of everything that a fragment is held for."""
+        with disk_errors("looking up a fragment"), self._read_lock:
+            return [(SegmentID(s), SegmentRoot(r), index) for s, r, index in self._reader.users_of(root)]
+
+    def segment(self, segment_id: SegmentID) -> list[tuple[bytes, list[int]]]:
+        """(signed encoding record, indices held) for each encoding of a segment held here.
+
+        Raises:
+            CorruptError: an encoding record fails its checksum.
+        """
+
+        def look() -> list[tuple[Blob, list[int]]]:
+            held: dict[bytes, list[int]] = {}
+            for root, index, released in self._reader.holds_of(segment_id):
+                if released is None:
+                    held.setdefault(root, []).append(index)
+            blobs = [(self._reader.encoding_of(segment_id, root), indices) for root, indices in held.items()]
+            return [(blob, indices) for blob, indices in blobs if blob is not None]
+
+        def take() -> list[tuple[bytes, list[int]]]:
+            with self._read_lock:
+                found = look()
+            return [(self._blob(blob, f"encoding record of segment {segment_id.hex()}"), at) for blob, at in found]
+
+        with disk_errors("reading an encoding record"):
+            return _again_when_moved(take)
+
+    def holds(self, segment_ids: Sequence[SegmentID]) -> list[HoldKey]:
+        """Every share of these segments that is held and not in the trash."""
+        with disk_errors("looking up segments"), self._read_lock:
+            return [
+                HoldKey(segment, SegmentRoot(root), index)
+                for segment in segment_ids
+                for root, index, released in self._reader.holds_of(segment)
+                if released is None
+            ]
+
+    def shares_after(self, segment_id: bytes, limit: int) -> tuple[list[HoldKey], list[HoldKey]]:
+        """(held, in the trash): the shares of up to `limit` segments, in order, behind `segment_id`; b"" to begin."""
+        query = (
+            "SELECT segment, segment_root, idx, released_ms IS NOT NULL FROM holds WHERE segment IN "
+            "(SELECT DISTINCT segment FROM holds WHERE segment > ? ORDER BY segment LIMIT ?) ORDER BY 1, 2, 3"
+        )
+        found: tuple[list[HoldKey], list[HoldKey]] = [], []
+        with disk_errors("listing shares"), self._read_lock:
+            for segment, root, index, is_trash in self._reader.db.execute(query, (segment_id, limit)):
+                found[is_trash].append(HoldKey(SegmentID(segment), SegmentRoot(root), index))
+        return found
+
+    def trash_before(self, released_ms: int, limit: int) -> list[HoldKey]:
+        """Shares that went into the trash at or before `released_ms` of the store's time, the oldest first."""
+        query = "SELECT segment, segment_root, idx FROM holds WHERE released_ms <= ? ORDER BY released_ms LIMIT ?"
+        with disk_errors("listing the trash"), self._read_lock:
+            rows = self._reader.db.execute(query, (released_ms, limit)).fetchall()
+        return [HoldKey(SegmentID(segment), SegmentRoot(root), index) for segment, root, index in rows]
+
+    def share_of(self, root: FragmentRoot) -> tuple[SegmentID, int] | None:
+        """Which segment a fragment is held for, and the bytes of the share that it is part of; of several the first."""
+        query = (
+            "SELECT h.segment, (SELECT sum(size) FROM refs r JOIN fragments f ON f.root = r.root WHERE r.hid = h.hid) "
+            "FROM refs JOIN holds h USING(hid) WHERE refs.root = ? ORDER BY h.segment, h.hid LIMIT 1"
+        )
+        with disk_errors("looking up a fragment"), self._read_lock:
+            row = self._reader.db.execute(query, (root,)).fetchone()
+        return None if row is None else (SegmentID(row[0]), int(row[1]))
+
+    def uses_of(self, root: FragmentRoot) -> list[FragmentUse]:
+        """The shares that a fragment is part of; released ones are left out."""
+        query = (
+            "SELECT segment, segment_root, idx, roots FROM refs JOIN holds USING(hid) "
+            "WHERE refs.root = ? AND released_ms IS NULL ORDER BY hid LIMIT ?"
+        )
+        with disk_errors("looking up a fragment"), self._read_lock:
+            rows = self._reader.db.execute(query, (root, USES_READ_MAX)).fetchall()
+        return [FragmentUse(HoldKey(*hold), split_roots(roots).index(root)) for *hold, roots in rows]
+
+    def share_bytes(self, holds: Sequence[HoldKey]) -> int:
+        """Bytes of these shares together, as far as they are kept; what two of them have in common counts twice."""
+        query = (
+            "SELECT total(size) FROM holds JOIN refs USING(hid) JOIN fragments ON fragments.root = refs.root "
+            "WHERE segment = ? AND segment_root = ? AND idx = ?"
+        )
+        with disk_errors("looking up segments"), self._read_lock:
+            return sum(int(self._reader.db.execute(query, hold).fetchone()[0]) for hold in holds)
+
+    def holding(self, segment_ids: Sequence[SegmentID]) -> list[list[int]]:
+        """For each segment the indices held, of any encoding; empty where none is."""
+        with disk_errors("looking up segments"), self._read_lock:
+            return [
+                sorted({index for _, index, released in self._reader.holds_of(segment) if released is None})
+                for segment in segment_ids
+            ]
+
+    def segments_after(self, segment_id: bytes, limit: int) -> list[tuple[SegmentID, list[int]]]:
+        """Up to `limit` segments held, with their indices, in order, behind `segment_id`; b"" to begin."""
+        query = "SELECT DISTINCT segment FROM holds WHERE segment > ? AND released_ms IS NULL ORDER BY segment LIMIT ?"
+        with disk_errors("listing segments"), self._read_lock:
+            segments = [SegmentID(row[0]) for row in self._reader.db.execute(query, (segment_id, limit)).fetchall()]
+        return list(zip(segments, self.holding(segments), strict=True))
+
+    def segments_within(self, after: bytes, last: bytes, limit: int) -> list[SegmentID]:
+        """Up to `limit` segments held with after < id <= last, in order."""
+        query = (
+            "SELECT DISTINCT segment FROM holds WHERE segment > ? AND segment <= ? AND released_ms IS NULL ORDER BY 1 LIMIT ?"
+        )
+        return [SegmentID(segment) for (segment,) in self.query(query, (after, last, limit))]
+
+    def contents_after(self, cid: bytes, limit: int) -> list[CID]:
+        """Up to `limit` contents of which a manifest is held, in order, behind `cid`; b"" to begin."""
+        query = "SELECT DISTINCT cid FROM manifests WHERE cid > ? ORDER BY cid LIMIT ?"
+        with disk_errors("listing manifests"), self._read_lock:
+            return [CID(row[0]) for row in self._reader.db.execute(query, (cid, limit)).fetchall()]
+
+    def shares_between(self, low: bytes, high: bytes, limit: int) -> list[tuple[SegmentID, int]]:
+        """Up to `limit` (segment, index) with low <= segment <= high, in order. Those in the trash too: the query then reads
+        nothing but one range of an index."""
+        query = "SELECT segment, idx FROM holds WHERE segment BETWEEN ? AND ? ORDER BY segment LIMIT ?"
+        with disk_errors("listing shares"), self._read_lock:
+            return self._reader.db.execute(query, (low, high, limit)).fetchall()
+
+    def contents_between(self, low: bytes, high: bytes, limit: int) -> list[CID]:
+        """Up to `limit` contents with low <= ContentID <= high of which a manifest is held, in order."""
+        query = "SELECT DISTINCT cid FROM manifests WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT ?"
+        with disk_errors("listing manifests"), self._read_lock:
+            return [cid for (cid,) in self._reader.db.execute(query, (low, high, limit))]
+
+    def query(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
+        """Rows of the index, for the modules of this package that keep tables in it."""
+        with disk_errors("reading the index"), self._read_lock:
+            return self._reader.db.execute(statement, values).fetchall()
+
+    def manifest_of(self, cid: CID, publisher: bytes) -> bytes | None:
+        """The publisher's signed manifest of a content; None if it is not held, or damaged."""
+
+        def look() -> list[Blob]:
+            held = self._reader.manifest_of(cid, publisher)
+            return [] if held is None else [held[1]]
+
+        with disk_errors("reading a manifest"), suppress(CorruptError):
+            return next(iter(self._read_blobs(look, f"a manifest of {cid.hex()}")), None)
+        return None
+
+    def manifest_rank(self, cid: CID, publisher: PublisherID) -> Rank:
+        """How the publisher's manifest of a content came."""
+        with disk_errors("looking up a manifest"), self._read_lock:
+            return rank_of(self._reader.db, cid, publisher)
+
+    def known(self, segment_ids: Sequence[SegmentID]) -> list[SegmentID]:
+        """Those of these segments of which a share lies here, be it in the trash."""
+        with disk_errors("looking up segments"), self._read_lock:
+            return [segment for segment in segment_ids if self._reader.holds_of(segment)]
+
+    def has_manifest(self, cid: CID) -> bool:
+        """Whether a manifest of this content is held."""
+        with disk_errors("looking up a manifest"), self._read_lock:
+            return bool(self._reader.manifest_rows(cid))
+
+    def _at_its_place(self, root: FragmentRoot, take: Callable[[FragmentPlace], T]) -> T:
+        def attempt() -> T:
+            with self._read_lock:
+                place = self._reader.place_of(root)
+            if place is None:
+                raise NotFoundError(f"fragment {root.hex()[:16]} is not held here", root=root)
+            return take(place)
+
+        with disk_errors(f"reading fragment {root.hex()[:16]}"):
+            try:
+                return _again_when_moved(attempt)
+            except FileNotFoundError:
+                raise images.corrupt(root, "its file is missing") from None
+
+    def _read_at(self, root: FragmentRoot, place: FragmentPlace, offset: int, length: int, *, fresh: bool) -> bytes:
+        is_bulk = place.home == OWN_FILE and length >= max(place.size // 2, UNCACHED_BYTES_MIN)
+        if is_bulk and self._is_first_read(place.place):
+            fd = self.ops.open(self.files.path(place.place))
+            try:
+                with read_uncached(self.ops, fd, place.length) as image:
+                    if image is not None:
+                        return images.read_range(
+                            lambda size, at: bytes(image[at : at + size]), root, place.size, offset, length
+                        )
+            finally:
+                self.ops.close(fd)
+        with self._reading(place, fresh=fresh) as read:
+            return images.read_range(read, root, place.size, offset, length)
+
+    def _is_first_read(self, file: int) -> bool:
+        """Of late. Only what is read again is worth pages of the cache."""
+        with self._read_lock:
+            is_first = not self._read_files.pop(file, False)
+            self._read_files[file] = True
+            if len(self._read_files) > READ_FILES_MAX:
+                self._read_files.popitem(last=False)
+        return is_first
+
+    @contextmanager
+    def _reading(self, place: FragmentPlace, *, fresh: bool) -> Iterator[ReadAt]:
+        """A function that reads within a fragment's image."""
+        own = place.home == OWN_FILE
+        start = 0 if own else place.place
+        fd = self.ops.open(self.files.path(place.place) if own else self.log.path(place.home))
+
+        def read(length: int, at: int) -> bytes:
+            length = max(0, min(length, place.length - at))
+            if fresh:
+                self.ops.forget_cached(fd, length, start + at)
+            return self.ops.read(fd, length, start + at)
+
+        try:
+            yield read
+        finally:
+            self.ops.close(fd)
+
+    def _read_blobs(self, look: Callable[[], list[Blob]], what: str) -> list[bytes]:
+        def take() -> list[bytes]:
+            with self._read_lock:
+                blobs = look()
+            good, bad = [], None
+            for blob in blobs:
+                try:
+                    good.append(self._blob(blob, what))
+                except CorruptError as error:
+                    bad = error
+            if bad is not None and not good:
+                raise bad
+            return good
+
+        return _again_when_moved(take)
+
+    def read_back(self, blob: Blob) -> bytes | None:
+        """A record that the index knows; None if it is damaged, or has just been moved."""
+        try:
+            return self._blob(blob, "a record")
+        except (CorruptError, OSError):
+            return None
+
+    def _blob(self, blob: Blob, what: str) -> bytes:
+        raw = self.log.read(blob.pack, blob.length, blob.at)
+        if len(raw) != blob.length or crc32(raw) != blob.crc:
+            raise CorruptError(f"{what} is damaged at rest", pack=blob.pack, offset=blob.at)
+        return raw
+
+    def staged(self, upload_id: bytes, owner: bytes) -> list[FragmentRoot]:
+        """Roots staged under this upload by this owner, in order of root."""
+        with disk_errors("listing an upload"), self._read_lock:
+            return self._reader.staged(upload_id, owner)
+
+    def uploads(self) -> list[tuple[bytes, bytes, int, int, int]]:
+        """(upload, owner, bytes, fragments, ms of the store's time of the latest) of all that is staged."""
+        query = (
+            "SELECT upload, owner, sum(size), count(*), max(at_ms) FROM staged "
+            "JOIN fragments ON fragments.root = staged.root GROUP BY upload, owner"
+        )
+        with disk_errors("listing uploads"), self._read_lock:
+            return self._reader.db.execute(query).fetchall()
+
+    def manifests(self, cid: CID, limit: int = MANIFESTS_READ_MAX, seed: bytes = b"") -> list[bytes]:
+        """Signed manifests of a content, one of each publisher: first those that came with a segment, in each rank the largest,
+        then the newest. Of more than `limit` in one rank, `seed` draws: at another node it is others, so that whoever has many
+        keys and a date in the future cannot hide a manifest from those who ask several nodes.
+
+        Raises:
+            CorruptError: one fails its checksum and no other is left.
+        """
+
+        def look() -> list[Blob]:
+            rows = self._reader.manifests_to_read(cid, MANIFESTS_READ_MAX)
+            if len(rows) > limit:
+                rows.sort(key=lambda row: (-row[1], sha256(seed + row[0])))
+            elif len(rows) > 1:
+                rows.sort(key=lambda row: (-row[1], -covered_bytes(self.read_back(row[2]) or b"")))
+            return [row[2] for row in rows[:limit]]
+
+        with disk_errors("reading manifests"):
+            return self._read_blobs(look, f"manifests of {cid.hex()}")
+
+
+def _check_leaves(place: FragmentPlace, first: int, count: int) -> None:
+    if first < 0 or count < 1 or first + count > -(-place.size // LEAF_BYTES):
+        raise InputError(f"leaves {first}+{count} are not within a fragment of {place.size} bytes")
+
+
+def _again_when_moved(attempt: Callable[[], T]) -> T:
+    """Compaction moves a fragment and then removes its old pack: look it up again and read it there."""
+    for _ in range(_ATTEMPTS - 1):
+        try:
+            return attempt()
+        except FileNotFoundError:
+            continue
+    return attempt()

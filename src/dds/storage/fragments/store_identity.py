@@ -1,0 +1,67 @@
+"""Ties a storing node to its store, so that a disk which is not mounted, or another one, is not taken for it.
+
+A store is named by the random salt in its FORMAT file. The node notes that in `store.id`, beside its key and so outside the
+store's disk. Source: docs/spec/fragment-store.md, "Identity".
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from dds.primitives.errors import ConfigError
+from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.fragments.store_home import read_salt
+from dds.storage.homes.home import NodeHome
+
+FILE_NAME: Final = "store.id"
+ANY_STORE: Final = "any"
+HINT: Final = (
+    "mount the disk and restart the node. If the data is permanently lost, run: dds node lost --rebuild (or --report to give "
+    "it up)"
+)
+_LEFT_BY_EARLIER_RUNS: Final = ("announce.sqlite", "announce.state")  # older releases made these after their store
+
+
+def check_store(files: NodeHome) -> None:
+    """Creates nothing.
+
+    Raises:
+        ConfigError: the node has had a store, and its directory now holds none or another.
+        StorageError: the disk failed.
+    """
+    with disk_errors(f"identifying the store {files.store_dir}"):
+        noted = _noted(files)
+        if noted == ANY_STORE:
+            return
+        salt = read_salt(files.store_dir)
+    if salt is None and (noted is not None or any((files.root / name).exists() for name in _LEFT_BY_EARLIER_RUNS)):
+        raise ConfigError(f"this node's store is not at {files.store_dir}: is its disk mounted?", hint=HINT)
+    if salt is not None and noted not in (None, salt.hex()):
+        raise ConfigError(
+            f"{files.store_dir} holds store {salt.hex()}, but this node's store is {noted}: is the wrong disk mounted?",
+            hint=HINT,
+        )
+
+
+def note_store(files: NodeHome, salt: bytes) -> None:
+    """The store that the node has opened is its own from now on. Raises as `check_store`."""
+    with disk_errors(f"reading {files.root / FILE_NAME}"):
+        noted = _noted(files)
+    if noted != salt.hex():
+        write_atomic(files.root / FILE_NAME, f"{salt.hex()}\n".encode())
+
+
+def accept_next_store(files: NodeHome) -> None:
+    """The store is lost: at its next start the node takes the one that it finds, or makes a new one.
+
+    Raises:
+        ConfigError: that cannot be noted.
+    """
+    write_atomic(files.root / FILE_NAME, f"{ANY_STORE}\n".encode())
+
+
+def _noted(files: NodeHome) -> str | None:
+    with suppress(FileNotFoundError):
+        return (files.root / FILE_NAME).read_bytes()[:64].decode("ascii", "replace").strip()
+    return None

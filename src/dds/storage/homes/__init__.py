@@ -1,0 +1,1 @@
+"""The home directory: its layout, configuration, keys and key backups."""

@@ -1,0 +1,39 @@
+"""Files encrypted with a passphrase, in the format of age (https://age-encryption.org/v1), by its Rust implementation.
+
+`age --decrypt` also opens them. An attacker with the file can only guess passphrases, at the speed of scrypt.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pyrage
+
+from dds.primitives.errors import FormatError, InputError
+
+FILE_BYTES_MAX: Final = 1 << 20
+_INTRO: Final = b"age-encryption.org/v1\n-> scrypt "
+
+
+def encrypt(content: bytes, passphrase: str) -> bytes:
+    """The whole file; takes about a second, so that guessing takes long."""
+    assert len(content) < FILE_BYTES_MAX, "for small secrets"
+    sealed: bytes = pyrage.passphrase.encrypt(content, passphrase)
+    return sealed
+
+
+def decrypt(raw: bytes, passphrase: str) -> bytes:
+    """
+    Raises:
+        FormatError: not such a file.
+        InputError: the passphrase is another, or the file is damaged: one looks like the other.
+    """
+    if not raw.startswith(_INTRO) or len(raw) > 2 * FILE_BYTES_MAX:
+        raise FormatError("not a passphrase-encrypted age file")
+    try:
+        opened: bytes = pyrage.passphrase.decrypt(raw, passphrase)
+    except pyrage.DecryptError as error:
+        raise InputError(
+            f"cannot decrypt the file: {error}", hint="check the passphrase, and that the file is complete"
+        ) from None
+    return opened

@@ -1,0 +1,482 @@
+"""The home directory of a user or node: its layout and its two configuration files.
+
+    HOME/  0700
+      config.toml      the network's name and whom to ask first
+      identity.key     the creator's Ed25519 seed, 0600
+      wallets/         further accounts on the ledger: NAME.key, 0600
+      catalog.sqlite   what this home has published, and uploads that were broken off
+      catalog-sync     whether the catalog is kept on the network too (storage/homes/catalog_mode.py)
+      known-nodes      whom this home can ask: nodes that answered its daemon lately (storage/homes/known_nodes.py)
+      commands.sock    where commands are handed to a process that has the program loaded (apps/cli/warm.py)
+      spool/           data space of uploads in progress
+      downloads/       what interrupted gets had received (storage/client_state/download_journal.py)
+      cache/           blocks that were read lately (storage/node_state/home_cache.py)
+      terms/           how long puts are paid for where nobody says otherwise (storage/client_state/standing_terms.py)
+      policy.toml      which class a put gets, where somebody has written one (storage/homes/policy_file.py)
+      names/           what names under /ipns/ stand for, as the gateway's operator says (gateway/names.py)
+      repairs          what its daemon repairs (storage/node_state/repair_notes.py); a node has one, too
+      node/            one node, if this home runs one: node.toml, node.key, store/, origin/, edge/, node.log, ports.json,
+                       state.json
+      devnet/          a local network: devnet.json and nodes/NAME/, each laid out like node/ above
+
+Defines file names, permissions, and the configuration keys with their limits. config_file.py reads and writes the
+configuration. Values that a program chose are kept separately: a daemon's assigned ports are in ports.json.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import msgspec
+
+from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.units import GIB, MIB
+from dds.storage.disk.config_file import (
+    CONFIG_FILE_BYTES_MAX,
+    BaseUnits,
+    Size,
+    checked,
+    load_config,
+    parse_config,
+    read_text,
+    seconds,
+    write_config,
+)
+from dds.storage.disk.fileops import FileOps
+from dds.storage.disk.fileops import write_atomic as write_atomic
+from dds.storage.homes.addresses import LedgerAccess
+from dds.storage.homes.addresses import parse_host_port as parse_host_port
+from dds.storage.homes.addresses import parse_node_address as parse_node_address
+from dds.storage.homes.config_types import *  # noqa: F403 - one import path for a configuration and its types
+from dds.storage.homes.config_types import (
+    DAY_S,
+    DOMAINS_COUNT_MAX,
+    TIME_S_MAX,
+    ArchiveDays,
+    DnsResolver,
+    Domain,
+    GenesisHash,
+    Host,
+    Hosts,
+    IpNetworks,
+    Label,
+    LanHost,
+    LedgerAddress,
+    LedgerHosts,
+    Memory,
+    Peers,
+    Port,
+    Relays,
+    Role,
+    RoundTrip,
+)
+
+if TYPE_CHECKING:
+    from dds.primitives.keys import SigningKey
+
+DEFAULT_HOME: Final = "~/.dds"
+CONNECT_HINT: Final = (
+    "join one with 'dds network join INVITATION', create one with 'dds network create NAME', try one on this machine with "
+    "'dds devnet up', or choose another home with --home or DDS_HOME"
+)
+HOME_VARIABLE: Final = "DDS_HOME"
+PORTS_NAME: Final = "ports.json"
+PRIVATE_DIRECTORY_MODE: Final = 0o700
+
+
+@dataclass(frozen=True, slots=True)
+class ClientConfig:
+    """config.toml."""
+
+    network: Label
+    bootstrap: Peers = ()  # asked first for content and peers
+    dht_bootstrap: Hosts = ()
+    host: Host = "127.0.0.1"  # bound while a put serves its own content; others read from it only at an address they can dial
+    ledger: LedgerAddress = ""  # the ledger host that is asked and sent to; empty: this home uses none
+    accept_quotes: bool = False  # a put shows what it costs and goes on, without being asked
+    region: Label = "local"  # where this home is: nodes of the same region are asked first
+    reading_deposit: BaseUnits = 0  # base units put into the deposit when it cannot pay for reads; 0: only free reads
+    reading_price_max: BaseUnits = 10_000  # base units per KiB; who asks more is not read from
+    simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
+    iroh: bool = False  # reach nodes that cannot be dialled over iroh
+    iroh_relays: Relays = ()
+    archive: Literal["16+16", "6+6"] = "16+16"  # the geometry of class archive on this network
+    lan: bool = False  # look for nodes on the local network; then no bootstrap node is needed there
+    lan_host: LanHost = ""  # this machine's address on the interface to look on; empty: all
+    ack: Literal["all", "fast", "local"] = "all"  # what `dds put` waits for where --ack is not given
+    archive_after_days: ArchiveDays = 0  # content that nobody read for so long goes to the archive ('dds tier'); 0: none
+    ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
+    ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
+    renew_limit: BaseUnits = 0  # base units that may move from the account into escrow in 30 days, for renewals; 0: none
+    auto_compact: bool = True  # removals and the daemon repack segments where that saves more than it costs
+    cache: Literal["gateway", "all", "off"] = "gateway"  # which reads use the disk cache
+    cache_bytes_max: Memory = GIB
+
+    @property
+    def ledger_access(self) -> LedgerAccess:
+        return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeConfig:
+    """node.toml. A limit of 0 bytes per second means none."""
+
+    name: Label
+    network: Label
+    host: Host = "127.0.0.1"  # bound; never all interfaces unless the operator writes so
+    port: Port = 0  # 0: any free one at the first start, kept from then on
+    dht_port: Port = 0
+    advertised: Hosts = ()  # what others dial; empty: host and port above
+    roles: Annotated[tuple[Role, ...], msgspec.Meta(min_length=1, max_length=6)] = ("ssn",)
+    region: Label = "local"
+    operator: Label = "local"
+    subnet: Label = "local"
+    capacity_bytes: Size = 20 * GIB
+    upload_bytes_per_s: Size = 0
+    download_bytes_per_s: Size = 0
+    memory_bytes_max: Memory = 64 * MIB  # bodies in flight, together
+    trash_window_s: Annotated[int, seconds(0, TIME_S_MAX)] = 7 * DAY_S
+    origin_keep_s: Annotated[int, seconds(0, TIME_S_MAX)] = 3600  # a copy stays so long after the last receipt
+    origin_gather_s: Annotated[int, seconds(0, DAY_S)] = 600  # small puts wait so long for others to be sent with
+    origin_bytes_max: Size = 100 * GIB  # of an origin's own copies, together
+    bootstrap: Peers = ()
+    dht_bootstrap: Hosts = ()
+    nat: Literal["off", "auto"] = "off"  # ask the router, by UPnP or NAT-PMP, to pass our ports on
+    iroh: bool = False  # be reached over iroh too, and reach others so, where dialling does not work
+    iroh_port: Port = 0  # UDP; 0: any free one
+    iroh_relays: Relays = ()  # servers that help two nodes behind routers to meet
+    ledger: LedgerAddress = ""  # the ledger host that pays it: audits are read there; empty: it stores for nothing
+    settle_epochs: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 24  # how often the ledger pays out what it has earned
+    rules_max: Annotated[int, msgspec.Meta(ge=0, le=1 << 16)] = 0  # the newest ledger rules to accept; 0: all that dds knows
+    read_price: BaseUnits = 1_862  # base units per KiB that is read here beyond what is free
+    free_read_bytes_per_day: Size = GIB  # by one reader
+    read_debt_bytes_max: Size = 16 * MIB  # read, not free and not paid: then the reader is stopped until it pays
+    reading_deposit: BaseUnits = 0  # as in config.toml, from the node's own account: pays for what the node reads from others
+    reading_price_max: BaseUnits = 10_000  # base units per KiB
+    edge_bytes_max: Size = 10 * GIB  # of an edge's cache
+    edge_ttl_s: Annotated[int, seconds(1, TIME_S_MAX)] = 7 * DAY_S  # a cached block that nobody reads goes
+    simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
+    lan: bool = False  # be found, and look for others, on the local network that `host` is on
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+    gateway_host: Host = "127.0.0.1"  # bound by the role gateway
+    gateway_port: Port = 8080  # 0: any free one, at each start
+    gateway_domains: Annotated[tuple[Domain, ...], msgspec.Meta(max_length=DOMAINS_COUNT_MAX)] = ()  # names that lead to it
+    gateway_dns: DnsResolver = ""  # who is asked for DNSLink names
+    gateway_trusted_proxies: IpNetworks = ("127.0.0.0/8", "::1")  # whose X-Forwarded headers count
+    ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
+    ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
+    repair_workers: Annotated[int, msgspec.Meta(ge=1, le=64)] = 4  # segments that it repairs at a time
+    repair_after_losses: Annotated[int, msgspec.Meta(ge=0, le=128)] = 0  # repair at the latest after so many; 0: by class
+    repair_brake_periods: Annotated[int, msgspec.Meta(ge=0, le=30)] = 3  # times down_epochs that an outage brakes; 0: never
+    scrub_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = 30 * DAY_S  # the scrub reads the whole store within so long
+    scrub_round_s: Annotated[int, seconds(1, TIME_S_MAX)] = 6 * 3600  # pause between two rounds of the scrub
+    ask_price_min: BaseUnits = 0  # per MiB-epoch: the asking price of the empty node
+    ask_price_max: BaseUnits = 0  # of the full node; 0: the price does not follow the free space
+    probe_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = DAY_S  # a witness reads from each node so often, as a reader
+
+    @property
+    def ledger_access(self) -> LedgerAccess:
+        return LedgerAccess.of(self.ledger, self.ledger_hosts, self.ledger_genesis)
+
+
+@dataclass(frozen=True, slots=True)
+class Ports:
+    """ports.json: what a daemon was given where its configuration says 0. Others remember it, so it is taken again."""
+
+    port: int = 0
+    dht_port: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class NodeState:
+    """state.json: written by a running node once it serves, removed at a clean stop."""
+
+    pid: int
+    id: str  # the NodeID's text form
+    address: str  # host:port of the peer interface
+    dht_address: str = ""
+    started_ms: int = 0  # since the epoch
+    roles: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NodeHome:
+    """The files of one node."""
+
+    root: Path
+
+    @property
+    def config_file(self) -> Path:
+        return self.root / "node.toml"
+
+    @property
+    def key_file(self) -> Path:
+        return self.root / "node.key"
+
+    @property
+    def store_dir(self) -> Path:
+        return self.root / "store"
+
+    @property
+    def log_file(self) -> Path:
+        return self.root / "node.log"
+
+    @property
+    def state_file(self) -> Path:
+        return self.root / "state.json"
+
+    @property
+    def origin_dir(self) -> Path:
+        """One directory for each put that was handed over."""
+        return self.root / "origin"
+
+    @property
+    def repairs_file(self) -> Path:
+        """What the node has to repair, and what came of the last ones."""
+        return self.root / "repairs"
+
+    @property
+    def purse_file(self) -> Path:
+        """What the node has read from others and promised them."""
+        return self.root / "purse.sqlite"
+
+    @property
+    def edge_dir(self) -> Path:
+        """An edge's cached blocks."""
+        return self.root / "edge"
+
+    def read_state(self) -> NodeState | None:
+        """The state that the node wrote last; None when there is none. It does not prove that the process still lives."""
+        try:
+            return msgspec.json.decode(self.state_file.read_bytes(), type=NodeState)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None
+
+    def write_state(self, state: NodeState) -> None:
+        write_atomic(self.state_file, msgspec.json.encode(state))
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """The files of one person's home."""
+
+    root: Path
+
+    @classmethod
+    def open(cls, path: Path | None = None) -> Home:
+        """The home at `path`, else at $DDS_HOME, else ~/.dds; created, for its owner only, when it is not there.
+
+        Raises:
+            ConfigError: not a directory, another user's, or not to be created.
+        """
+        return cls(private_directory(home_path(path)))
+
+    @property
+    def config_file(self) -> Path:
+        return self.root / "config.toml"
+
+    @property
+    def identity_file(self) -> Path:
+        return self.root / "identity.key"
+
+    @property
+    def wallets_dir(self) -> Path:
+        return self.root / "wallets"
+
+    @property
+    def catalog_file(self) -> Path:
+        return self.root / "catalog.sqlite"
+
+    @property
+    def catalog_mode_file(self) -> Path:
+        return self.root / "catalog-sync"
+
+    @property
+    def known_nodes_file(self) -> Path:
+        return self.root / "known-nodes"
+
+    @property
+    def terms_dir(self) -> Path:
+        return self.root / "terms"
+
+    @property
+    def repairs_file(self) -> Path:
+        """What the daemon has to repair of this home's, and what came of the last ones."""
+        return self.root / "repairs"
+
+    @property
+    def policy_file(self) -> Path:
+        return self.root / "policy.toml"
+
+    @property
+    def names_dir(self) -> Path:
+        return self.root / "names"
+
+    @property
+    def downloads_dir(self) -> Path:
+        return self.root / "downloads"
+
+    @property
+    def cache_dir(self) -> Path:
+        return self.root / "cache"
+
+    @property
+    def spool_dir(self) -> Path:
+        return self.root / "spool"
+
+    @property
+    def node(self) -> NodeHome:
+        return NodeHome(self.root / "node")
+
+    @property
+    def devnet_dir(self) -> Path:
+        return self.root / "devnet"
+
+    def client_config(self) -> ClientConfig:
+        """
+        Raises:
+            ConfigError: no config.toml, or one that does not hold.
+        """
+        if not self.config_file.exists():
+            raise ConfigError(f"{self.root} is not connected to a network: it has no config.toml", hint=setup_hint(self.root))
+        return load_client_config(self.config_file)
+
+    def identity(self) -> SigningKey:
+        """The creator's key, made at first use.
+
+        Raises:
+            ConfigError: it is gone, and contents were put with it: another key could neither renew nor remove them.
+        """
+        from dds.storage.homes.keyfile import load_or_create_key
+
+        return load_or_create_key(self.identity_file, self.catalog_file if self._has_put() else None)
+
+    def _has_put(self) -> bool:
+        """Looked at only where the key is missing: that is rare."""
+        if self.identity_file.exists() or not self.catalog_file.exists():
+            return False
+        from dds.storage.disk.database import damaged_copies
+        from dds.storage.disk.read_only import has_rows
+
+        return has_rows(self.catalog_file, "contents") or bool(damaged_copies(self.catalog_file))
+
+
+def home_path(path: Path | None = None) -> Path:
+    """Where the home is, absolute: `path`, else $DDS_HOME, else ~/.dds."""
+    chosen = path if path is not None else Path(os.environ.get(HOME_VARIABLE) or DEFAULT_HOME)
+    return Path(os.path.abspath(chosen.expanduser()))
+
+
+def setup_hint(root: Path, hint: str = CONNECT_HINT) -> str:
+    """Advice for a home that lacks something. One in a custom place that was never set up may be an unmounted disk."""
+    if root == Path(os.path.expanduser(DEFAULT_HOME)) or os.path.exists(Home(root).config_file):
+        return hint
+    return f"if this home is on a separate disk, check that it is mounted. Otherwise {hint}"
+
+
+def private_directory(path: Path) -> Path:
+    """Make sure that `path` is a directory of ours that nobody else can enter; a new one gets mode 0700, and is there for good.
+
+    Raises:
+        ConfigError: it is not and cannot be.
+    """
+    try:
+        new = [each for each in (path, *path.parents) if not each.exists()]
+        path.mkdir(mode=PRIVATE_DIRECTORY_MODE, parents=True, exist_ok=True)
+        for made in new:
+            with suppress(PermissionError):  # a directory that may be entered and not read
+                FileOps().sync_directory(made.parent)
+        info = path.stat()
+    except FileExistsError:
+        raise ConfigError(f"{path} is not a directory") from None
+    except OSError as error:
+        raise ConfigError(f"cannot use the directory {path}: {error.strerror}") from None
+    if info.st_uid != os.geteuid():
+        raise ConfigError(f"{path} belongs to another user", hint="choose another directory with --home or DDS_HOME")
+    if stat.S_IMODE(info.st_mode) & 0o022:
+        raise ConfigError(f"{path} is writable by other users", hint=f"chmod go-w {path}")
+    return path
+
+
+def load_client_config(path: Path) -> ClientConfig:
+    """
+    Raises:
+        ConfigError: naming the file and the key.
+    """
+    return _client_config(path, read_text(path, CONFIG_FILE_BYTES_MAX))
+
+
+@lru_cache(1)  # a session reads the file for every put, so that a change counts at once
+def _client_config(path: Path, text: str) -> ClientConfig:
+    config = parse_config(path, text, ClientConfig)
+    _check_addresses(path, config, config.dht_bootstrap)
+    return config
+
+
+def in_region(config: ClientConfig, region: str) -> ClientConfig:
+    """The same home, standing elsewhere.
+
+    Raises:
+        InputError: no name that a region can have.
+    """
+    try:
+        return dataclasses.replace(config, region=checked(region, Label))
+    except InputError as error:
+        raise InputError(f"invalid region: {error.message}") from None
+
+
+def load_node_config(path: Path) -> NodeConfig:
+    """What stands in the file, and for ports that it leaves open those that the node was given.
+
+    Raises:
+        ConfigError: naming the file and the key.
+    """
+    config = load_config(path, NodeConfig)
+    _check_addresses(path, config, config.dht_bootstrap + config.advertised)
+    if config.ask_price_min > config.ask_price_max:
+        raise ConfigError(f"{path}: ask_price_min is above ask_price_max", hint="raise ask_price_max, or remove both")
+    kept = kept_ports(path)
+    return dataclasses.replace(config, port=config.port or kept.port, dht_port=config.dht_port or kept.dht_port)
+
+
+def write_client_config(path: Path, config: ClientConfig) -> None:
+    """See `write_config`: what somebody wrote into the file stays."""
+    write_config(path, config)
+
+
+def write_node_config(path: Path, config: NodeConfig, *, chosen: Collection[str] = ()) -> None:
+    """See `write_config`: what somebody wrote into the file stays."""
+    write_config(path, config, before=load_node_config(path) if path.exists() else None, chosen=chosen)
+
+
+def kept_ports(config_file: Path) -> Ports:
+    """The ports that the daemon of this configuration was given; 0 where it has not run, or its configuration names them."""
+    try:
+        return msgspec.json.decode(config_file.with_name(PORTS_NAME).read_bytes(), type=Ports)
+    except (FileNotFoundError, msgspec.DecodeError):
+        return Ports()
+
+
+def keep_ports(config_file: Path, ports: Ports) -> None:
+    if ports != kept_ports(config_file):
+        write_atomic(config_file.with_name(PORTS_NAME), msgspec.json.encode(ports))
+
+
+def _check_addresses(path: Path, config: ClientConfig | NodeConfig, hosts: tuple[str, ...]) -> None:
+    if config.ledger_hosts and not config.ledger:
+        raise ConfigError(f"{path}: ledger_hosts is set, but ledger is empty", hint="set ledger to the first host")
+    try:
+        for text in config.bootstrap + config.ledger_access.hosts:
+            parse_node_address(text)
+        for text in hosts:
+            parse_host_port(text)
+    except InputError as error:
+        raise ConfigError(f"{path}: {error.message}", hint=error.hint) from None

@@ -1,0 +1,189 @@
+"""Backs up and restores a home's keys as a passphrase-encrypted tar archive (age.py).
+
+Restoring replaces a key only on request, and keeps the old one next to it, because a lost key loses its funds, node reputation
+or name. Without dds: `age --decrypt FILE | tar -x`.
+
+The network's configuration and known nodes are the archive's pax comment: older releases refuse any entry that is not a key.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import io
+import os
+import re
+import tarfile
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from dds.primitives.errors import ConfigError, FormatError, InputError
+from dds.primitives.keys import SigningKey
+from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
+from dds.storage.homes.age import FILE_BYTES_MAX, decrypt, encrypt
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+from dds.storage.homes.home import ClientConfig, Home, private_directory, write_client_config
+from dds.storage.homes.keyfile import create_key, load_key, parse_seed
+from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
+
+KEYS_MAX: Final = 1_000
+KEY_FILE_BYTES_MAX: Final = 256  # more than a key file has
+_PATTERNS: Final = ("identity.key", "node.key", "ledger.key", "node/node.key", "ledger/ledger.key", "wallets/*.key")
+_NAME: Final = re.compile(r"(identity|(node/)?node|(ledger/)?ledger|wallets/[A-Za-z0-9][A-Za-z0-9._-]{0,62})\.key", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class KeyOf:
+    """A key of a home."""
+
+    name: str  # its file below the home
+    public: bytes
+    state: str = ""  # after restoring: "new", "same", "replaced"
+
+
+class _Network(msgspec.Struct, frozen=True):
+    config: ClientConfig
+    known_nodes: list[bytes]  # the bootstrap nodes may be gone by then, or were on the lost machine
+
+
+def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
+    """Write every key of `home` to the new file `target`.
+
+    Raises:
+        ConfigError: there is no key, or one that others can read.
+        InputError: `target` exists.
+        StorageError, DiskFullError: the disk refused.
+    """
+    paths = [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
+    keys = [(str(path.relative_to(home)), load_key(path)) for path in paths]
+    if not keys:
+        raise ConfigError(f"there is no key in {home}")
+    if len(keys) > KEYS_MAX:
+        raise ConfigError(
+            f"{home} has {len(keys)} keys, but a backup holds at most {KEYS_MAX}", hint="copy the key files instead"
+        )
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w", pax_headers=_comment(Home(home))) as archive:
+        for name, key in keys:
+            entry = tarfile.TarInfo(name)
+            content = key.seed.hex().encode() + b"\n"
+            entry.size, entry.mode = len(content), FILE_MODE
+            archive.addfile(entry, io.BytesIO(content))
+    if os.path.lexists(target):
+        raise InputError(f"{target} already exists", hint="choose another file name")
+    _write_new(target, encrypt(packed.getvalue(), passphrase))
+    return [KeyOf(name, key.public) for name, key in keys]
+
+
+def restore_keys(
+    home: Path, source: Path, passphrase: str, *, replace: bool = False, former: Sequence[str] = ()
+) -> list[KeyOf]:
+    """Put the keys of a backup into `home`; either all or, where one would replace another and `replace` is not said, none.
+    `former`: other spellings of the passphrase. A home that has no configuration gets the backup's.
+
+    Raises:
+        InputError: another passphrase; keys that are there and differ.
+        FormatError: not a backup.
+        ConfigError, StorageError, DiskFullError: the home cannot be used.
+    """
+    with disk_errors(f"reading {source}"), source.open("rb") as file:
+        raw = file.read(2 * FILE_BYTES_MAX)
+    packed = _opened(raw, [passphrase, *former])
+    seeds, network, target = unpack(packed), _network_of(packed), Home(home)
+    present = {name: load_key(home / name).seed for name in seeds if os.path.lexists(home / name)}
+    others = [name for name, seed in present.items() if seed != seeds[name]]
+    if others and not replace:
+        raise InputError(
+            f"{home} already has different keys: {', '.join(others)}",
+            hint="restore into another home, or pass --replace, which keeps the current keys next to the restored ones",
+        )
+    identity = target.identity_file.name
+    if identity in seeds and present.get(identity) != seeds[identity] and catalog_mode(target) != CatalogMode.OFF:
+        private_directory(home)
+        set_catalog_mode(target, CatalogMode.RESTORING)  # before the key, so that no interruption leaves an empty list
+    if network is not None and not target.config_file.exists():
+        private_directory(home)
+        save_known_nodes(target.known_nodes_file, network.known_nodes)
+        write_client_config(target.config_file, network.config)
+    restored = []
+    for name, seed in seeds.items():
+        path = home / name
+        state = "new" if name not in present else "replaced" if name in others else "same"
+        if state == "replaced":
+            with disk_errors(f"preserving {path}"):
+                path.rename(_free_name(path))
+        if state != "same":
+            private_directory(path.parent)
+            create_key(path, seed)
+        restored.append(KeyOf(name, SigningKey(seed).public, state))
+    return restored
+
+
+def _comment(home: Home) -> dict[str, str]:
+    """Without the addresses of this machine. A configuration that cannot be read must not keep the keys from being saved."""
+    try:
+        config = home.client_config()
+    except ConfigError:
+        return {}
+    default = ClientConfig(config.network)
+    config = dataclasses.replace(config, host=default.host, lan_host=default.lan_host)
+    return {"comment": msgspec.json.encode(_Network(config, load_known_nodes(home.known_nodes_file))).decode()}
+
+
+def _network_of(packed: bytes) -> _Network | None:
+    """Of an archive that `unpack` accepts. None in an older backup, or if this release does not understand it."""
+    with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive, suppress(msgspec.DecodeError):
+        return msgspec.json.decode(archive.pax_headers.get("comment", ""), type=_Network)
+    return None
+
+
+def _opened(raw: bytes, passphrases: Sequence[str]) -> bytes:
+    for each in passphrases[:-1]:
+        with suppress(InputError):
+            return decrypt(raw, each)
+    return decrypt(raw, passphrases[-1])
+
+
+def unpack(packed: bytes) -> dict[str, bytes]:
+    """Seeds by name; nothing but keys, whoever made the archive."""
+    seeds: dict[str, bytes] = {}
+    try:
+        with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
+            for entry in archive:
+                content = archive.extractfile(entry) if entry.isfile() and _NAME.fullmatch(entry.name) else None
+                if content is None or len(seeds) == KEYS_MAX:
+                    raise FormatError(f"unexpected entry in the key backup: {entry.name[:80]!r}")
+                seeds[entry.name] = parse_seed(Path(entry.name), content.read(KEY_FILE_BYTES_MAX))
+    except tarfile.TarError as error:
+        raise FormatError(f"not a key backup: {error}") from None
+    if not seeds:
+        raise FormatError("the backup contains no keys")
+    return seeds
+
+
+def _free_name(path: Path) -> Path:
+    """Beside `path`, and no key's name, so that nothing takes it for one."""
+    number = 1
+    while os.path.lexists(kept := path.with_name(f"{path.name}.replaced-{number}")):
+        number += 1
+    return kept
+
+
+def _write_new(path: Path, content: bytes) -> None:
+    """Whole and on the disk, or not there at all."""
+    ops = FileOps()
+    with disk_errors(f"writing {path}"):
+        descriptor = ops.create(path)
+        try:
+            ops.write(descriptor, [content], 0)
+            ops.sync(descriptor)
+        except BaseException:
+            ops.unlink(path)
+            raise
+        finally:
+            ops.close(descriptor)
+        ops.sync_directory(path.absolute().parent)

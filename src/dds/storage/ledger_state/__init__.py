@@ -1,0 +1,1 @@
+"""A ledger host's directory: state, blocks and checkpoints."""

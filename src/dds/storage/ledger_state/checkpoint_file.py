@@ -1,0 +1,221 @@
+"""A ledger's checkpoint as a file, and the directory in which a host keeps its own.
+
+    magic || for each piece: u32 length, big endian || the piece
+    pieces: the genesis; then the parts as hosts serve them: the signed head, the index, parts of entries
+
+Files are written atomically, and an interrupted download can be resumed. ledger/checkpoint.py verifies the data against a root;
+the caller decides whose signature to trust.
+Source: docs/spec/ledger.md, "Checkpoints".
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from dds.ledger.genesis import GENESIS_BYTES_MAX
+from dds.primitives.errors import ConfigError, FormatError, IntegrityError
+from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
+from dds.wire.ledger_checkpoint import FIRST_PART, PART_BYTES_MAX, PARTS_MAX
+
+MAGIC: Final = b"dds ledger checkpoint\n"
+UNFINISHED: Final = ".part"  # behind the name of a file that is being written
+_NAME: Final = re.compile(r"(\d{1,18})\.checkpoint")
+_LENGTH: Final = struct.Struct(">I")
+
+
+class CheckpointFile:
+    """One that is there. Safe for threads; it stays readable when its name is removed."""
+
+    def __init__(self, path: Path) -> None:
+        """
+        Raises:
+            ConfigError: it cannot be read. FormatError: no checkpoint. IntegrityError: it is cut short.
+        """
+        self.path = path
+        try:
+            self._file = path.open("rb")
+        except OSError as error:
+            raise ConfigError(f"cannot read {path}: {error.strerror}") from None
+        try:
+            self._places, end = scan(self._file)
+            if end != os.fstat(self._file.fileno()).st_size or len(self._places) <= FIRST_PART + 1:
+                raise IntegrityError(f"{path} is truncated or damaged", hint="download or copy it again")
+        except BaseException:
+            self._file.close()
+            raise
+        self.size = end
+
+    @property
+    def parts(self) -> int:
+        """All that hosts serve: the head, the index, and those with entries."""
+        return len(self._places) - 1
+
+    def genesis(self) -> bytes:
+        return self._piece(0)
+
+    def part(self, number: int) -> bytes:
+        return self._piece(number + 1)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def _piece(self, number: int) -> bytes:
+        at, length = self._places[number] if number < len(self._places) else (0, -1)
+        with disk_errors(f"reading {self.path}"):
+            raw = os.pread(self._file.fileno(), max(0, length), at)
+        if len(raw) != length:
+            raise IntegrityError(f"{self.path} is truncated", hint="download or copy it again")
+        return raw
+
+
+def is_checkpoint(path: Path) -> bool:
+    """Whether a file begins as one does."""
+    try:
+        with path.open("rb") as file:
+            return file.read(len(MAGIC)) == MAGIC
+    except OSError:
+        return False
+
+
+def scan(file: BinaryIO) -> tuple[list[tuple[int, int]], int]:
+    """Where each whole piece lies, (offset, length), and where the last of them ends.
+
+    Raises:
+        FormatError: no checkpoint.
+    """
+    size = os.fstat(file.fileno()).st_size
+    if os.pread(file.fileno(), len(MAGIC), 0) != MAGIC:
+        raise FormatError(f"{file.name} is not a ledger checkpoint")
+    places: list[tuple[int, int]] = []
+    at = len(MAGIC)
+    while at + _LENGTH.size <= size and len(places) < PARTS_MAX + 3:
+        (length,) = _LENGTH.unpack(os.pread(file.fileno(), _LENGTH.size, at))
+        if length > (PART_BYTES_MAX if places else GENESIS_BYTES_MAX) or at + _LENGTH.size + length > size:
+            break
+        places.append((at + _LENGTH.size, length))
+        at += _LENGTH.size + length
+    return places, at
+
+
+class CheckpointWriter:
+    """Writes beside `path` and puts it there when it is whole."""
+
+    def __init__(self, path: Path, *, resume: bool = False) -> None:
+        """`resume`: go on with what an earlier one left."""
+        self.path, self._unfinished = path, path.with_name(path.name + UNFINISHED)
+        with disk_errors(f"writing {path}"):
+            flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | (0 if resume else os.O_TRUNC)
+            self._file = os.fdopen(os.open(self._unfinished, flags, FILE_MODE), "r+b")
+        self._places: list[tuple[int, int]] = []
+        end = 0
+        if resume:
+            with suppress(FormatError):
+                self._places, end = scan(self._file)
+        self._cut(end)
+
+    @property
+    def pieces(self) -> int:
+        """That are written: the genesis is one."""
+        return len(self._places)
+
+    def piece(self, number: int) -> bytes:
+        at, length = self._places[number]
+        return os.pread(self._file.fileno(), length, at)
+
+    def forget(self, first: int = 0) -> None:
+        """Drop the pieces from `first` on."""
+        if first < len(self._places):
+            self._cut(self._places[first][0] - _LENGTH.size)
+            del self._places[first:]
+
+    def add(self, piece: bytes) -> None:
+        with disk_errors(f"writing {self.path}"):
+            self._file.write(_LENGTH.pack(len(piece)))
+            self._file.write(piece)
+            self._file.flush()
+        self._places.append((self._end + _LENGTH.size, len(piece)))
+        self._end += _LENGTH.size + len(piece)
+
+    def finish(self) -> None:
+        """The file is there from now on, also after a power loss."""
+        with disk_errors(f"writing {self.path}"):
+            os.fsync(self._file.fileno())
+            self._file.close()
+            self._unfinished.replace(self.path)
+            FileOps().sync_directory(self.path.parent)
+
+    def close(self, *, keep: bool = False) -> None:
+        """Without `finish`: nothing stays, or what is to be gone on with."""
+        if not self._file.closed:
+            self._file.close()
+            if not keep:
+                self._unfinished.unlink(missing_ok=True)
+
+    def _cut(self, end: int) -> None:
+        with disk_errors(f"writing {self.path}"):
+            self._file.truncate(end)
+            self._file.seek(end)
+            if not end:
+                self._file.write(MAGIC)
+                self._file.flush()
+        self._end = end or len(MAGIC)
+
+
+@contextmanager
+def written(path: Path) -> Iterator[CheckpointWriter]:
+    """A file that is there whole after the block, or not at all."""
+    writer = CheckpointWriter(path)
+    try:
+        yield writer
+        writer.finish()
+    finally:
+        writer.close()
+
+
+class CheckpointShelf:
+    """The directory of a host's own: HEIGHT.checkpoint each."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+
+    def heights(self) -> list[int]:
+        """Ascending."""
+        names = os.listdir(self.directory) if self.directory.is_dir() else ()
+        return sorted(int(found[1]) for name in names if (found := _NAME.fullmatch(name)))
+
+    def path(self, height: int) -> Path:
+        return self.directory / f"{height}.checkpoint"
+
+    def open(self, height: int) -> CheckpointFile | None:
+        """None: it is not, or no longer, there whole."""
+        try:
+            return CheckpointFile(self.path(height))
+        except (ConfigError, FormatError):
+            return None
+
+    def part(self, height: int, number: int) -> bytes | None:
+        """A part as hosts serve it; None: there is none."""
+        file = self.open(height)
+        if file is None:
+            return None
+        try:
+            return file.part(number) if 0 <= number < file.parts else None
+        finally:
+            file.close()
+
+    def remove(self, heights: Iterable[int]) -> None:
+        with disk_errors(f"removing old checkpoints in {self.directory}"):
+            for height in heights:
+                self.path(height).unlink(missing_ok=True)
+
+    def clear_unfinished(self) -> None:
+        """What a process that was killed has left."""
+        with disk_errors(f"removing old checkpoints in {self.directory}"):
+            for path in self.directory.glob("*.checkpoint" + UNFINISHED) if self.directory.is_dir() else ():
+                path.unlink(missing_ok=True)

@@ -1,0 +1,401 @@
+"""One ledger on disk: its state, blocks and events in SQLite, changed by one transaction a block.
+
+    head     one row: height, time, root, and which genesis all of it began with
+    state    (bucket, key) -> value      the committed entries (ledger/tree.py says which bucket a key is in)
+    leaves   bucket -> its leaf          so that opening reads 2^16 short rows and not the state
+    blocks   height -> the transactions as they came, and what became of each
+    txs      transaction id -> where it is, and its events: only those that used their nonce up
+    events   in the order they happened; found by account, node, contract and segment
+    kept     one row: from where on blocks and events are whole (ledger_pruning.py)
+    past     (bucket, account) -> what pruned events did to its balance, and the nonces that pruned blocks used up
+
+Decides that a block is there whole or not at all: after `kill -9`, or a power loss (WAL, synchronous=FULL), height, state and
+root belong together. Knows no rule and does not compute what it keeps. One process at a time uses a ledger.
+Source: docs/spec/ledger.md, "State"; https://www.sqlite.org/wal.html.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import sqlite3
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+from dds.ledger.records import ACCOUNTS
+from dds.ledger.tree import bucket_of
+from dds.primitives.errors import ConfigError
+from dds.storage.disk.fileops import FILE_MODE, disk_errors, is_damage
+from dds.storage.disk.sqlite_file import Durability, connect, promise, version_of
+from dds.wire.codec import UPGRADE_HINT, Message, decode, encode, newer
+
+FORMAT_VERSION: Final = 1
+DAMAGE_HINT: Final = (
+    "stop this host and move ledger.sqlite* aside. A host of a replicated ledger then fetches the state from the others "
+    "when it starts; a single host must not start empty: restore it with 'dds ledger restore'"
+)
+CACHE_KIB: Final = 32_768
+BLOCK_RECORD_BYTES_MAX: Final = 256 << 20  # other engines make larger blocks than ours does
+WAL_BYTES_MAX: Final = 64 << 20  # that stay on the disk when the log beside the file has been larger
+COMPACT_BYTES_MIN: Final = 16 << 20  # free inside a file of an earlier release: less is not worth writing it anew
+_log: Final = logging.getLogger("dds.ledger.store")
+_APPLICATION_ID: Final = 0x4444534C  # "DDSL"
+_INCREMENTAL: Final = 2  # auto_vacuum: free pages go back to the disk when they are asked to
+
+_SCHEMA: Final = """
+CREATE TABLE head(id INTEGER PRIMARY KEY CHECK(id = 0), height INT, time_ms INT, root BLOB, genesis BLOB);
+CREATE TABLE state(bucket INT, key BLOB, value BLOB, PRIMARY KEY(bucket, key)) WITHOUT ROWID;
+CREATE TABLE leaves(bucket INTEGER PRIMARY KEY, leaf BLOB);
+CREATE TABLE blocks(height INTEGER PRIMARY KEY, record BLOB);
+CREATE TABLE txs(tx_id BLOB PRIMARY KEY, height INT, position INT, first_seq INT, events INT) WITHOUT ROWID;
+CREATE TABLE events(seq INTEGER PRIMARY KEY, height INT, tx_id BLOB, tx_name TEXT, account BLOB, node INT, contract BLOB,
+    segment BLOB, event BLOB);
+CREATE INDEX events_account ON events(account, seq) WHERE account IS NOT NULL;
+CREATE INDEX events_node ON events(node, seq) WHERE node IS NOT NULL;
+CREATE INDEX events_contract ON events(contract, seq) WHERE contract IS NOT NULL;
+CREATE INDEX events_segment ON events(segment, seq) WHERE segment IS NOT NULL;
+"""
+_PRUNING_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS kept(id INTEGER PRIMARY KEY CHECK(id = 0), first_height INT, first_ms INT, pruned_seq INT,
+    gap_seq INT);
+CREATE TABLE IF NOT EXISTS past(bucket INT, account BLOB, nonce INT, delta INT, PRIMARY KEY(bucket, account)) WITHOUT ROWID;
+INSERT OR IGNORE INTO kept VALUES (0, 1, 0, 0, 0);
+"""  # of its own: ledgers of earlier releases get it when they are opened
+_KEPT: Final = "SELECT first_height, first_ms, pruned_seq, gap_seq FROM kept"
+
+
+@dataclass(frozen=True, slots=True)
+class StoredHead:
+    height: int
+    time_ms: int
+    root: bytes
+    genesis_hash: bytes
+
+
+class BlockRecord(Message, frozen=True):
+    """A block as it is kept: what came in, and each transaction's code and message."""
+
+    time_ms: int
+    root: bytes
+    txs: tuple[bytes, ...]
+    codes: tuple[str, ...]
+    messages: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class EventEntry:
+    """An event and what it is found by; None: not by that."""
+
+    event: bytes
+    account: bytes | None
+    node: int | None
+    contract: bytes | None
+    segment: bytes | None
+
+
+@dataclass(frozen=True, slots=True)
+class TxEntry:
+    """What a transaction left behind; `tx_id` is empty for an epoch's change. `used`: it used its nonce up."""
+
+    tx_id: bytes
+    name: str
+    position: int
+    used: bool
+    events: Sequence[EventEntry]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredEvent:
+    seq: int
+    height: int
+    tx_id: bytes
+    tx_name: str
+    event: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """What is whole: blocks and transactions from `first_height` on, events behind `pruned_seq`. `gap_seq` was the number of an
+    event that is gone; 0: none is."""
+
+    first_height: int = 1
+    first_ms: int = 0  # the time of the last block that is gone; 0: none is
+    pruned_seq: int = 0
+    gap_seq: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Past:
+    """What an account did in blocks that are gone."""
+
+    nonce: int = 0  # the first that they left unused
+    delta: int = 0  # the sum of its events that are gone, base units
+
+
+@dataclass(frozen=True, slots=True)
+class TxPlace:
+    height: int
+    position: int
+    first_seq: int
+    events: int
+
+
+class LedgerStore:
+    """Safe for threads; `commit` is for one of them."""
+
+    def __init__(self, path: Path, *, factory: type[sqlite3.Connection] = sqlite3.Connection, scratch: bool = False) -> None:
+        """Open the file, making it (mode 0600) where there is none. `factory` makes the connection that writes. `scratch`: a
+        new file that is of no use unless it is closed and then synced: it is written at once, and only once.
+
+        Raises:
+            ConfigError: not a ledger, of another release, or in use by another process.
+            StorageError: the disk failed.
+        """
+        self.path = path
+        self._lock = threading.Lock()  # of the connection that reads
+        self._writing = threading.Lock()  # a block and a piece of pruning take turns
+        with self.errors("opening it"):
+            self._guard = lock_file(path.with_name(path.name + ".lock"))
+            try:
+                path.touch(mode=FILE_MODE)
+                self._writer = _connect(path, factory)
+                _prepare(self._writer, path)
+                if scratch:
+                    for setting in ("journal_mode = DELETE", "journal_mode = OFF", "synchronous = OFF"):
+                        self._writer.execute(f"PRAGMA {setting}")
+                self._reader = _connect(path, sqlite3.Connection)
+            except BaseException:
+                self._guard.close()
+                raise
+        self.read_again()
+
+    def read_again(self) -> None:
+        """After `transaction` has changed more than what is old."""
+        self._seq = max(int(self._row("SELECT coalesce(max(seq), 0) FROM events")[0]), self.kept().pruned_seq)
+
+    def close(self) -> None:
+        with self._lock, self._writing:  # a piece of pruning is finished first
+            self._reader.close()
+            self._writer.close()
+            self._guard.close()
+
+    # ---- what is there
+
+    def head(self) -> StoredHead | None:
+        """None: nothing was ever committed."""
+        row = self._row("SELECT height, time_ms, root, genesis FROM head")
+        return None if row is None else StoredHead(*row)
+
+    def bucket(self, number: int) -> list[tuple[bytes, bytes]]:
+        """A bucket's (key, value), ascending by key."""
+        return self._rows("SELECT key, value FROM state WHERE bucket = ? ORDER BY key", number)
+
+    def leaves(self) -> list[tuple[int, bytes]]:
+        return self._rows("SELECT bucket, leaf FROM leaves")
+
+    def entries(self) -> Iterator[tuple[bytes, bytes]]:
+        """The whole state by bucket and key, from a snapshot of its own: for whoever recomputes the root."""
+        with self.errors("reading it"):
+            snapshot = _connect(self.path, sqlite3.Connection)
+            try:
+                yield from snapshot.execute("SELECT key, value FROM state ORDER BY bucket, key")
+            finally:
+                snapshot.close()
+
+    def block(self, height: int) -> BlockRecord | None:
+        row = self._row("SELECT record FROM blocks WHERE height = ?", height)
+        return None if row is None else decode(row[0], BlockRecord, max_bytes=BLOCK_RECORD_BYTES_MAX)
+
+    def kept(self) -> Kept:
+        return Kept(*self._row(_KEPT))
+
+    @staticmethod
+    def kept_by(db: sqlite3.Connection) -> Kept:
+        """The same, as a connection sees it."""
+        return Kept(*db.execute(_KEPT).fetchone())
+
+    def past(self, account: bytes) -> Past:
+        bucket = bucket_of(ACCOUNTS.key(account))
+        row = self._row("SELECT nonce, delta FROM past WHERE bucket = ? AND account = ?", bucket, account)
+        return Past() if row is None else Past(*row)
+
+    def place_of(self, tx_id: bytes) -> TxPlace | None:
+        """Where a transaction is that used its nonce up."""
+        row = self._row("SELECT height, position, first_seq, events FROM txs WHERE tx_id = ?", tx_id)
+        return None if row is None else TxPlace(*row)
+
+    def events(self, filters: Mapping[str, Any], after: int, limit: int) -> list[StoredEvent]:
+        """Events behind the cursor `after`, oldest first, at most `limit`.
+
+        `filters`: any of account, node, contract, segment, tx_id; all must hold.
+        """
+        assert filters.keys() <= {"account", "node", "contract", "segment", "tx_id"}
+        first, last = after + 1, self._seq
+        wanted = dict(filters)
+        tx_id = wanted.pop("tx_id", None)
+        if tx_id is not None:
+            place = self.place_of(tx_id) or TxPlace(0, 0, 1, 0)
+            first, last = max(first, place.first_seq), place.first_seq + place.events - 1
+        where = "".join(f" AND {name} = ?" for name in wanted)
+        query = f"SELECT seq, height, tx_id, tx_name, event FROM events WHERE seq BETWEEN ? AND ?{where} ORDER BY seq LIMIT ?"  # noqa: S608 - names from the set above
+        rows = self._rows(query, first, last, *wanted.values(), limit)
+        return [StoredEvent(seq, height, tx_id or b"", name, event) for seq, height, tx_id, name, event in rows]
+
+    # ---- one block
+
+    def commit(
+        self,
+        head: StoredHead,
+        changes: Mapping[bytes, bytes | None],
+        leaves: Iterable[tuple[int, bytes]],
+        record: BlockRecord | None,
+        txs: Sequence[TxEntry],
+    ) -> None:
+        """Make a block durable: all of this or nothing. `record` is None for the genesis.
+
+        Raises:
+            StorageError, DiskFullError: nothing was changed.
+        """
+        seq = self._seq
+        with self.errors(f"writing block {head.height}"), self.transaction() as db:
+            db.executemany("INSERT OR REPLACE INTO state VALUES (?, ?, ?)", _upserts(changes))
+            db.executemany("DELETE FROM state WHERE bucket = ? AND key = ?", _deletes(changes))
+            db.executemany("INSERT OR REPLACE INTO leaves VALUES (?, ?)", leaves)
+            if record is not None:
+                db.execute("INSERT INTO blocks VALUES (?, ?)", (head.height, encode(record)))
+            events: list[tuple[Any, ...]] = []
+            places: list[tuple[Any, ...]] = []
+            for tx in txs:
+                if tx.used:
+                    places.append((tx.tx_id, head.height, tx.position, seq + len(events) + 1, len(tx.events)))
+                for number, entry in enumerate(tx.events, seq + len(events) + 1):
+                    events.append((number, head.height, tx.tx_id or None, tx.name, *_columns(entry)))
+            db.executemany("INSERT INTO txs VALUES (?, ?, ?, ?, ?)", places)
+            db.executemany("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", events)
+            row = (head.height, head.time_ms, head.root, head.genesis_hash)
+            db.execute("INSERT OR REPLACE INTO head VALUES (0, ?, ?, ?, ?)", row)
+        self._seq = seq + len(events)
+
+    @contextmanager
+    def transaction(self) -> Iterator[sqlite3.Connection]:
+        """The connection that writes, for one change: whole or not at all. Blocks wait meanwhile."""
+        with self._writing:
+            self._writer.execute("BEGIN IMMEDIATE")
+            try:
+                yield self._writer
+                self._writer.execute("COMMIT")
+            except BaseException:
+                if self._writer.in_transaction:
+                    self._writer.execute("ROLLBACK")
+                raise
+
+    def give_back(self, pages: int) -> bool:
+        """Up to so many free pages to the disk. False: there are none, or the file is an earlier release's, which has no way
+        to: it uses them again (`_compact`)."""
+        with self._writing:
+            free = self._writer.execute("PRAGMA freelist_count").fetchone()[0]
+            if free:
+                self._writer.executescript(f"PRAGMA incremental_vacuum({pages})")  # `execute` would stop after the first page
+            return bool(self._writer.execute("PRAGMA freelist_count").fetchone()[0] < free)
+
+    @contextmanager
+    def snapshot(self) -> Iterator[sqlite3.Connection]:
+        """A connection that sees the ledger as it is now for as long as it is open. Blocks go on."""
+        with self.errors("reading it"):
+            db = _connect(self.path, sqlite3.Connection)
+            try:
+                db.execute("BEGIN")
+                db.execute("SELECT height FROM head").fetchone()  # from the first read on it stands still
+                yield db
+            finally:
+                db.close()
+
+    def errors(self, doing: str) -> AbstractContextManager[None]:
+        """As `disk_errors`, with the advice that fits a ledger."""
+        return disk_errors(doing, database=f"the ledger {self.path}", if_damaged=DAMAGE_HINT)
+
+    def _row(self, query: str, *values: Any) -> Any:
+        with self.errors("reading it"), self._lock:
+            return self._reader.execute(query, values).fetchone()
+
+    def _rows(self, query: str, *values: Any) -> list[Any]:
+        with self.errors("reading it"), self._lock:
+            return self._reader.execute(query, values).fetchall()
+
+
+def _upserts(changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[int, bytes, bytes]]:
+    return ((bucket_of(key), key, value) for key, value in changes.items() if value is not None)
+
+
+def _deletes(changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[int, bytes]]:
+    return ((bucket_of(key), key) for key, value in changes.items() if value is None)
+
+
+def _columns(entry: EventEntry) -> tuple[Any, ...]:
+    return entry.account, entry.node, entry.contract, entry.segment, entry.event
+
+
+def _connect(path: Path, factory: type[sqlite3.Connection]) -> sqlite3.Connection:
+    return connect(path, cache_kib=CACHE_KIB, factory=factory)
+
+
+def _prepare(db: sqlite3.Connection, path: Path) -> None:
+    try:
+        db.execute(f"PRAGMA auto_vacuum = {_INCREMENTAL}")  # of a new file; one that is there stays as it is
+        promise(db, Durability.DURABLE)
+    except sqlite3.DatabaseError as error:
+        if not is_damage(error):
+            raise
+        raise ConfigError(f"{path} is not a ledger: {error}", hint=DAMAGE_HINT) from None
+    db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_MAX}")
+    version = version_of(db)
+    if version == FORMAT_VERSION and db.execute("PRAGMA application_id").fetchone()[0] == _APPLICATION_ID:
+        if db.execute("SELECT count(*) FROM sqlite_master WHERE name IN ('kept', 'past')").fetchone()[0] < 2:
+            db.executescript(f"BEGIN IMMEDIATE; {_PRUNING_SCHEMA} COMMIT")
+        _compact(db)
+        return
+    if version > FORMAT_VERSION:
+        raise ConfigError(newer(f"the ledger {path}", version, FORMAT_VERSION), hint=UPGRADE_HINT)
+    if version or db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+        raise ConfigError(
+            f"{path} is not a ledger of format {FORMAT_VERSION} (it says {version})", hint="the file belongs to another program"
+        )
+    marks = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT_VERSION};"
+    db.executescript(f"BEGIN IMMEDIATE; {_SCHEMA} {_PRUNING_SCHEMA} {marks} COMMIT")
+
+
+def _compact(db: sqlite3.Connection) -> None:
+    """Write a file of an earlier release anew, once it has been pruned: it cannot give free pages back by itself."""
+    mode, free, pages, page_bytes = (
+        db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("auto_vacuum", "freelist_count", "page_count", "page_size")
+    )
+    if mode == _INCREMENTAL or free * page_bytes < COMPACT_BYTES_MIN or free * 4 < pages:
+        return
+    _log.info("compacting the ledger file to reclaim %d MB", free * page_bytes // 1_000_000)
+    with suppress(sqlite3.OperationalError):  # no room for the new one: the free pages are used again, and it is tried later
+        db.execute("VACUUM")
+
+
+def lock_file(path: Path) -> BinaryIO:
+    """Held until it is closed, or its process ends."""
+    file = open(path, "ab", opener=_open_private)  # noqa: SIM115 - the store closes it
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        file.close()
+        raise ConfigError(
+            f"the ledger {path.with_suffix('')} is in use by another process", hint="stop that process first"
+        ) from None
+    except BaseException:
+        file.close()
+        raise
+    return file
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_CLOEXEC, FILE_MODE)

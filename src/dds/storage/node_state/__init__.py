@@ -1,0 +1,1 @@
+"""What a node records besides its fragments: queues, indexes, caches and the denylist."""

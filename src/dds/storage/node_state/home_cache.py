@@ -1,0 +1,164 @@
+"""A home's disk cache: an edge's block cache (block_cache.py) that several processes share.
+
+    HOME/cache/GENERATION/XX/CID    GENERATION is a digest of the denylist
+    HOME/cache/GENERATION/lock      held by flock(2) by the one process that writes
+
+Every process reads. Only the holder of the lock adds and evicts blocks, so its index bounds the size. Any other process takes
+over once the lock is free, also after `kill -9`. A block does not say which content it belongs to, so a change of the denylist
+starts an empty generation. No failure of the disk is an error: it costs only the block.
+
+Source: docs/spec/reading.md, "The disk cache".
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import secrets
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dds.primitives.cid import CID
+from dds.primitives.errors import StorageError
+from dds.primitives.hashing import sha256
+from dds.primitives.units import MIB
+from dds.storage.disk.fileops import FileOps, close_locked, disk_errors
+from dds.storage.disk.removal import remove
+from dds.storage.node_state.block_cache import BlockCache
+from dds.storage.node_state.denied_blocks import DeniedBlocks
+from dds.storage.node_state.refused import RefusedList
+
+TTL_S: Final = 30 * 86_400  # since the last read
+EXPIRE_EVERY_S: Final = 3600.0
+FREE_BYTES_MIN: Final = 256 * MIB  # left on the disk for the catalog and downloads
+LOCK_NAME: Final = "lock"
+
+_log: Final = logging.getLogger(__name__)
+
+
+class HomeCache:
+    """Every method may block on the disk. `get` may be called from any thread, `put` and `close` from one at a time."""
+
+    def __init__(self, root: Path, bytes_max: int, denylist: RefusedList, ops: FileOps | None = None) -> None:
+        self._root, self._bytes_max, self._denylist, self._ops = root, bytes_max, denylist, ops or FileOps()
+        self._denied = DeniedBlocks(denylist, lambda cid: None)
+        self._switching = threading.Lock()
+        self._listed = denylist.look().contents
+        self._current = self._generation()
+        self._writing: _Generation | None = None
+        self._lock_fd, self._expired_s = -1, 0.0
+
+    def get(self, cids: Sequence[CID]) -> dict[CID, bytes]:
+        """Those that are cached, verified."""
+        generation = self._follow_denylist()
+        read = generation.blocks.get if generation is self._writing else generation.blocks.get_unindexed
+        return {cid: block for cid in cids if (block := read(cid)) is not None}
+
+    def put(self, content: CID, blocks: Mapping[CID, bytes]) -> None:
+        """Offer blocks of `content`, parents before their children."""
+        denied = self._denied.current()
+        for cid, block in blocks.items():
+            self._denied.note(cid, block)
+        allowed = {cid: block for cid, block in blocks.items() if cid not in denied and content not in denied}
+        try:
+            if allowed and (cache := self._writable()) is not None:
+                for cid, block in allowed.items():
+                    if self._ops.free_bytes(self._root) - len(block) >= FREE_BYTES_MIN:
+                        cache.put(cid, block)
+        except (OSError, StorageError) as error:
+            _log.debug("cannot write to the disk cache: %s", error)
+            self.close()
+
+    def close(self) -> None:
+        """Let another process write."""
+        if self._lock_fd >= 0:
+            close_locked(self._lock_fd)
+        with self._switching:
+            if self._writing is self._current:
+                self._current = self._generation()  # its index would be stale when this process writes again
+            self._writing, self._lock_fd = None, -1
+
+    def _generation(self) -> _Generation:
+        directory = self._root / sha256(b"".join(sorted(self._listed))).hex()[:16]
+        return _Generation(directory, BlockCache(directory, self._bytes_max, TTL_S, secrets.token_bytes(32), ops=self._ops))
+
+    def _follow_denylist(self) -> _Generation:
+        with self._switching:
+            if (listed := self._denylist.look().contents) is not self._listed:
+                is_changed, self._listed = listed != self._listed, listed
+                if is_changed:
+                    self._current = self._generation()
+            return self._current
+
+    def _writable(self) -> BlockCache | None:
+        """None while another process writes."""
+        is_cleared = self._writing is not None and not os.fstat(self._lock_fd).st_nlink
+        if is_cleared or self._writing is not self._follow_denylist():
+            self.close()
+            self._take_over(self._current)
+        if self._writing is None:
+            return None
+        if time.monotonic() > self._expired_s + EXPIRE_EVERY_S:
+            self._expired_s = time.monotonic()
+            self._writing.blocks.expire()
+        return self._writing.blocks
+
+    def _take_over(self, generation: _Generation) -> None:
+        for directory in (self._root, generation.directory):
+            self._ops.make_directory(directory)
+        self._lock_fd = os.open(generation.directory / LOCK_NAME, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            self.close()
+            return
+        for other in self._root.iterdir():
+            if other != generation.directory:
+                remove(other)
+        generation.blocks.load()
+        self._writing = generation
+
+
+@dataclass(frozen=True, slots=True)
+class _Generation:
+    directory: Path
+    blocks: BlockCache
+
+
+@dataclass(frozen=True, slots=True)
+class CacheUsage:
+    blocks: int
+    size_bytes: int
+
+
+def cache_usage(root: Path) -> CacheUsage:
+    """What is on the disk now, whoever is using it."""
+    blocks = size_bytes = 0
+    for directory, _, names in os.walk(root):
+        for name in names:
+            if name != LOCK_NAME:
+                with suppress(OSError):  # evicted meanwhile
+                    size_bytes += Path(directory, name).lstat().st_size
+                    blocks += 1
+    return CacheUsage(blocks, size_bytes)
+
+
+def clear_cache(root: Path) -> None:
+    """Delete every block. Processes that use the cache continue with an empty one.
+
+    Raises:
+        StorageError: something could not be deleted.
+    """
+    with disk_errors(f"clearing {root}"):
+        for generation in list(root.iterdir()) if root.is_dir() else ():
+            doomed = root / f"cleared-{secrets.token_hex(8)}"  # out of the writer's way
+            with suppress(FileNotFoundError):  # a writer that takes over deletes them too
+                generation.rename(doomed)
+            if not remove(doomed) and doomed.exists():
+                raise StorageError(f"cannot delete {doomed}", hint="check its permissions, then try again")

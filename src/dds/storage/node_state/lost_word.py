@@ -1,0 +1,39 @@
+"""The operator's decision after a large data loss: one word in a file that the command line writes and the node reads."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from enum import Enum
+from pathlib import Path
+from typing import Final
+
+from dds.storage.disk.fileops import write_atomic
+
+NAME: Final = "lost"
+
+
+class LostWord(Enum):
+    """`REBUILD`: the disk is the right one, and it is to get from others what it lacks. `REPORT`: others are to have that."""
+
+    REBUILD = "rebuild"
+    REPORT = "report"
+
+
+def read_lost_word(root: Path) -> LostWord | None:
+    """None: nothing was said, or nothing that this release understands."""
+    with suppress(OSError, ValueError):
+        return LostWord((root / NAME).read_text().strip())
+    return None
+
+
+def say_lost(root: Path, word: LostWord) -> None:
+    """
+    Raises:
+        ConfigError: it cannot be written.
+    """
+    write_atomic(root / NAME, f"{word.value}\n".encode())
+
+
+def forget_lost_word(root: Path) -> None:
+    with suppress(OSError):
+        (root / NAME).unlink(missing_ok=True)

@@ -1,0 +1,277 @@
+"""The denylist: a text file of content and segments that an operator does not serve, read again whenever it changes.
+
+    # court order of 3 May
+    bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi
+    ntye74fwkk5nugmikpb6xvwtou22rto3b3ljvxpcpmm3bknoft6a             # one segment
+
+An invalid line is reported, and the others still apply. The segments of listed content are recorded beside the list, so they
+are refused from the first request after a restart. Enforcement: node/keep/service.py, denied_blocks.py, gateway/walk.py.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.edited import decode_lenient
+from dds.primitives.errors import ConfigError, ContentRefused, FormatError, InputError
+from dds.primitives.foreign_cid import is_kept, read_cid
+from dds.primitives.ids import ID_BYTES, ID_TEXT_CHARS, SegmentID, id_text, parse_id
+from dds.primitives.text import printable
+from dds.primitives.units import CID_BYTES, MIB
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import Home, NodeHome, private_directory
+from dds.wire.codec import Message, decode, encode
+
+LIST_NAME: Final = "refused"
+SEGMENTS_NAME: Final = "refused-segments"
+LIST_BYTES_MAX: Final = 16 * MIB  # some 200,000 lines
+SEGMENTS_BYTES_MAX: Final = 256 * MIB
+SEGMENTS_VERSION: Final = 1
+PROBLEMS_MAX: Final = 20  # lines reported individually
+ELSEWHERE: Final = "ask another holder"
+HEADING: Final = """\
+# The denylist: one ContentID or segment per line. Comments start with #.
+# Changes apply without a restart.
+"""
+_SEPARATORS: Final = re.compile(r"[\s,;]+")
+_PUNCTUATION: Final = "\"'`“”‘’<>()[].-*"  # of quotes, sentences and bullet lists
+_LINK: Final = re.compile(
+    r"(?:(?:dds|ipfs)://|(?:https?://)?[^/]*/(?:ipfs|open)/|https?://(?=\w+\.ipfs\.))?"
+    r"(?P<name>[\w-]+)(?:\.ipfs\.[^/]+)?/?(?P<path>(?<=/)[^?]+)?(?:\?.*)?"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Refused:
+    """The list as it was read. `problems`: what in the file has no effect, and why."""
+
+    contents: frozenset[CID] = frozenset()
+    segments: frozenset[SegmentID] = frozenset()
+    problems: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.contents or self.segments)
+
+
+def parse_refused(text: str) -> Refused:
+    """The first word of each line counts; the rest is a note."""
+    items, problems = set[bytes](), []
+    for number, line in enumerate(text.split("\n"), start=1):
+        words = _words(line)
+        if not words:
+            continue
+        try:
+            items.add(parse_item(words[0]))
+        except InputError as error:
+            problems.append(f"line {number} is ignored: {printable(error.message)}")
+        else:
+            if any(len(word) >= ID_BYTES and _item_or_none(word) for word in words[1:]):
+                problems.append(f"line {number} has several entries, and only the first applies; write one per line")
+    if len(problems) > PROBLEMS_MAX:
+        problems[PROBLEMS_MAX:] = [f"{len(problems) - PROBLEMS_MAX:,} more lines have problems"]
+    contents = frozenset(CID(item) for item in items if len(item) == CID_BYTES)
+    return Refused(contents, frozenset(SegmentID(item) for item in items if len(item) == ID_BYTES), tuple(problems))
+
+
+def parse_item(name: str) -> bytes:
+    """A segment's identifier, or a ContentID in any spelling, alone or in a link.
+
+    Raises:
+        InputError: neither.
+    """
+    word = name.partition("#")[0].strip().strip(_PUNCTUATION)
+    link = _LINK.fullmatch(word)
+    if link is None:
+        raise InputError(f"not a ContentID or segment: {word[:80]!r}")
+    if link["name"] == word and len(word) == ID_TEXT_CHARS:
+        return parse_id(word.lower(), "segment")
+    cid = read_cid(link["name"])
+    if link["path"]:
+        raise InputError(f"paths cannot be listed; list the ContentID of {link['path'][:80]!r}, which 'dds ls' shows")
+    if not is_kept(cid):
+        raise InputError(f"{word[:80]!r} contains its own data and cannot be listed")
+    return cid
+
+
+def item_text(item: bytes) -> str:
+    return id_text(item) if len(item) == ID_BYTES else cid_text(CID(item))
+
+
+def _words(line: str) -> list[str]:
+    return [word for word in _SEPARATORS.split(line.partition("#")[0]) if word.strip(_PUNCTUATION)]
+
+
+def _item_or_none(word: str) -> bytes | None:
+    try:
+        return parse_item(word)
+    except InputError:
+        return None
+
+
+class _Known(Message, frozen=True):
+    version: int
+    segments: dict[bytes, list[bytes]]  # by content
+
+
+@dataclass(slots=True)
+class RefusedList:
+    """The denylist in the node directory `root`. Thread-safe. While the file is unchanged, a check costs one stat."""
+
+    root: Path
+    _stamp: tuple[int, int, int] | None = None
+    _revision: int = 0
+    _list: Refused = field(default_factory=Refused)
+    _known: dict[CID, frozenset[SegmentID]] = field(default_factory=dict)
+    _segments: frozenset[SegmentID] = frozenset()
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+    path: Path = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.path = self.root / LIST_NAME  # joining takes longer than a look
+
+    @classmethod
+    def of_home(cls, home: Home) -> RefusedList:
+        """The list that a home's node and gateway share, whether or not it has a node yet."""
+        return cls(home.root if NodeHome(home.root).config_file.exists() else home.node.root)
+
+    def look(self) -> Refused:
+        """The current list. If the file cannot be read, the previous entries stay in force."""
+        with self._lock:
+            try:
+                stamp = self._current_stamp()
+                if stamp != self._stamp:
+                    self._list = self._read() if stamp != (0, 0, 0) else Refused()
+                    self._known = self._load()
+                    self._gather()
+                    self._stamp, self._revision = stamp, self._revision + 1
+            except OSError as error:
+                self._list, self._stamp = replace(self._list, problems=(f"cannot read the file: {error.strerror}",)), None
+            return self._list
+
+    def revision(self) -> int:
+        """A number that grows whenever the file changes."""
+        self.look()
+        return self._revision
+
+    def segments(self) -> frozenset[SegmentID]:
+        """All that is refused: those on the list, and those of the contents on it as far as they are known."""
+        self.look()
+        return self._segments
+
+    def unknown(self) -> set[CID]:
+        """Contents on the list of which nobody has noted yet where they lie."""
+        contents = self.look().contents
+        return set(contents - self._known.keys())
+
+    def check(self, *, content: CID | None = None, segment: SegmentID | None = None) -> None:
+        """
+        Raises:
+            ContentRefused: it is on the list.
+        """
+        if content is not None and content in self.look().contents:
+            raise ContentRefused(f"this node does not serve {cid_text(content)}", hint=ELSEWHERE)
+        if segment is not None and segment in self.segments():
+            raise ContentRefused(f"this node does not serve segment {id_text(segment)}", hint=ELSEWHERE)
+
+    def note(self, content: CID, segments: Iterable[SegmentID]) -> None:
+        """Where a content lies.
+
+        Raises:
+            ConfigError: it cannot be written down; it holds until the end of this program.
+        """
+        with self._lock:
+            self._known = {cid: each for cid, each in self._known.items() if cid in self._list.contents}
+            self._known[content] = frozenset(segments)
+            self._gather()
+            known = {bytes(cid): sorted(map(bytes, each)) for cid, each in self._known.items()}
+        write_atomic(self.root / SEGMENTS_NAME, encode(_Known(SEGMENTS_VERSION, known)))
+
+    def add(self, names: Iterable[str], why: str = "") -> list[str]:
+        """Put these on the list; which were not there.
+
+        Raises:
+            InputError: neither a ContentID nor a segment. ConfigError: the list cannot be read or written.
+        """
+        known = self.look()
+        there = {*known.contents, *known.segments}
+        new = [item for item in dict.fromkeys(map(parse_item, names)) if item not in there]
+        if new:
+            text = self._own_text() or HEADING
+            comment = f"  # {' '.join(why.split())}" if why else ""
+            lines = "".join(f"{item_text(item)}{comment}\n" for item in new)
+            self._write(text.removesuffix("\n") + "\n" + lines)
+        return [item_text(item) for item in new]
+
+    def remove(self, names: Iterable[str]) -> list[str]:
+        """Take these off the list; which were there. Raises as `add` does."""
+        gone, kept, found = set(map(parse_item, names)), [], []
+        for line in self._own_text().split("\n"):
+            item = _item_or_none(words[0]) if (words := _words(line)) else None
+            if item is not None and item in gone:
+                found.append(item_text(item))
+            else:
+                kept.append(line)
+        if found:
+            self._write("\n".join(kept))
+        return list(dict.fromkeys(found))
+
+    def _own_text(self) -> str:
+        try:
+            text, is_cut = self._text()
+        except FileNotFoundError:
+            return ""
+        except OSError as error:
+            raise ConfigError(f"cannot read {self.path}: {error.strerror}") from None
+        if is_cut:
+            raise ConfigError(f"{self.path} is larger than {LIST_BYTES_MAX >> 20} MiB", hint="shorten it in an editor")
+        return text
+
+    def _write(self, text: str) -> None:
+        if not self.root.exists():
+            private_directory(self.root)
+        write_atomic(self.path, text.encode("utf-8", "surrogateescape"))
+
+    def _current_stamp(self) -> tuple[int, int, int]:
+        try:
+            info = os.stat(self.path)
+        except FileNotFoundError:
+            return 0, 0, 0
+        return info.st_mtime_ns, info.st_size, info.st_ino
+
+    def _text(self) -> tuple[str, bool]:
+        """The text, and whether it was cut at the size limit."""
+        with self.path.open("rb") as file:
+            return decode_lenient(file.read(LIST_BYTES_MAX)), bool(file.read(1))
+
+    def _gather(self) -> None:
+        found = set(self._list.segments)
+        for content in self._list.contents:
+            found |= self._known.get(content, frozenset())
+        self._segments = frozenset(found)
+
+    def _read(self) -> Refused:
+        """
+        Raises:
+            OSError
+        """
+        text, is_cut = self._text()
+        found = parse_refused(text)
+        cut = (f"everything after the first {LIST_BYTES_MAX >> 20} MiB is ignored",) if is_cut else ()
+        return replace(found, problems=found.problems + cut)
+
+    def _load(self) -> dict[CID, frozenset[SegmentID]]:
+        try:
+            raw = (self.root / SEGMENTS_NAME).read_bytes()
+            found = decode(raw, _Known, max_bytes=SEGMENTS_BYTES_MAX)
+        except (OSError, FormatError):
+            return {}
+        if found.version != SEGMENTS_VERSION:
+            return {}
+        return {CID(cid): frozenset(map(SegmentID, each)) for cid, each in found.segments.items()}

@@ -1,0 +1,200 @@
+"""A node's garbage-collection state: which of its shares the ledger no longer assigns to it (SQLite).
+
+*Commits*: shares committed for a reservation that is not yet known to be closed; they are not on the ledger yet and must not be
+mistaken for abandoned ones. *Unassigned*: shares that the ledger assigns to no node or to another, with the epoch in which that
+was first seen. *Ended*: those whose content has ended, with the number of epochs seen by then. *Ours*: shares known to belong
+to this ledger, from a commit or an observed assignment; only these may be deleted. Losing the file costs time and space, never
+data.
+
+*Paid*: the last known end of each share's term, used to protect it after a rollback.
+
+The file also records the ledger that was read and its latest epoch, so epochs of another or a rolled-back ledger are not
+counted on from these. It counts the *epochs seen*, one whenever the ledger first reports a new one. Time during which the node
+was off, or the ledger unreachable or stalled, does not count, because nobody could act then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from dds.primitives.ids import SegmentID, SegmentRoot
+from dds.protocol.letting_go import Noted
+from dds.protocol.rollback import Paid
+from dds.storage.disk.database import Database, Layout
+from dds.storage.disk.sqlite_file import Durability
+from dds.storage.fragments.reader import HoldKey
+
+VERSION: Final = 1
+TIME_MS_MAX: Final = (1 << 63) - 1  # the most that SQLite stores
+COMMITS_MAX: Final = 1 << 20  # rows; beyond them the oldest go: their reservations have long expired
+
+_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS commits(at INTEGER PRIMARY KEY, segment BLOB, root BLOB, place INT, reservation BLOB,
+  UNIQUE(segment, root, place, reservation));
+CREATE INDEX IF NOT EXISTS commits_reservation ON commits(reservation);
+CREATE TABLE IF NOT EXISTS unassigned(segment BLOB, root BLOB, place INT, since INT, PRIMARY KEY(segment, root, place))
+  WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS ended(segment BLOB, root BLOB, place INT, seen INT, PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS ours(segment BLOB, root BLOB, place INT, PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS paid(segment BLOB, root BLOB, place INT, history INT, until_ms INT,
+  PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS ledger(one INTEGER PRIMARY KEY CHECK (one = 1), identity BLOB, epoch INT);
+CREATE TABLE IF NOT EXISTS seen(one INTEGER PRIMARY KEY CHECK (one = 1), epochs INT);
+CREATE TABLE IF NOT EXISTS cursor(one INTEGER PRIMARY KEY CHECK (one = 1), segment BLOB);
+"""
+
+_NOT_ENDED: Final = "DELETE FROM ended WHERE segment = ? AND root = ? AND place = ?"
+_LAYOUT: Final = Layout(
+    "the log of unassigned shares",
+    "No share is lost; those that the ledger had already released keep their space",
+    Durability.LOSABLE,
+    VERSION,
+    _SCHEMA,
+    extend=lambda db: db.executescript(_SCHEMA),  # tables that a later release of the same version has added
+    is_derived=True,
+    is_salvaged=False,  # a share whose commit is lost would look abandoned
+)
+
+
+class UnassignedLog:
+    """Safe to use from several threads. All methods block on the disk."""
+
+    def __init__(self, path: Path) -> None:
+        """
+        Raises:
+            StorageError
+        """
+        self._db = Database(path, _LAYOUT)
+
+    def close(self) -> None:
+        self._db.close()
+
+    def committed(self, hold: HoldKey, reservation: bytes, history: int = 0) -> None:
+        """A share became durable for a reservation: whatever was thought of it before no longer holds. It is evidence only once
+        the ledger has said which one it is: the node may be given another one before that."""
+        with self._db.transaction("recording a commit"):
+            self._db.execute(
+                "INSERT OR REPLACE INTO commits(segment, root, place, reservation) VALUES (?, ?, ?, ?)", (*hold, reservation)
+            )
+            self._assigned(hold)
+            self._db.execute("INSERT OR IGNORE INTO ours SELECT ?, ?, ? FROM ledger", hold)
+            unknown = (
+                "INSERT INTO paid VALUES (?1, ?2, ?3, ?4, NULL) ON CONFLICT DO UPDATE SET until_ms = NULL WHERE history = ?4"
+            )
+            self._db.execute(unknown, (*hold, history))
+            self._db.execute("DELETE FROM commits WHERE at <= (SELECT max(at) FROM commits) - ?", (COMMITS_MAX,))
+
+    def reservations(self, segments: Sequence[SegmentID]) -> dict[HoldKey, set[bytes]]:
+        """The reservations that shares of these segments were committed for, as far as they are not closed."""
+        found: dict[HoldKey, set[bytes]] = {}
+        with self._db.using("looking up commits"):
+            for segment in segments:
+                query = "SELECT root, place, reservation FROM commits WHERE segment = ?"
+                for root, place, reservation in self._db.execute(query, (segment,)):
+                    found.setdefault(HoldKey(segment, SegmentRoot(root), place), set()).add(reservation)
+        return found
+
+    def closed(self, reservations: Iterable[bytes]) -> None:
+        """These reservations will not be registered any more, or were."""
+        with self._db.using("recording reservations"):
+            for reservation in reservations:
+                self._db.execute("DELETE FROM commits WHERE reservation = ?", (reservation,))
+
+    def seen(
+        self, assigned: Iterable[HoldKey], unassigned: Iterable[HoldKey], ended: Container[HoldKey], epoch: int
+    ) -> dict[HoldKey, Noted]:
+        """Note what the ledger said in `epoch`; since when each of the unassigned is so, without a break. `ended`: those whose
+        content has ended. One that there is no evidence of that it was ever this ledger's is not among what is returned."""
+        is_ours = "SELECT 1 FROM ours WHERE segment = ? AND root = ? AND place = ?"
+        noted: dict[HoldKey, Noted] = {}
+        with self._db.transaction("recording assignments"):
+            for hold in assigned:
+                self._db.execute("INSERT OR IGNORE INTO ours VALUES (?, ?, ?)", hold)
+                self._assigned(hold)
+            now = self._epochs_seen()
+            for hold in unassigned:
+                if self._db.execute(is_ours, hold).fetchone() is not None:
+                    noted[hold] = self._unassigned(hold, epoch, now if hold in ended else None)
+        return noted
+
+    def _assigned(self, hold: HoldKey) -> None:
+        self._db.execute("DELETE FROM unassigned WHERE segment = ? AND root = ? AND place = ?", hold)
+        self._db.execute(_NOT_ENDED, hold)
+
+    def _unassigned(self, hold: HoldKey, epoch: int, ended: int | None) -> Noted:
+        """`ended`: that its content has, and how many epochs were seen up to now."""
+        self._db.execute("INSERT OR IGNORE INTO unassigned VALUES (?, ?, ?, ?)", (*hold, epoch))
+        query = "SELECT since FROM unassigned WHERE segment = ? AND root = ? AND place = ?"
+        (since,) = self._db.execute(query, hold).fetchone()
+        if ended is None:
+            self._db.execute(_NOT_ENDED, hold)
+            return Noted(since)
+        self._db.execute("INSERT OR IGNORE INTO ended VALUES (?, ?, ?, ?)", (*hold, ended))
+        (first,) = self._db.execute("SELECT seen FROM ended WHERE segment = ? AND root = ? AND place = ?", hold).fetchone()
+        return Noted(since, ended - first)
+
+    def _epochs_seen(self) -> int:
+        row = self._db.execute("SELECT epochs FROM seen").fetchone()
+        return 0 if row is None else int(row[0])
+
+    def epochs_seen(self) -> int:
+        with self._db.using("counting epochs"):
+            return self._epochs_seen()
+
+    def paid(self, holds: Iterable[HoldKey]) -> dict[HoldKey, Paid]:
+        """Of those that are ours."""
+        query = (
+            "SELECT coalesce(history, 0), until_ms FROM ours LEFT JOIN paid USING(segment, root, place) "
+            "WHERE segment = ? AND root = ? AND place = ?"
+        )
+        with self._db.using("looking up payments"):
+            return {hold: Paid(*row) for hold in holds for row in self._db.execute(query, hold)}
+
+    def note_paid(self, paid: Mapping[HoldKey, Paid]) -> None:
+        rows = [(*hold, each.history, each.until_ms and min(each.until_ms, TIME_MS_MAX)) for hold, each in paid.items()]
+        with self._db.transaction("recording payments"):
+            self._db.executemany("INSERT OR REPLACE INTO paid VALUES (?, ?, ?, ?, ?)", rows)
+
+    def start_over(self, identity: bytes, epoch: int) -> None:
+        """The ledger was restored or replaced: epochs are counted on from this one, and every grace begins again."""
+        with self._db.transaction("recording the ledger's state"):
+            self._db.execute("INSERT OR REPLACE INTO ledger VALUES (1, ?, ?)", (identity, epoch))
+            self._db.execute("DELETE FROM unassigned")
+            self._db.execute("DELETE FROM ended")
+
+    def is_unassigned(self, hold: HoldKey) -> bool:
+        """Whether that is what was seen last, and no commit came since."""
+        query = "SELECT 1 FROM unassigned WHERE segment = ? AND root = ? AND place = ?"
+        with self._db.using("looking up assignments"):
+            return self._db.execute(query, hold).fetchone() is not None
+
+    def meet(self, identity: bytes, epoch: int) -> tuple[bytes, int]:
+        """A ledger says which one it is, and its epoch. What was known before: (identity, latest epoch), the same where nothing
+        was. An epoch that is later is noted, another ledger is not."""
+        with self._db.using("recording the ledger's state"):
+            row = self._db.execute("SELECT identity, epoch FROM ledger").fetchone()
+            known = (identity, epoch) if row is None else (bytes(row[0]), int(row[1]))
+            if row is None or (known[0] == identity and epoch > known[1]):
+                self._db.execute("INSERT OR REPLACE INTO ledger VALUES (1, ?, ?)", (identity, epoch))
+                self._db.execute("INSERT OR REPLACE INTO seen VALUES (1, ?)", (self._epochs_seen() + 1,))
+        return known
+
+    def forget(self, hold: HoldKey) -> None:
+        """The share is gone."""
+        with self._db.using("recording assignments"):
+            self._assigned(hold)
+            self._db.execute("DELETE FROM commits WHERE segment = ? AND root = ? AND place = ?", hold)
+            self._db.execute("DELETE FROM paid WHERE segment = ? AND root = ? AND place = ?", hold)
+            self._db.execute("DELETE FROM ours WHERE segment = ? AND root = ? AND place = ?", hold)
+
+    def cursor(self) -> bytes:
+        """The last segment that was looked at; b"" to begin."""
+        with self._db.using("reading a cursor"):
+            row = self._db.execute("SELECT segment FROM cursor").fetchone()
+        return b"" if row is None else bytes(row[0])
+
+    def set_cursor(self, segment: bytes) -> None:
+        with self._db.using("recording a cursor"):
+            self._db.execute("INSERT OR REPLACE INTO cursor VALUES (1, ?)", (segment,))

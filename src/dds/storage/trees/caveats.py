@@ -1,0 +1,54 @@
+"""What a source has that its content lacks, or that will not work once it is stored; collected during a walk (source.py)."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.content.names import name_text
+from dds.primitives.text import printable
+
+EXAMPLES_MAX: Final = 3  # of one kind
+WELL_KNOWN: Final = b".well-known"
+HEADERS_FILE: Final = b"_headers"
+
+
+@dataclass(slots=True)
+class Tally:
+    """A count with examples: the shortest, so that they do not depend on the order of a directory."""
+
+    count: int = 0
+    examples: list[bytes] = field(default_factory=list)
+
+    def add(self, path: bytes) -> None:
+        self.count += 1
+        self.examples = sorted([*self.examples, path], key=lambda each: (len(each), each))[:EXAMPLES_MAX]
+
+    def __str__(self) -> str:
+        more = ", ..." if self.count > len(self.examples) else ""
+        return ", ".join(printable(name_text(path)) for path in self.examples) + more
+
+
+@dataclass(slots=True)
+class Caveats:
+    """Paths are relative to the root."""
+
+    hidden: Tally = field(default_factory=Tally)
+    broken_links: Tally = field(default_factory=Tally)  # their targets are not in the content
+    has_well_known: bool = False  # at the root, and skipped as hidden
+    has_headers_file: bool = False
+    problems: dict[str, list[str]] = field(default_factory=dict)  # by file, of the first EXAMPLES_MAX files
+
+    def add_problems(self, file: bytes, problems: Sequence[str]) -> None:
+        if problems and len(self.problems) < EXAMPLES_MAX:
+            more = [f"{len(problems) - EXAMPLES_MAX:,} more lines have problems"] if len(problems) > EXAMPLES_MAX else []
+            self.problems[printable(name_text(file))] = [*map(printable, problems[:EXAMPLES_MAX]), *more]
+
+
+def leaves_content(directory: bytes, target: bytes, *, has_hidden: bool) -> bool:
+    """Whether a symbolic link in `directory`, a path from the root, points above the root or at something skipped as hidden."""
+    parts = os.path.normpath(os.path.join(directory, target)).split(b"/")
+    is_hidden = not has_hidden and any(part.startswith(b".") and part != b"." for part in parts)
+    return target.startswith(b"/") or parts[0] == b".." or is_hidden

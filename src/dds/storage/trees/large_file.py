@@ -1,0 +1,66 @@
+"""Builds the DAG of a large file: its chunks are hashed side by side, and can be read again instead of being copied to a spool.
+
+The file stays open for as long as any of its blocks is referred to, so it may be renamed or deleted meanwhile. A chunk that is
+read again is checked against its CID.
+"""
+
+from __future__ import annotations
+
+import os
+import weakref
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from dds.content.block import Block, Built
+from dds.content.builder import FileBuilder, PostOrder
+from dds.content.chunking import Chunker, read_chunks
+from dds.primitives.cid import CID, cid_of, cids_of
+from dds.primitives.errors import SourceChangedError
+from dds.primitives.lanes import KERNEL
+from dds.primitives.units import MIB
+
+LARGE_FILE_BYTES_MIN: Final = 32 * MIB
+OPEN_FILES_MAX: Final = 64  # in this process; the blocks of further files are spooled
+
+_open_files: weakref.WeakSet[_OpenFile] = weakref.WeakSet()
+
+
+def build_large_file(fd: int, where: str, chunker: Chunker, out: PostOrder) -> Built:
+    """`fd` is open at the file's start, and is the caller's to close. `where` names the file in errors.
+
+    Raises:
+        OSError
+    """
+    file = _OpenFile(fd, where) if len(_open_files) < OPEN_FILES_MAX else None
+    builder, offset = FileBuilder(out), 0
+    chunks = read_chunks(partial(os.read, fd), chunker)
+    while batch := list(islice(chunks, KERNEL.lanes)):
+        for chunk, cid in zip(batch, cids_of(batch), strict=True):
+            out.take(Block(cid, chunk, None if file is None else partial(file.reread, offset, len(chunk), cid)))
+            builder.add_emitted(cid, len(chunk))
+            offset += len(chunk)
+    return builder.finish()
+
+
+class _OpenFile:
+    def __init__(self, fd: int, where: str) -> None:
+        self._fd, self._where = os.dup(fd), where
+        weakref.finalize(self, os.close, self._fd)
+        _open_files.add(self)
+
+    def reread(self, offset: int, size_bytes: int, cid: CID) -> bytes:
+        chunk = b""
+        try:
+            while len(chunk) < size_bytes and (more := os.pread(self._fd, size_bytes - len(chunk), offset + len(chunk))):
+                chunk += more
+        except OSError as error:
+            raise self._changed(f"cannot be read again: {error.strerror}") from error
+        if cid_of(chunk) != cid:
+            raise self._changed("changed while it was being stored")
+        return chunk
+
+    def _changed(self, what: str) -> SourceChangedError:
+        return SourceChangedError(
+            f"{self._where} {what}", hint="run the put again, and leave the file unchanged until it ends", path=self._where
+        )

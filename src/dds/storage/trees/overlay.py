@@ -1,0 +1,240 @@
+"""Merges a tree into a directory that is not empty.
+
+Directories are merged. If overwriting is allowed, a file or link may replace a file, and a link may replace a link; any other
+conflict is an error that names the path. Other existing files are never touched. Symbolic links are never followed: every step
+is relative to an open directory. A failed step rolls back the earlier ones.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from dds.primitives.errors import InputError
+from dds.storage.trees.named_path import kind_text
+
+FORCE_HINT: Final = "choose another path, or replace files of the same names with --force (in Python: overwrite=True)"
+OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK)  # how file systems without hard links say so
+
+
+def check_place(where: str, there: int | None, new: int, *, overwrite: bool) -> None:
+    """Whether something of the mode `new` may lie where there is something of the mode `there`, or nothing.
+
+    Raises:
+        InputError: no; the message names `where`.
+    """
+    if there is None or (stat.S_ISDIR(there) and stat.S_ISDIR(new)):
+        return
+    if stat.S_ISDIR(there):
+        raise InputError(f"{where} is a directory and cannot be replaced by a file or link", path=where)
+    if stat.S_ISLNK(there) and not stat.S_ISLNK(new):
+        raise InputError(f"{where} is a symbolic link and will not be followed or replaced", hint="remove it first", path=where)
+    if not (stat.S_ISREG(there) or stat.S_ISLNK(there)):
+        raise InputError(f"{where} is {kind_text(there)} and will not be replaced", path=where)
+    if stat.S_ISDIR(new):
+        raise InputError(f"{where} is a file and cannot be replaced by a directory", hint="remove it first", path=where)
+    if not overwrite:
+        raise InputError(f"{where} already exists", hint=FORCE_HINT, path=where)
+
+
+def mode_at(name: bytes, directory_fd: int) -> int | None:
+    """The mode of an entry itself; None where there is none."""
+    try:
+        return os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode
+    except FileNotFoundError:
+        return None
+
+
+def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> None:
+    """Move an entry to a new name without ever replacing anything: a hard link refuses an existing name, where a rename would
+    not. A directory's rename refuses everything but an empty directory."""
+    if not stat.S_ISDIR(os.stat(source, dir_fd=source_fd, follow_symlinks=False).st_mode):
+        try:
+            os.link(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd, follow_symlinks=False)
+        except OSError as error:
+            if error.errno not in _NO_LINKS:
+                raise
+        else:
+            os.unlink(source, dir_fd=source_fd)
+            return
+    os.rename(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
+
+
+class Steps:
+    """An open directory that goes down by name, and up again: one descriptor at any depth. Close it."""
+
+    def __init__(self, directory_fd: int) -> None:
+        self.fd = os.dup(directory_fd)
+        self.names: tuple[bytes, ...] = ()
+        self._above: list[os.stat_result] = []
+
+    def down(self, name: bytes) -> None:
+        here, below = os.fstat(self.fd), os.open(name, OPEN_DIRECTORY, dir_fd=self.fd)
+        self._move(below)
+        self._above.append(here)
+        self.names = (*self.names, name)
+
+    def up(self) -> None:
+        """
+        Raises:
+            OSError: the directory was moved elsewhere meanwhile.
+        """
+        self._move(os.open("..", OPEN_DIRECTORY, dir_fd=self.fd))
+        self.names = self.names[:-1]
+        if not os.path.samestat(os.fstat(self.fd), self._above.pop()):
+            raise OSError(errno.ESTALE, "a directory was moved during the operation")
+
+    def close(self) -> None:
+        os.close(self.fd)
+
+    def _move(self, fd: int) -> None:
+        os.close(self.fd)
+        self.fd = fd
+
+
+class Ground:
+    """What lies where a tree is going to be, looked at entry by entry while the tree is still being written: a long fetch must
+    not end with a refusal that was there to be seen at its beginning."""
+
+    def __init__(self, directory_fd: int, where: str, *, overwrite: bool) -> None:
+        self._steps = Steps(directory_fd)
+        self._where, self._overwrite = where, overwrite
+        self._new = 0  # how deep we are in a directory that is not there yet
+
+    def check(self, name: bytes, mode: int) -> None:
+        """
+        Raises:
+            InputError: see `check_place`.
+        """
+        if not self._new:
+            there = mode_at(name, self._steps.fd)
+            check_place(path_text(self._where, *self._steps.names, name), there, mode, overwrite=self._overwrite)
+
+    def enter(self, name: bytes) -> None:
+        self.check(name, stat.S_IFDIR)
+        if self._new or mode_at(name, self._steps.fd) is None:
+            self._new += 1
+            return
+        device = os.fstat(self._steps.fd).st_dev
+        self._steps.down(name)
+        where = path_text(self._where, *self._steps.names)
+        if not os.access(".", os.W_OK | os.X_OK, dir_fd=self._steps.fd):
+            raise InputError(f"cannot write to {where}: Permission denied", path=where)
+        if os.fstat(self._steps.fd).st_dev != device:
+            raise InputError(f"{where} is on a different file system", hint="get that part separately with --path", path=where)
+
+    def leave(self) -> None:
+        if self._new:
+            self._new -= 1
+        else:
+            self._steps.up()
+
+    def close(self) -> None:
+        self._steps.close()
+
+
+@dataclass(frozen=True, slots=True)
+class _Done:
+    """One step: an entry that came, and where the one lies whose place it took."""
+
+    directory: tuple[bytes, ...]
+    name: bytes
+    old: bytes | None
+
+
+class Overlay:
+    """Moves what is in `tree_fd` into `directory_fd`. `old_fd` is an empty directory on the same file system: what is replaced
+    lies there until all is done, and stays there if it cannot be put back."""
+
+    def __init__(self, tree_fd: int, directory_fd: int, old_fd: int, where: str, *, overwrite: bool, fsync: bool) -> None:
+        self._tree, self._ground = Steps(tree_fd), Steps(directory_fd)
+        self._directory_fd, self._old_fd = directory_fd, old_fd
+        self._where, self._overwrite, self._fsync = where, overwrite, fsync
+        self._done: list[_Done] = []
+        self.is_undone = True  # false after a failure: some of what was replaced may lie in `old_fd` and nowhere else
+
+    def run(self) -> None:
+        """
+        Raises:
+            InputError: something is in the way. OSError: the disk refuses. Everything is as it was, then.
+        """
+        try:
+            self._lay()
+        except BaseException:
+            self._undo()
+            raise
+        finally:
+            self._tree.close()
+            self._ground.close()
+
+    def _lay(self) -> None:
+        waiting = [_entries(self._tree.fd)]
+        while waiting:
+            entry = next(waiting[-1], None)
+            if entry is not None and self._place(*entry):
+                self._tree.down(entry[0])
+                self._ground.down(entry[0])
+                waiting.append(_entries(self._tree.fd))
+            elif entry is None:
+                if self._fsync:
+                    os.fsync(self._ground.fd)
+                waiting.pop()
+                if waiting:
+                    self._tree.up()
+                    self._ground.up()
+
+    def _place(self, name: bytes, mode: int) -> bool:
+        """Give an entry its place. Whether it is a directory that is there too, and has to be gone through."""
+        there = mode_at(name, self._ground.fd)
+        check_place(path_text(self._where, *self._ground.names, name), there, mode, overwrite=self._overwrite)
+        if there is None:
+            appear(name, self._tree.fd, name, self._ground.fd)
+            self._done.append(_Done(self._ground.names, name, None))
+            return False
+        if stat.S_ISDIR(mode):
+            return True
+        old = b"%d" % len(self._done)
+        step = _Done(self._ground.names, name, old)
+        try:
+            os.link(name, old, src_dir_fd=self._ground.fd, dst_dir_fd=self._old_fd, follow_symlinks=False)
+        except OSError as error:
+            if error.errno not in _NO_LINKS:
+                raise
+            os.rename(name, old, src_dir_fd=self._ground.fd, dst_dir_fd=self._old_fd)
+        self._done.append(step)
+        os.rename(name, name, src_dir_fd=self._tree.fd, dst_dir_fd=self._ground.fd)
+        return False
+
+    def _undo(self) -> None:
+        """Backwards, as far as the disk lets us."""
+        self.is_undone, failed = False, 0
+        for at, step in reversed(list(enumerate(self._done))):
+            steps = Steps(self._directory_fd)
+            try:
+                for name in step.directory:
+                    steps.down(name)
+                if step.old is None:
+                    os.rename(step.name, b"%d.new" % at, src_dir_fd=steps.fd, dst_dir_fd=self._old_fd)
+                else:
+                    os.rename(step.old, step.name, src_dir_fd=self._old_fd, dst_dir_fd=steps.fd)
+            except OSError:
+                failed += 1
+            finally:
+                steps.close()
+        self.is_undone = not failed
+
+
+def path_text(where: str, *names: bytes) -> str:
+    """An entry's path, for messages."""
+    return os.path.join(where, *map(os.fsdecode, names))
+
+
+def _entries(directory_fd: int) -> Iterator[tuple[bytes, int]]:
+    """Names and modes, all read at once: the entries are moved away meanwhile."""
+    names = list(map(os.fsencode, os.listdir(directory_fd)))
+    return iter([(name, os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode) for name in names])

@@ -1,0 +1,364 @@
+"""From a content DAG that is being read to files on this machine.
+
+Decides how fetched content, made by anybody, comes onto a disk: all of it under a temporary name first, and only when it is
+complete to where it was meant to be, or nothing. Only what a fetch could have written is ever replaced, and only where that is
+allowed: a file or link by one of the same name; a directory that is there keeps everything else (overlay.py).
+
+The target itself is followed when it is a symbolic link. Below it nothing is ever written through one, or outside: names are
+checked, every step is relative to an open directory, files are created exclusively, and a directory's symbolic links are made
+last, when nothing more will be written in it. Links are made as they are stored, also when they point outside: following them
+is up to whoever opens them. What the events mean: content/events.py.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import sys
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from types import TracebackType
+from typing import BinaryIO, Final
+
+from dds.content.block import Ref
+from dds.content.events import CLOSE, Close, Data, Event, OpenDirectory, OpenFile, Symlink, TreeEntry
+from dds.content.names import check_name, name_text
+from dds.primitives.cid import CID
+from dds.primitives.errors import DiskFullError, FormatError, InputError, StorageError
+from dds.storage.disk.parts import hold, new_part, old_of, sweep
+from dds.storage.disk.removal import remove
+from dds.storage.trees.named_path import followed, takes_stream
+from dds.storage.trees.overlay import FORCE_HINT, OPEN_DIRECTORY, Ground, Overlay, appear, check_place, mode_at, path_text
+
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+HOLE_BYTES: Final = 64 << 10  # so many zeros in a row are left out of the file, where the file system can
+_ZEROS: Final = bytes(HOLE_BYTES)
+CACHED_FILE_BYTES_MAX: Final = 64 << 20  # a longer file is streamed to the disk, and does not stay in the page cache
+UNCACHE_EVERY_BYTES: Final = 4 << 20
+_WRAPPING: Final = OpenDirectory(b"", Ref(CID(b"")))
+
+
+@dataclass(frozen=True, slots=True)
+class Room:
+    """What a file system has left for us; None where it does not say."""
+
+    free_bytes: int | None
+    free_entries: int | None
+
+
+class TreeWriter:
+    """Writes one tree to `target`; a context manager. `commit` makes it appear, leaving without it removes every trace.
+
+    A directory is laid into `target` when that is a directory; a file or link goes into it by the name `name`. With `into` it
+    is meant to be one, and made where nothing is.
+
+    Raises (from any method):
+        InputError: something is in the way and `overwrite` is not set or does not extend to it, or the parent is missing.
+        FormatError: two entries that this file system cannot tell apart, or a name that leads out.
+        DiskFullError: no room.
+        StorageError: any other refusal of the disk.
+    """
+
+    def __init__(
+        self, target: Path, *, name: str = "", overwrite: bool = False, fsync: bool = False, into: bool = False
+    ) -> None:
+        self._target = followed(target)
+        self._was_link = target.is_symlink()
+        self._is_into = self._target.is_dir()
+        self._own_name = os.fsencode(name)
+        self._name = self._own_name if self._is_into else os.fsencode(self._target.name)
+        self._is_new_directory = into and not self._is_into
+        self._is_wrapped = False  # a file or link, in a directory that is made for it
+        self._overwrite = overwrite
+        self._fsync = fsync
+        self._base = self._target if self._is_into else self._target.parent
+        self._temporary = new_part(self._base)
+        self._old = old_of(self._temporary)
+        self._is_old_needed = False
+        self._base_fd = self._cwd = -1
+        self._held = -1  # shows others that what is under the temporary name is no leftover
+        self._file: int | None = None
+        self._hole = 0  # zeros at the end of the file so far that are not written
+        self._cached_bytes_left = 0  # until the file's pages are released
+        self._ground: Ground | None = None
+        self._links: list[list[tuple[bytes, bytes]]] = []  # of each open directory: symbolic links still to be made
+        if self._is_new_directory and os.path.lexists(self._target):
+            raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
+        if not overwrite and not self._is_into and os.path.lexists(self._target):
+            raise self._exists()
+
+    def __enter__(self) -> TreeWriter:
+        try:
+            self._base_fd = os.open(self._base, OPEN_DIRECTORY & ~os.O_NOFOLLOW)
+        except FileNotFoundError:
+            raise InputError(f"no such directory: {self._base}") from None
+        except OSError as error:
+            raise InputError(f"cannot write to {self._base}: {error.strerror}") from error
+        self._cwd = os.dup(self._base_fd)
+        sweep(self._base)
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._close_file()
+        if self._ground is not None:
+            self._ground.close()
+        os.close(self._cwd)
+        os.close(self._base_fd)
+        remove(self._temporary)
+        if not self._is_old_needed:
+            remove(self._old)
+        if self._held >= 0:
+            os.close(self._held)
+
+    def room(self) -> Room:
+        """What may still be written where the target is."""
+        status = os.fstatvfs(self._base_fd)
+        return Room(status.f_bavail * status.f_frsize if status.f_blocks else None, status.f_favail if status.f_files else None)
+
+    def write(self, event: Event) -> None:
+        """Take the next event."""
+        if self._is_new_directory and not self._links and isinstance(event, OpenFile | Symlink):
+            self.write(_WRAPPING)
+            self._is_wrapped = True
+            event = replace(event, name=self._own_name)
+        name = self._name_of(event)
+        try:
+            match event:
+                case Data():
+                    self._data(event.data)
+                case OpenFile():
+                    self._look(event.name, stat.S_IFREG)
+                    self._file = os.open(name, _CREATE, 0o666, dir_fd=self._cwd)
+                    self._cached_bytes_left = CACHED_FILE_BYTES_MAX
+                    self._hold(self._file)
+                case OpenDirectory():
+                    self._look(event.name, stat.S_IFDIR)
+                    self._enter(name)
+                case Symlink():
+                    self._look(event.name, stat.S_IFLNK)
+                    self._symlink(name, event.target)
+                case Close():
+                    self._leave() if self._file is None else self._finish_file()
+                case TreeEntry():
+                    raise AssertionError("a listing is not written")
+        except OSError as error:
+            raise self._failed(name if self._links else b"", error) from error  # the root has a name of ours as yet
+
+    def commit(self) -> None:
+        """Give the finished tree its place."""
+        assert self._file is None, "commit comes after the last event"
+        if self._is_wrapped:
+            self.write(CLOSE)
+        assert not self._links, "commit comes after the last event"
+        try:
+            if self._ground is None:
+                self._settle()
+            else:
+                self._lay()
+            if self._fsync:
+                os.fsync(self._base_fd)
+        except OSError as error:
+            raise self._failed(b"", error) from error
+
+    # --- entries ----------------------------------------------------------------------------------------------------------
+
+    def _name_of(self, event: Event) -> bytes:
+        """The entry's name where it is created: the root goes under the temporary name."""
+        if isinstance(event, Data | Close | TreeEntry):
+            return b""
+        if not self._links:
+            return os.fsencode(self._temporary.name)
+        check_name(event.name)
+        return event.name
+
+    def _data(self, data: bytes) -> None:
+        assert self._file is not None
+        at = 0
+        while at < len(data):
+            start = at
+            while data.startswith(_ZEROS, at):
+                at += HOLE_BYTES
+            if at > start:
+                os.lseek(self._file, at - start, os.SEEK_CUR)
+                self._hole += at - start
+                continue
+            at = min(at + HOLE_BYTES, len(data))
+            while at < len(data) and not data.startswith(_ZEROS, at):
+                at = min(at + HOLE_BYTES, len(data))
+            view = memoryview(data)[start:at]
+            while view:
+                view = view[os.write(self._file, view) :]
+            self._hole = 0
+            self._cached_bytes_left -= at - start
+        if self._cached_bytes_left < 0:
+            _release_pages(self._file)
+            self._cached_bytes_left = UNCACHE_EVERY_BYTES
+
+    def _finish_file(self) -> None:
+        if self._file is not None and self._hole:  # at the end: only what is written makes the file so long
+            os.lseek(self._file, -1, os.SEEK_CUR)
+            os.write(self._file, b"\0")
+            self._hole = 0
+        if self._fsync and self._file is not None:
+            os.fsync(self._file)
+        self._close_file()
+
+    def _hold(self, descriptor: int) -> None:
+        if self._held < 0:
+            self._held = hold(descriptor)
+
+    def _close_file(self) -> None:
+        fd, self._file = self._file, None
+        if fd is not None:
+            os.close(fd)
+
+    def _enter(self, name: bytes) -> None:
+        os.mkdir(name, dir_fd=self._cwd)
+        self._move(os.open(name, OPEN_DIRECTORY, dir_fd=self._cwd))
+        self._hold(self._cwd)
+        self._links.append([])
+
+    def _leave(self) -> None:
+        for name, target in self._links[-1]:
+            try:
+                os.symlink(target, name, dir_fd=self._cwd)
+            except OSError as error:
+                raise self._failed(name, error) from error
+        self._links.pop()
+        if self._fsync:
+            os.fsync(self._cwd)
+        self._move(os.open("..", OPEN_DIRECTORY, dir_fd=self._cwd))
+        if self._ground is not None and self._links:
+            self._ground.leave()
+
+    def _symlink(self, name: bytes, target: bytes) -> None:
+        if self._links:
+            self._links[-1].append((name, target))
+        else:
+            os.symlink(target, name, dir_fd=self._cwd)
+
+    def _move(self, fd: int) -> None:
+        os.close(self._cwd)
+        self._cwd = fd
+
+    # --- the target -------------------------------------------------------------------------------------------------------
+
+    def _look(self, name: bytes, mode: int) -> None:
+        """Whether an entry can have its place, before its bytes are fetched."""
+        if not self._links:
+            self._look_at_root(mode)
+        elif self._ground is not None:
+            self._ground.enter(name) if stat.S_ISDIR(mode) else self._ground.check(name, mode)
+
+    def _look_at_root(self, mode: int) -> None:
+        if self._is_into and stat.S_ISDIR(mode):
+            self._ground = Ground(self._base_fd, str(self._target), overwrite=self._overwrite)
+            return
+        if not self._name:
+            raise InputError(f"{self._target} is a directory, but the content is not", hint="give the path of a file inside it")
+        check_name(self._name)
+        if self._was_link and not self._is_into and stat.S_ISLNK(mode):
+            raise InputError(
+                f"cannot replace the target of a link with a symbolic link: {self._target}", hint="remove the link first"
+            )
+        self._check_root(mode)
+
+    def _check_root(self, mode: int) -> int | None:
+        """The mode of what is there, which may be replaced."""
+        there = mode_at(self._name, self._base_fd)
+        check_place(path_text(str(self._base), self._name), there, mode, overwrite=self._overwrite)
+        return there
+
+    def _settle(self) -> None:
+        """In one step, as a whole."""
+        made = os.fsencode(self._temporary.name)
+        if self._check_root(os.stat(made, dir_fd=self._base_fd, follow_symlinks=False).st_mode) is None:
+            appear(made, self._base_fd, self._name, self._base_fd)
+        else:
+            os.rename(made, self._name, src_dir_fd=self._base_fd, dst_dir_fd=self._base_fd)
+
+    def _lay(self) -> None:
+        os.mkdir(self._old.name, 0o700, dir_fd=self._base_fd)
+        tree_fd, old_fd = (os.open(path.name, OPEN_DIRECTORY, dir_fd=self._base_fd) for path in (self._temporary, self._old))
+        overlay = Overlay(tree_fd, self._base_fd, old_fd, str(self._target), overwrite=self._overwrite, fsync=self._fsync)
+        try:
+            overlay.run()
+        except (OSError, InputError) as error:
+            if overlay.is_undone:
+                raise
+            raise StorageError(
+                f"{self._target} is only partly written: {error}", hint=f"the replaced files are in {self._old}"
+            ) from error
+        finally:
+            self._is_old_needed = not overlay.is_undone
+            os.close(tree_fd)
+            os.close(old_fd)
+
+    def _exists(self) -> InputError:
+        return InputError(f"{self._target} already exists", hint=FORCE_HINT)
+
+    def _failed(self, name: bytes, error: OSError) -> FormatError | InputError | StorageError:
+        if error.errno == errno.EEXIST:
+            if self._links:
+                return FormatError(f"the entry {name_text(name)!r} exists twice on this file system")
+            return self._exists()
+        return _disk_error(
+            f"cannot write {name_text(name)} of {self._target}" if name else f"cannot write {self._target}", error
+        )
+
+
+def check_output(target: Path, *, overwrite: bool, into: bool = False) -> None:
+    """What can be seen of an output before anything is fetched.
+
+    Raises:
+        InputError: nothing could be written to it.
+    """
+    if into or not takes_stream(target, overwrite=overwrite):
+        with TreeWriter(target, overwrite=overwrite, into=into):
+            pass
+
+
+class StreamWriter:
+    """Writes one file's bytes to a stream, for example standard output."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self._stream = stream
+
+    def write(self, event: Event) -> None:
+        """Take the next event.
+
+        Raises:
+            InputError: the content is a directory or a symbolic link.
+            StorageError: the stream was closed, or has no room.
+        """
+        match event:
+            case Data():
+                rest = event.data
+                try:
+                    while rest:
+                        taken = self._stream.write(rest)
+                        rest = rest[taken:] if taken else b""  # an unbuffered stream may have taken a part
+                except OSError as error:
+                    raise _disk_error("cannot write to the output", error) from error
+            case OpenFile() | Close():
+                pass
+            case _:
+                raise InputError(
+                    "a directory cannot be written to a stream",
+                    hint="give an output path, or select a file inside the directory",
+                )
+
+
+def _disk_error(what: str, error: OSError) -> StorageError:
+    return (DiskFullError if error.errno in _FULL else StorageError)(f"{what}: {error.strerror}")
+
+
+def _release_pages(file: int) -> None:
+    """Start writing back without waiting, and free what is on the disk. The same few pages then carry the whole file, which
+    costs a third of the CPU of new ones and evicts nothing of other programs."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # only advice
+            os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)

@@ -1,0 +1,495 @@
+"""From a path on this machine to a content DAG.
+
+Decides what of a file tree becomes content: regular files, directories (empty ones too) and symbolic links as themselves;
+hidden entries (a name that starts with a dot) only when asked for, and none that a pattern leaves out (ignoring.py); anything
+else is refused by name. Names are the file
+system's bytes. The path that was named is followed (named_path.py); below it no link is, unless asked for. A file or directory
+that changes while it is read is an error, never a mixture of two states. Shapes of nodes: content/builder.py.
+
+Directories are walked relative to an open descriptor, one at a time, without recursion: neither depth nor path length nor the
+number of open files limits the tree.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, Protocol
+
+from dds.content.block import Built, Output
+from dds.content.builder import (
+    DirectoryBuilder,
+    FileBuilder,
+    PostOrder,
+    Sink,
+    SizeOnly,
+    build_directory,
+    build_symlink,
+    fixed_file_tsize,
+    needs_shards,
+    needs_shards_by_names,
+)
+from dds.content.chunking import FIXED, Chunker, make_chunker, read_chunks
+from dds.content.expand import DIRECTORY_DEPTH_MAX
+from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME, parse_rules
+from dds.primitives.cid import CID, RAW
+from dds.primitives.errors import DDSError, InputError, SourceChangedError
+from dds.primitives.units import CHUNK_BYTES
+from dds.storage.homes.keyfile import is_key
+from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
+from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
+from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, build_large_file
+from dds.storage.trees.named_path import kind_text, status_of
+
+FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
+_ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
+_OPEN = (
+    os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY
+)  # not blocking: a pipe must not hang us before we can refuse it
+
+
+@dataclass(frozen=True, slots=True)
+class SourceOptions:
+    """What `dds put` and `dds cid` let the user choose about a source; the defaults give the canonical ContentID."""
+
+    chunker: str = FIXED
+    hidden: bool = False
+    follow_symlinks: bool = False
+    exclude: tuple[str, ...] = ()  # patterns of what is left out, as in .gitignore; from the root on
+
+    @classmethod
+    def of(cls, chosen: Chosen) -> SourceOptions:
+        return cls(chosen.chunker, chosen.hidden, chosen.follow_symlinks, tuple(chosen.exclude))
+
+
+class Chosen(Protocol):
+    """What the options of a put say of its source."""
+
+    @property
+    def chunker(self) -> str: ...
+    @property
+    def hidden(self) -> bool: ...
+    @property
+    def follow_symlinks(self) -> bool: ...
+    @property
+    def exclude(self) -> tuple[str, ...]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class NotKept:
+    """What a source has and its content has not."""
+
+    hidden: int = 0  # entries that were left out for their names; what is below them does not count
+    ignored: int = 0  # the same for patterns
+    executables: int = 0  # files that are stored, but not that they can be run
+    caveats: Caveats = field(default_factory=Caveats, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class BuiltTree:
+    """The root, and counts over everything below it (the root included). `content_bytes`: bytes of all files."""
+
+    root: Built
+    files: int
+    directories: int
+    symlinks: int
+    content_bytes: int
+    not_kept: NotKept = NotKept()
+
+    @property
+    def kind(self) -> str:
+        """As a manifest says it."""
+        if self.directories:
+            return "directory"
+        return "file" if self.files else "symlink"
+
+
+def build_dag(path: Path, options: SourceOptions, sink: Sink) -> BuiltTree:
+    """Build the DAG of a file or directory and hand every block with its position to `sink`, in post-order.
+
+    Blocks until done; run it in a thread of its own and let `sink` block on a bounded queue to hold it back, or raise to stop
+    it. Memory: a few chunks, a file's open nodes, and the names of the directories on the current path.
+
+    Raises:
+        InputError: missing, unreadable, or a kind of file that content cannot hold; the message names the path.
+        SourceChangedError: something changed while it was read.
+    """
+    return _Walk(path, options, PostOrder(sink)).run()
+
+
+class Readable(Protocol):
+    def read(self, size: int, /) -> bytes:
+        """At most `size` bytes, none only at the end."""
+
+
+def build_stream(stream: Readable, options: SourceOptions, sink: Sink) -> BuiltTree:
+    """Build the DAG of one file from a stream of unknown length, for example standard input; like `build_dag` otherwise."""
+    built = _build_file(stream.read, make_chunker(options.chunker), PostOrder(sink))
+    return BuiltTree(built, 1, 0, 0, built.filesize)
+
+
+def _build_file(read: Callable[[int], bytes], chunker: Chunker, out: Output) -> Built:
+    builder = FileBuilder(out)
+    for chunk in read_chunks(read, chunker):
+        builder.add(chunk)
+    return builder.finish()
+
+
+def compute_cid(path: Path, options: SourceOptions | None = None) -> CID:
+    """The ContentID that `build_dag` would give. Raises what it raises."""
+    return build_dag(path, options or SourceOptions(), lambda block, position: None).root.cid
+
+
+@dataclass(frozen=True, slots=True)
+class MeasuredTree(BuiltTree):
+    """A tree that is not built yet. The root's CID in it means nothing."""
+
+    blocks: int = 0  # at most, repeats counted
+
+
+class _Counting(SizeOnly):
+    """Counts what it forgets."""
+
+    blocks = 0
+
+    def emit(self, data: bytes, codec: int) -> CID:
+        self.blocks += 1
+        return super().emit(data, codec)
+
+
+def measure_dag(
+    path: Path, options: SourceOptions | None = None, on_file: Callable[[bytes, int], None] | None = None
+) -> MeasuredTree:
+    """Sizes and counts ahead of `build_dag`, from metadata alone (with a content-defined chunker, files are read but not
+    hashed). `on_file` is told each file's name and size. Raises what `build_dag` raises."""
+    wanted, out = options or SourceOptions(), _Counting()
+    tree = _Walk(path, wanted, out, on_file).run()
+    # A file of the fixed chunker is counted as one block. Each chunk behind its first brings at most one node above chunks.
+    more = 2 * (tree.content_bytes // CHUNK_BYTES) if wanted.chunker == FIXED else 0
+    return MeasuredTree(
+        tree.root, tree.files, tree.directories, tree.symlinks, tree.content_bytes, tree.not_kept, out.blocks + more
+    )
+
+
+class _Frame:
+    """A directory that is being read: `todo` in the order that its builder wants, or any when only sizes count."""
+
+    __slots__ = ("before", "builder", "built", "entries", "name", "return_fd", "todo")
+
+    def __init__(self, name: bytes, before: os.stat_result, entries: dict[bytes, int], return_fd: int | None) -> None:
+        self.name = name
+        self.before = before
+        self.entries = entries  # name to the type bits of its mode
+        self.return_fd = return_fd  # the parent, where ".." does not lead back: behind a symbolic link
+        self.builder: DirectoryBuilder | None = None
+        self.built: dict[bytes, Built] = {}
+        self.todo: Iterator[bytes] = iter(entries)
+
+
+class _Walk:
+    """One run over one source. `SizeOnly` as output: nothing is hashed, and files of the fixed chunker are not read."""
+
+    def __init__(
+        self, path: Path, options: SourceOptions, out: Output, on_file: Callable[[bytes, int], None] | None = None
+    ) -> None:
+        self._path = path
+        self._options = options
+        self._out = out
+        self._on_file = on_file
+        self._ignoring = Ignoring(options.exclude)
+        self._measuring = isinstance(out, SizeOnly)
+        self._cwd = -1  # descriptor of the innermost frame's directory
+        self._frames: list[_Frame] = []
+        self._files = self._directories = self._symlinks = self._content_bytes = 0
+        self._ignored = self._executables = 0
+        self._caveats = Caveats()
+
+    def run(self) -> BuiltTree:
+        make_chunker(self._options.chunker)  # a wrong name shows before any work
+        try:
+            root = self._run_at(None, os.fsencode(self._path), stat.S_IFMT(status_of(self._path).st_mode))
+        finally:
+            self._close_all()
+        not_kept = NotKept(self._caveats.hidden.count, self._ignored, self._executables, self._caveats)
+        return BuiltTree(root, self._files, self._directories, self._symlinks, self._content_bytes, not_kept)
+
+    def tsizes_here(self, directory_fd: int, frame: _Frame, ignoring: Ignoring) -> list[tuple[bytes, int]]:
+        """Measure the entries of a directory that another walk is about to read."""
+        self._ignoring = ignoring
+        self._cwd = os.dup(directory_fd)
+        self._frames = [frame]
+        try:
+            while (name := next(frame.todo, None)) is not None:
+                frame.built[name] = self._run_at(self._cwd, name, frame.entries[name])
+        finally:
+            self._close_all()
+        return [(name, built.tsize) for name, built in frame.built.items()]
+
+    def _run_at(self, directory_fd: int | None, name: bytes, mode: int) -> Built:
+        """Build one thing to the end, with all that is below it."""
+        floor = len(self._frames)
+        built = self._entry(directory_fd, name, mode)
+        while len(self._frames) > floor:
+            frame = self._frames[-1]
+            below = next(frame.todo, None)
+            if below is None:
+                built = self._leave()
+                if len(self._frames) > floor:
+                    self._add(self._frames[-1], frame.name, built)
+            elif (leaf := self._entry(self._cwd, below, frame.entries[below])) is not None:
+                self._add(frame, below, leaf)
+        assert built is not None
+        return built
+
+    def _add(self, frame: _Frame, name: bytes, built: Built) -> None:
+        if frame.builder is None:
+            frame.built[name] = built
+        else:
+            frame.builder.add(name, built)
+
+    def _entry(self, directory_fd: int | None, name: bytes, mode: int) -> Built | None:
+        """Build a file or link; enter a directory and return None."""
+        if stat.S_ISREG(mode):
+            return self._file(directory_fd, name)
+        if stat.S_ISLNK(mode):
+            return self._symlink(directory_fd, name)
+        if stat.S_ISDIR(mode):
+            self._enter(directory_fd, name)
+            return None
+        raise InputError(f"{self._where(name)} is {kind_text(mode)}: only files, directories and symbolic links can be stored")
+
+    # --- leaves -----------------------------------------------------------------------------------------------------------
+
+    def _symlink(self, directory_fd: int | None, name: bytes) -> Built:
+        try:
+            target = os.readlink(name, dir_fd=directory_fd)
+        except OSError as error:
+            raise self._refused(name, error) from error
+        self._symlinks += 1
+        is_outside = leaves_content(self._inside(b""), target, has_hidden=self._options.hidden)
+        if is_outside or not os.access(name, os.F_OK, dir_fd=directory_fd):
+            self._caveats.broken_links.add(self._inside(name))
+        return build_symlink(self._out, target)
+
+    def _file(self, directory_fd: int | None, name: bytes) -> Built:
+        fd = self._open(directory_fd, name)
+        try:
+            before = os.fstat(fd)
+            if not stat.S_ISREG(before.st_mode):
+                raise SourceChangedError(f"{self._where(name)} is no longer a regular file")
+            if is_key(os.path.basename(os.fsdecode(name)), before.st_size, fd):
+                raise InputError(
+                    f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
+                    hint="exclude it with --exclude '*.key*', or put a directory that does not contain a dds home",
+                )
+            if self._measuring and self._options.chunker == FIXED and not _says_nothing(fd, before):
+                built = Built(self._out.emit(b"", RAW), fixed_file_tsize(before.st_size), before.st_size)
+            else:
+                built = self._read(fd, name, before.st_size)
+            if name == RULES_NAME and len(self._frames) == 1:
+                self._check_redirects(fd, name)
+            if _state(before) != _state(os.fstat(fd)) or not _is_whole(built.filesize, before):
+                raise SourceChangedError(f"{self._where(name)} changed while it was read", path=self._where(name))
+        finally:
+            os.close(fd)
+        self._files += 1
+        self._caveats.has_headers_file |= name == HEADERS_FILE and len(self._frames) == 1
+        self._executables += bool(before.st_mode & _ANY_MAY_RUN)
+        self._content_bytes += built.filesize
+        if self._on_file is not None:
+            self._on_file(os.path.basename(name), built.filesize)
+        return built
+
+    def _check_redirects(self, fd: int, name: bytes) -> None:
+        try:
+            self._caveats.add_problems(name, parse_rules(os.pread(fd, RULES_BYTES_MAX + 1, 0)).problems)
+        except OSError as error:
+            raise self._refused(name, error) from error
+
+    def _read(self, fd: int, name: bytes, size_bytes: int) -> Built:
+        chunker = make_chunker(self._options.chunker)
+        try:
+            if size_bytes >= LARGE_FILE_BYTES_MIN and isinstance(self._out, PostOrder):
+                return build_large_file(fd, self._where(name), chunker, self._out)
+            return _build_file(lambda size: os.read(fd, size), chunker, self._out)
+        except OSError as error:
+            raise self._refused(name, error) from error
+
+    # --- directories ------------------------------------------------------------------------------------------------------
+
+    def _enter(self, directory_fd: int | None, name: bytes) -> None:
+        if len(self._frames) > DIRECTORY_DEPTH_MAX:
+            raise InputError(f"{self._where(name)} is nested deeper than {DIRECTORY_DEPTH_MAX} directories")
+        fd = self._open(directory_fd, name, os.O_DIRECTORY)
+        try:
+            before = os.fstat(fd)
+            entries = self._list(fd, name)
+            return_fd = self._way_back(directory_fd, name, before)
+        except BaseException:
+            os.close(fd)
+            raise
+        if self._cwd >= 0 and return_fd is None:
+            os.close(self._cwd)
+        self._cwd = fd
+        frame = _Frame(name, before, entries, return_fd)
+        self._frames.append(frame)
+        self._directories += 1
+        if not self._measuring:
+            frame.builder = DirectoryBuilder(self._out, entries, sharded=self._is_sharded(frame))
+            frame.todo = iter(frame.builder.order)
+
+    def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
+        entries: dict[bytes, int] = {}
+        at = name
+        try:
+            is_ignored = self._judge(fd, name)
+            with os.scandir(fd) as listing:
+                for entry in listing:
+                    entry_name = os.fsencode(entry.name)
+                    at = os.path.join(name, entry_name)
+                    if not self._options.hidden and entry_name.startswith(b"."):
+                        self._caveats.has_well_known |= entry_name == WELL_KNOWN and not self._frames
+                        if entry_name != IGNORE_FILE:
+                            self._caveats.hidden.add(self._inside(at))
+                    elif is_ignored is not None and is_ignored(entry.name, _is_directory(entry, self._options.follow_symlinks)):
+                        self._ignored += 1
+                    else:
+                        entries[entry_name] = _mode_of(entry, self._options.follow_symlinks)
+        except OSError as error:
+            raise self._refused(at, error) from error
+        return entries
+
+    def _judge(self, directory_fd: int, name: bytes) -> Judge | None:
+        """By the patterns that hold for a directory's entries, its own file of them included; a link to one is none."""
+        raw, path = b"", os.path.join(name, IGNORE_FILE)
+        try:
+            fd = os.open(IGNORE_FILE, _OPEN | os.O_NOFOLLOW, dir_fd=directory_fd)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ELOOP):
+                raise self._refused(path, error) from error
+            if error.errno == errno.ELOOP:
+                self._caveats.add_problems(self._inside(path), ["it is a symbolic link, so its patterns do not apply"])
+        else:
+            try:
+                if stat.S_ISREG(os.fstat(fd).st_mode):
+                    raw = os.read(fd, IGNORE_FILE_BYTES_MAX + 1)
+            finally:
+                os.close(fd)
+        text = patterns_text(raw, self._where(path)) if raw else ""
+        if text:
+            self._caveats.add_problems(self._inside(path), unusable_lines(text))
+        return self._ignoring.enter(os.fsdecode(name), text)
+
+    def _way_back(self, directory_fd: int | None, name: bytes, entered: os.stat_result) -> int | None:
+        """The parent's descriptor when the entry is a symbolic link that is being followed, None when ".." will do."""
+        if directory_fd is None or not self._options.follow_symlinks:
+            return None
+        if not stat.S_ISLNK(os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode):
+            return None
+        here = (entered.st_dev, entered.st_ino)
+        if any((frame.before.st_dev, frame.before.st_ino) == here for frame in self._frames):
+            raise InputError(f"{self._where(name)} is a symbolic link to one of its parent directories and cannot be followed")
+        if sum(frame.return_fd is not None for frame in self._frames) >= FOLLOWED_DEPTH_MAX:
+            raise InputError(f"{self._where(name)}: more than {FOLLOWED_DEPTH_MAX} levels of symbolic links")
+        return self._cwd
+
+    def _is_sharded(self, frame: _Frame) -> bool:
+        """Decided before the entries are read, because it fixes their order; in the narrow band where it hangs on the sizes
+        of the entries, those are measured first."""
+        decided = needs_shards_by_names(frame.entries)
+        if decided is not None:
+            return decided
+        ahead = _Walk(self._path, self._options, SizeOnly())
+        here = _Frame(frame.name, frame.before, frame.entries, None)
+        return needs_shards(ahead.tsizes_here(self._cwd, here, self._ignoring.copy()))
+
+    def _leave(self) -> Built:
+        frame = self._frames[-1]
+        if _state(frame.before) != _state(os.fstat(self._cwd)):
+            raise SourceChangedError(f"the directory {self._where()} changed while it was read", path=self._where())
+        built = frame.builder.finish() if frame.builder else build_directory(self._out, frame.built)
+        self._frames.pop()
+        self._ignoring.leave()
+        self._go_back(frame)
+        return built
+
+    def _go_back(self, frame: _Frame) -> None:
+        if not self._frames:
+            return
+        here, parent = self._cwd, self._frames[-1]
+        self._cwd = frame.return_fd if frame.return_fd is not None else os.open("..", _OPEN | os.O_DIRECTORY, dir_fd=here)
+        os.close(here)
+        if not os.path.samestat(os.fstat(self._cwd), parent.before):
+            raise SourceChangedError(f"the directory {self._where(frame.name)} was moved while it was read")
+
+    # --- shared -----------------------------------------------------------------------------------------------------------
+
+    def _open(self, directory_fd: int | None, name: bytes, flags: int = 0) -> int:
+        nofollow = 0 if self._options.follow_symlinks or directory_fd is None else os.O_NOFOLLOW
+        try:
+            return os.open(name, _OPEN | nofollow | flags, dir_fd=directory_fd)
+        except OSError as error:
+            if error.errno in (errno.ELOOP, errno.ENOENT, errno.ENOTDIR) and directory_fd is not None:
+                raise SourceChangedError(f"{self._where(name)} changed while it was read") from error
+            raise self._refused(name, error) from error
+
+    def _inside(self, name: bytes) -> bytes:
+        """The path from the root to `name` in the innermost directory. Before the root is entered, `name` starts with it."""
+        if not self._frames:
+            return os.path.basename(name)
+        return b"/".join([*(frame.name for frame in self._frames[1:]), name])
+
+    def _where(self, name: bytes | None = None) -> str:
+        """The path of an entry of the innermost directory, for messages."""
+        parts = [os.fsencode(self._path), *(frame.name for frame in self._frames[1:])]
+        if name is not None and self._frames:
+            parts.append(name)
+        return os.path.join(*parts).decode("utf-8", "backslashreplace")
+
+    def _refused(self, name: bytes, error: OSError) -> DDSError:
+        return InputError(f"cannot read {self._where(name)}: {error.strerror}", path=self._where(name))
+
+    def _close_all(self) -> None:
+        for frame in self._frames:
+            if frame.return_fd is not None:
+                os.close(frame.return_fd)
+        if self._cwd >= 0:
+            os.close(self._cwd)
+        self._frames, self._cwd = [], -1
+
+
+def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:
+    """An entry's type bits, from the listing itself where it holds them."""
+    if entry.is_symlink() and not follow:
+        return stat.S_IFLNK
+    if entry.is_file(follow_symlinks=follow):
+        return stat.S_IFREG
+    if entry.is_dir(follow_symlinks=follow):
+        return stat.S_IFDIR
+    return stat.S_IFMT(entry.stat(follow_symlinks=follow).st_mode)
+
+
+def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
+    """Asked of what may be left out: a link that leads nowhere is no error yet."""
+    return entry.is_dir(follow_symlinks=follow)
+
+
+def _says_nothing(fd: int, status: os.stat_result) -> bool:
+    """Whether a file has bytes and a size of 0, as those of /proc do."""
+    return status.st_size == 0 and bool(os.pread(fd, 1, 0))
+
+
+def _is_whole(read_bytes: int, status: os.stat_result) -> bool:
+    """Whether all of a file was read. What the kernel makes up as it is read lies in no block, and its size is only said: 0 in
+    /proc, a page in /sys."""
+    said = status.st_size
+    return read_bytes == said or said == 0 or (status.st_blocks == 0 and read_bytes < said)
+
+
+def _state(status: os.stat_result) -> tuple[int, ...]:
+    """What changes when a file or directory does."""
+    return (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns)

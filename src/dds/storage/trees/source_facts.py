@@ -1,0 +1,70 @@
+"""What is known of a source on this machine before it is read: name, type and size for the class policy, and for people what of
+it will not be stored.
+
+Decides what a directory's type and size are: those of the files that a put would take. Reads no file that says its size.
+Source: docs/spec/policy.md, "Facts".
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+
+from dds.content.chunking import FIXED
+from dds.placement.content_type import UNKNOWN, content_type, dominant_type
+from dds.placement.policy import Facts
+from dds.storage.trees.ignoring import IGNORE_FILE
+from dds.storage.trees.source import BuiltTree, SourceOptions, measure_dag
+
+STREAM = Facts("-", "stream", UNKNOWN, None)
+
+
+def facts_of(path: Path, options: SourceOptions) -> Facts:
+    """Blocks while it walks a directory; run it in a thread.
+
+    Raises:
+        InputError: the source cannot be read, or stored.
+    """
+    return look_at(path, options)[0]
+
+
+def look_at(path: Path, options: SourceOptions) -> tuple[Facts, list[str]]:
+    """The same, and what whoever stores it should know: a line each."""
+    name = os.path.basename(os.path.abspath(path))
+    sizes: Counter[str] = Counter()
+
+    def add(file: bytes, size: int) -> None:
+        sizes[content_type(os.fsdecode(file))] += size
+
+    tree = measure_dag(path, replace(options, chunker=FIXED), add)  # with another chunker files would be read
+    if tree.directories:
+        return Facts(name, "directory", dominant_type(sizes), tree.content_bytes), notes_on(tree)
+    return Facts(name, "file", content_type(name), tree.content_bytes), notes_on(tree)
+
+
+def notes_on(tree: BuiltTree) -> list[str]:
+    """Warnings about what is left out of the content or will not work in it."""
+    hidden, ignored, executables = tree.not_kept.hidden, tree.not_kept.ignored, tree.not_kept.executables
+    caveats, lines = tree.not_kept.caveats, []
+    if (hidden or ignored) and not tree.files + tree.symlinks:
+        lines.append("no file is stored: everything was left out")
+    if hidden:
+        what = "1 hidden entry was" if hidden == 1 else f"{hidden:,} hidden entries were"
+        lines.append(f"{what} left out ({caveats.hidden}); --hidden includes them")
+    if caveats.has_well_known:
+        lines.append(".well-known was left out; to include only that, add: --hidden --exclude '.*' --exclude '!.well-known'")
+    if ignored:
+        what = "1 entry was" if ignored == 1 else f"{ignored:,} entries were"
+        lines.append(f"{what} left out by --exclude or {os.fsdecode(IGNORE_FILE)}")
+    if executables:
+        what = "1 file is" if executables == 1 else f"{executables:,} files are"
+        lines.append(f"{what} executable, but permissions are not stored; run chmod +x after a get, or put a tar archive")
+    if links := caveats.broken_links.count:
+        what = "1 symbolic link points" if links == 1 else f"{links:,} symbolic links point"
+        lines.append(f"{what} to something that is not stored ({caveats.broken_links}); --follow-symlinks stores the targets")
+    if caveats.has_headers_file:
+        lines.append("_headers is stored as an ordinary file; gateways do not apply it")
+    lines += [f"{file}: {problem}" for file, problems in caveats.problems.items() for problem in problems]
+    return lines

@@ -1,0 +1,130 @@
+"""The catalog as the network stores it: entries, packs of changes, and the root in the note of a head. All of it is encrypted.
+
+A *change* maps a key to its new value, or to None for a removal. Keys of an unknown kind are carried along unread.
+Source: docs/spec/catalog.md, "Format".
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+import msgspec
+import zstandard
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
+from dds.primitives.errors import FormatError, IntegrityError, LimitError, UnsupportedVersion
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.units import GIB
+from dds.wire.codec import UPGRADE_HINT, building_lock, newer
+
+T = TypeVar("T")
+VERSION: Final = 1
+SALT_BYTES: Final = 16
+PACK_BYTES_MAX: Final = GIB  # before compression: about four million entries
+CONTENT_KEY: Final = b"c"  # then a ContentID; the value is an Entry
+PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value is empty
+_NONCE: Final = bytes(12)  # every message has its own key
+
+Changes = dict[bytes, bytes | None]
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One object. The fields are the columns of the local catalog."""
+
+    name: str
+    size_bytes: int
+    class_name: str
+    kind: str
+    put_ms: int
+    holders: bytes = b""  # NodeIDs of a few holders of its manifest
+    needs: bytes | None = None  # the stripes that it lies in; None: to be read from the manifest
+    ends_ms: int | None = None  # only with `needs`: without them a stale date could not be checked on the ledger
+    keep_term: str | None = None
+    private: tuple[bytes, str, int] | None = None  # salt, and kind and size of the plaintext
+    is_partial: bool = False
+    tier: tuple[int | None, int | None, int | None, str | None, int | None, int | None] = (None,) * 6
+    move: tuple[str, int] | None = None
+
+
+class Pack(msgspec.Struct, frozen=True, array_like=True):
+    content: bytes
+    changes: int
+    entry: Entry
+
+
+class Root(msgspec.Struct, frozen=True, array_like=True):
+    """The catalog is its packs, oldest first, and then `tail`. Later changes override earlier ones."""
+
+    generation: bytes  # random, chosen when the catalog is created or rebuilt
+    writers: list[tuple[bytes, int]] = []  # the latest homes, each with the number of its last update; the newest last
+    packs: list[Pack] = []
+    tail: Changes = {}
+    anchor: Entry | None = None
+
+
+with building_lock:
+    _ENTRY: Final = msgspec.msgpack.Decoder(Entry)
+    _ROOT: Final = msgspec.msgpack.Decoder(Root)
+    _CHANGES: Final = msgspec.msgpack.Decoder(Changes)
+
+
+def encode(value: Entry | Root | Changes) -> bytes:
+    return msgspec.msgpack.encode(value)
+
+
+def decode_entry(raw: bytes) -> Entry:
+    return _decode(_ENTRY, raw)
+
+
+def decode_root(raw: bytes) -> Root:
+    return _decode(_ROOT, raw)
+
+
+def seal(secret: bytes, salt: bytes, value: Root | Changes) -> bytes:
+    """`salt`: SALT_BYTES random bytes.
+
+    Raises:
+        LimitError: no reader would accept it.
+    """
+    plain, header = encode(value), bytes([VERSION]) + salt
+    if len(plain) > PACK_BYTES_MAX:
+        raise LimitError(f"the catalog takes {len(plain):,} bytes, but the network stores at most {PACK_BYTES_MAX:,}")
+    return header + _cipher(secret, header, isinstance(value, Root)).encrypt(_NONCE, zstandard.compress(plain), None)
+
+
+def open_root(secret: bytes, sealed: bytes) -> Root:
+    """
+    Raises:
+        UnsupportedVersion, IntegrityError, FormatError
+    """
+    return decode_root(_open(secret, sealed, is_root=True))
+
+
+def open_pack(secret: bytes, sealed: bytes) -> Changes:
+    """Raises as `open_root`."""
+    return _decode(_CHANGES, _open(secret, sealed, is_root=False))
+
+
+def _cipher(secret: bytes, header: bytes, is_root: bool) -> ChaCha20Poly1305:
+    return ChaCha20Poly1305(tagged_hash(b"dds/catalog-root/v1" if is_root else b"dds/catalog-pack/v1", secret, header))
+
+
+def _open(secret: bytes, sealed: bytes, *, is_root: bool) -> bytes:
+    header, body = sealed[: 1 + SALT_BYTES], sealed[1 + SALT_BYTES :]
+    if header and header[0] > VERSION:
+        raise UnsupportedVersion(newer("the catalog on the network", header[0], VERSION), hint=UPGRADE_HINT)
+    try:
+        frame = _cipher(secret, header, is_root).decrypt(_NONCE, body, None)
+        if not 0 <= zstandard.frame_content_size(frame) <= PACK_BYTES_MAX:
+            raise FormatError("a part of the catalog on the network is too large")
+        return zstandard.decompress(frame)
+    except (InvalidTag, zstandard.ZstdError):
+        raise IntegrityError("the catalog on the network is damaged, or was encrypted with another key") from None
+
+
+def _decode(decoder: msgspec.msgpack.Decoder[T], raw: bytes) -> T:
+    try:
+        return decoder.decode(raw)
+    except msgspec.DecodeError as error:
+        raise FormatError(f"invalid catalog record: {error}") from None

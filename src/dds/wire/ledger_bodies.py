@@ -1,0 +1,605 @@
+"""The bodies of ledger transactions: one struct for each thing that an account can ask of the ledger.
+
+A body is encoded as [tag, fields...]. Bodies carry no floats, no maps and no optional order: lists that are sets are strictly
+ascending. ledger.py signs and opens them, and exports every name here. Source: docs/spec/ledger.md, "Transactions".
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Sequence
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.money import AMOUNT_MAX, MILLION
+from dds.primitives.units import CID_BYTES, KIB, N_MAX, STRIPES_PER_SEGMENT_MAX
+from dds.wire.codec import Message
+from dds.wire.segment import StripeShape
+
+CONSENT_TAG: Final = b"dds/node-consent/v1"
+EPOCH_MAX: Final = 1 << 40
+NODES_MAX: Final = 1 << 20  # node numbers stay below
+BATCH_MAX: Final = 64  # segments, vouchers or losses in one transaction
+RECEIPT_BYTES_MAX: Final = 1 * KIB
+LABEL_CHARS_MAX: Final = 64
+REGIONS_MAX: Final = 16
+ROLES_MAX: Final = 8
+CONTENT_SEGMENTS_MAX: Final = 256  # of a content that is endowed, or whose reads are sponsored
+READ_EDGES_MAX: Final = 32  # that a sponsor of reads names
+RELEASE_EPOCHS_MAX: Final = 8766  # a year, over which a sponsor's money is released
+REFUSING_MAX: Final = 256  # nodes in one report of refusals
+
+_RUN: Final = struct.Struct(">HHHI")
+
+ID = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Signature = Annotated[bytes, Meta(min_length=64, max_length=64)]
+Amount = Annotated[int, Meta(ge=0, le=AMOUNT_MAX)]
+Epoch = Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
+Bytes = Annotated[int, Meta(ge=0, le=1 << 60)]  # a size
+NodeNumber = Annotated[int, Meta(ge=0, lt=NODES_MAX)]
+Index = Annotated[int, Meta(ge=0, lt=N_MAX)]
+Label = Annotated[
+    str,
+    Meta(
+        min_length=1,
+        max_length=LABEL_CHARS_MAX,
+        pattern=r"^[\x21-\x7e]+\Z",
+        description=f"a label of 1 to {LABEL_CHARS_MAX} ASCII letters, digits and punctuation, without spaces",
+    ),
+]
+Count = Annotated[int, Meta(ge=1, le=BATCH_MAX)]
+Bitmap = Annotated[bytes, Meta(max_length=NODES_MAX // 8)]  # bit i of byte i // 8, least significant first
+StripeMap = Annotated[bytes, Meta(min_length=8, max_length=8)]  # bit s of the little-endian integer: stripe s
+SegmentList = Annotated[list[ID], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
+ContentID = Annotated[bytes, Meta(min_length=CID_BYTES, max_length=CID_BYTES)]
+RawReceipt = Annotated[bytes, Meta(max_length=RECEIPT_BYTES_MAX)]
+
+
+class Body(Message, frozen=True):
+    """Base of every transaction's body; its subclasses are told apart by `tag`."""
+
+
+# -- accounts ---------------------------------------------------------------------------------------------------------------
+
+
+class Transfer(Body, frozen=True, tag=1):
+    to: ID
+    amount: Amount
+
+
+# -- operators and their bonds ----------------------------------------------------------------------------------------------
+
+
+class Bond(Body, frozen=True, tag=10):
+    """Become an operator, add to its bond (0 is allowed then), or declare its regions anew."""
+
+    amount: Amount
+    regions: Annotated[list[Label], Meta(max_length=REGIONS_MAX)]
+
+
+class Unbond(Body, frozen=True, tag=11):
+    """Begin to take bond out: it stays slashable until the evidence window is over."""
+
+    amount: Amount
+
+
+class ReleaseBond(Body, frozen=True, tag=12):
+    """Take out what has waited long enough."""
+
+
+class FundPool(Body, frozen=True, tag=13):
+    """Commit money to a node's collateral pool; the sender must be its operator."""
+
+    node: NodeNumber
+    amount: Amount
+
+
+class DrainPool(Body, frozen=True, tag=14):
+    """Take back what no assignment holds."""
+
+    node: NodeNumber
+    amount: Amount
+
+
+# -- nodes ------------------------------------------------------------------------------------------------------------------
+
+
+class RegisterNode(Body, frozen=True, tag=20):
+    """`consent`: the node's signature over the operator's account under CONSENT_TAG, so that nobody claims another's node."""
+
+    node_id: ID
+    consent: Signature
+    roles: Annotated[list[Label], Meta(min_length=1, max_length=ROLES_MAX)]  # strictly ascending
+    region: Label
+    subnet: Label
+    capacity_bytes: Bytes
+    payout: ID  # the account that its pay goes to
+    ask_price: Amount  # per MiB-epoch
+    term_epochs_max: Epoch
+    pool: Amount  # into its collateral pool
+
+
+class SetAsk(Body, frozen=True, tag=21):
+    """What a node asks and offers from now on; by its operator or the node itself."""
+
+    node: NodeNumber
+    ask_price: Amount
+    capacity_bytes: Bytes  # not below what it has promised already
+    term_epochs_max: Epoch
+
+
+class RetireNode(Body, frozen=True, tag=22):
+    """No new assignments; when the last has ended its pool can be drained."""
+
+    node: NodeNumber
+
+
+class CollectPay(Body, frozen=True, tag=24):
+    """Pay a node what it has earned, to its payout account; by its operator or the node itself."""
+
+    node: NodeNumber
+
+
+class SetRoles(Body, frozen=True, tag=23):
+    """What a node does from now on; by its operator or the node itself. What it holds stays."""
+
+    node: NodeNumber
+    roles: Annotated[list[Label], Meta(min_length=1, max_length=ROLES_MAX)]  # strictly ascending
+
+
+# -- contracts --------------------------------------------------------------------------------------------------------------
+
+
+class OpenContract(Body, frozen=True, tag=30):
+    """One standing contract per publisher and class; its id follows from both."""
+
+    class_name: Label
+    k: Annotated[int, Meta(ge=1, le=64)]
+    m: Annotated[int, Meta(ge=1, lt=N_MAX)]
+    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]
+    price_max: Amount  # the creator's own limit, per MiB-epoch
+    deposit: Amount
+
+
+class SetContract(Body, frozen=True, tag=31):
+    contract: ID
+    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]
+    price_max: Amount
+
+
+class TopUp(Body, frozen=True, tag=32):
+    """Anyone may."""
+
+    contract: ID
+    amount: Amount
+
+
+class WithdrawEscrow(Body, frozen=True, tag=33):
+    """Take back what pays for nothing yet."""
+
+    contract: ID
+    amount: Amount
+
+
+class CancelContract(Body, frozen=True, tag=34):
+    """Its sponsorships end with the present epoch; what was paid beyond that comes back as the segments are settled."""
+
+    contract: ID
+
+
+class SetRenewing(Body, frozen=True, tag=35):
+    """Whether what it sponsors goes on by itself, as long as its escrow pays."""
+
+    contract: ID
+    renews: bool
+
+
+# -- segments ---------------------------------------------------------------------------------------------------------------
+
+
+class Reserve(Body, frozen=True, tag=40):
+    """Draw nodes for `count` segments: their shares are held for them until the reservation expires."""
+
+    contract: ID
+    count: Count
+    width: Annotated[int, Meta(ge=1, le=N_MAX)]  # n
+    loss_tolerance: Annotated[int, Meta(ge=0, lt=N_MAX)]  # m
+    fragment_bytes_max: Bytes  # of one index, all stripes
+
+
+class CancelReservations(Body, frozen=True, tag=41):
+    reservations: SegmentList
+
+
+class StripeRun(Message, frozen=True):
+    """`count` stripes of one shape, one after another."""
+
+    count: Annotated[int, Meta(ge=1, le=STRIPES_PER_SEGMENT_MAX)]
+    k: Annotated[int, Meta(ge=1, le=64)]
+    m: Annotated[int, Meta(ge=0, lt=N_MAX)]
+    slot_bytes: Annotated[int, Meta(ge=1, le=1 << 20)]
+
+
+def stripe_runs(stripes: Sequence[StripeShape]) -> list[StripeRun]:
+    """Neighbours of one shape, counted: the one spelling that receipts are made for."""
+    runs: list[StripeRun] = []
+    for shape in stripes:
+        last = runs[-1] if runs else None
+        if last is not None and (last.k, last.m, last.slot_bytes) == (shape.k, shape.m, shape.slot_bytes):
+            runs[-1] = StripeRun(last.count + 1, shape.k, shape.m, shape.slot_bytes)
+        else:
+            runs.append(StripeRun(1, shape.k, shape.m, shape.slot_bytes))
+    return runs
+
+
+def stripes_hash(stripes: Iterable[StripeRun]) -> bytes:
+    """Binds a receipt to the stripes in their order: audits find a leaf by them, so nobody may register others later."""
+    return tagged_hash(b"dds/stripes/v1", *(_RUN.pack(run.count, run.k, run.m, run.slot_bytes) for run in stripes))
+
+
+class SegmentEntry(Message, frozen=True):
+    reservation: ID
+    segment_id: ID
+    segment_root: ID
+    encoding_hash: ID  # SHA-256 of the encoding record's payload
+    stripes: Annotated[list[StripeRun], Meta(min_length=1, max_length=STRIPES_PER_SEGMENT_MAX)]
+    receipts: Annotated[list[RawReceipt], Meta(max_length=N_MAX)]  # by ascending index; each names reservation || stripes_hash
+
+
+class RegisterSegments(Body, frozen=True, tag=42):
+    segments: Annotated[list[SegmentEntry], Meta(min_length=1, max_length=BATCH_MAX)]
+
+
+class AddReceipts(Body, frozen=True, tag=43):
+    """Activate assignments that were pending; by anyone."""
+
+    segment_id: ID
+    receipts: Annotated[list[RawReceipt], Meta(min_length=1, max_length=N_MAX)]
+
+
+class Sponsor(Body, frozen=True, tag=44):
+    """Pay for stripes that are stored already: their rent is split among their sponsors."""
+
+    contract: ID
+    segment_id: ID
+    stripes: StripeMap
+
+
+class Unsponsor(Body, frozen=True, tag=45):
+    """End the contract's sponsorship of these segments with the present epoch."""
+
+    contract: ID
+    segments: SegmentList
+
+
+class ExtendSegments(Body, frozen=True, tag=46):
+    """Pay for `epochs` more from the contract's escrow; by its publisher, or by anyone where an endowment stands behind it."""
+
+    contract: ID
+    segments: SegmentList
+    epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]
+
+
+class Settle(Body, frozen=True, tag=47):
+    """Pay what is due for these segments and end what has ended; by anyone, as often as they like."""
+
+    segments: SegmentList
+
+
+class Redraw(Body, frozen=True, tag=48):
+    """Draw new nodes for indices that nobody holds."""
+
+    segment_id: ID
+    indices: Annotated[list[Index], Meta(min_length=1, max_length=N_MAX)]
+
+
+class ReportLoss(Body, frozen=True, tag=49):
+    """A node's own word that it lost shares; the sender is the node."""
+
+    losses: Annotated[list[Loss], Meta(min_length=1, max_length=BATCH_MAX)]
+
+
+class Loss(Message, frozen=True):
+    segment_id: ID
+    index: Index
+
+
+class Reencode(Body, frozen=True, tag=50):
+    """Give a segment that is stored another encoding, under another contract of its publisher: new geometry, new nodes, the
+    same segment id. Every index needs its receipt; then the old assignments end and their unused rent goes back."""
+
+    segment: SegmentEntry
+
+
+class HandOver(Body, frozen=True, tag=51):
+    """Draw successors for indices of the sender's own nodes, which have them until the successors do. A sponsor of the segment
+    may ask it for a holder that missed its last audit."""
+
+    segment_id: ID
+    indices: Annotated[list[Index], Meta(min_length=1, max_length=N_MAX)]  # strictly ascending
+
+
+class TakeUp(Body, frozen=True, tag=52):
+    """Have again what was lost, found again, and not taken by another; the sender is the node."""
+
+    losses: Annotated[list[Loss], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
+
+
+class SealStripes(Body, frozen=True, tag=53):
+    """Have every holder keep a copy of its own of stripes that the contract sponsors, for as long as it does."""
+
+    contract: ID
+    segment_id: ID
+    stripes: StripeMap
+
+
+class ReportRollback(Body, frozen=True, tag=54):
+    """The ledger has lost blocks that the sender saw, or replaces another one; by an operator or one of its nodes."""
+
+
+class RegisterHeld(Body, frozen=True, tag=55):
+    """After a rollback: register a segment with the nodes that still hold it, under the sender's contract."""
+
+    contract: ID
+    epoch: Epoch  # that the receipts were signed for
+    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # paid now; renewals go by the contract's term
+    segment: SegmentEntry  # its `reservation` is records.recovery_id
+
+
+# -- retrieval --------------------------------------------------------------------------------------------------------------
+
+
+class Deposit(Body, frozen=True, tag=60):
+    """Money that vouchers are paid from."""
+
+    amount: Amount
+
+
+class RequestWithdrawal(Body, frozen=True, tag=61):
+    amount: Amount
+
+
+class Withdraw(Body, frozen=True, tag=62):
+    """Take out what has waited long enough."""
+
+
+class RedeemVouchers(Body, frozen=True, tag=63):
+    """By anyone; the nodes named in the vouchers are paid. Grants stand beside their vouchers (wire/vouchers.py)."""
+
+    vouchers: Annotated[list[Annotated[bytes, Meta(max_length=KIB)]], Meta(min_length=1, max_length=BATCH_MAX)]
+    grants: Annotated[list[Annotated[bytes, Meta(max_length=KIB)]], Meta(max_length=BATCH_MAX)]
+
+
+class ContentPart(Message, frozen=True):
+    """The stripes of one segment that a content lies in."""
+
+    segment_id: ID
+    stripes: StripeMap
+
+    @property
+    def bits(self) -> int:
+        return int.from_bytes(self.stripes, "little")
+
+
+class SponsorReads(Body, frozen=True, tag=64):
+    """Pay for everybody's reads of one content, up to `amount`; by anyone."""
+
+    content: ContentID
+    parts: Annotated[list[ContentPart], Meta(min_length=1, max_length=CONTENT_SEGMENTS_MAX)]  # strictly ascending
+    amount: Amount
+    price_max: Amount  # per KiB
+    release_epochs: Annotated[int, Meta(ge=1, le=RELEASE_EPOCHS_MAX)]
+    edges: Annotated[list[NodeNumber], Meta(max_length=READ_EDGES_MAX)]  # strictly ascending
+    edges_ppm: Annotated[int, Meta(ge=0, le=MILLION)]  # of the amount, for them together
+
+
+class ReadClaim(Message, frozen=True):
+    subject: ID
+    offer_id: ID
+    slot: Index
+    cumulative: Amount  # of the slot, with what was claimed before
+
+
+class ClaimReads(Body, frozen=True, tag=65):
+    """A node's word on the sponsored reads that it served; the sender is the node."""
+
+    claims: Annotated[list[ReadClaim], Meta(min_length=1, max_length=BATCH_MAX)]
+
+
+class StopReads(Body, frozen=True, tag=66):
+    """Release no more of what the sender gave for reads of this content."""
+
+    content: ContentID
+
+
+class RefundReads(Body, frozen=True, tag=67):
+    """Take back what a stopped sponsorship has left, once nodes have had time to claim."""
+
+    content: ContentID
+
+
+# -- endowments -------------------------------------------------------------------------------------------------------------
+
+
+class Endow(Body, frozen=True, tag=70):
+    """Money that pays the rent of a contract's segments for as long as it lasts; it never comes back. By anyone."""
+
+    contract: ID
+    amount: Amount
+
+
+class SpendEndowment(Body, frozen=True, tag=71):
+    """Move what the elapsed epochs allow from the pool into the contract's escrow; by anyone."""
+
+    contract: ID
+
+
+class EndowContent(Body, frozen=True, tag=72):
+    """Money that pays the rent of these stripes and of nothing else; it never comes back. By anyone."""
+
+    content: ContentID
+    parts: Annotated[list[ContentPart], Meta(min_length=1, max_length=CONTENT_SEGMENTS_MAX)]  # strictly ascending
+    amount: Amount
+    manifest_key: ID  # whose manifest of the content nodes are to keep
+
+
+# -- witnesses --------------------------------------------------------------------------------------------------------------
+
+
+class LossFound(Message, frozen=True):
+    node: NodeNumber
+    segment_id: ID
+    index: Index
+
+
+class WitnessReport(Body, frozen=True, tag=80):
+    """One a witness and epoch: what it saw of the audits of `epoch`, and its part of the beacon. The sender is the witness."""
+
+    epoch: Epoch  # the one that the audits belong to
+    passed: Bitmap  # node numbers whose every challenged leaf held
+    losses: Annotated[list[LossFound], Meta(max_length=BATCH_MAX)]  # strictly ascending; re-checked before it is said
+    commit: Annotated[bytes, Meta(max_length=32)]  # SHA-256 commitment of the secret for the present epoch's round; or empty
+    reveal: Annotated[bytes, Meta(max_length=32)]  # the secret of the last round; or empty
+
+    @property
+    def is_vote(self) -> bool:
+        """A report that holds a reveal and nothing else says nothing about `epoch`."""
+        return bool(self.passed or self.losses or self.commit or not self.reveal)
+
+
+class SubmitEvidence(Body, frozen=True, tag=81):
+    """Evidence that proves itself (wire/evidence.py); the reporter is paid if it holds."""
+
+    evidence: Annotated[bytes, Meta(max_length=64 * KIB)]
+
+
+class Heartbeat(Body, frozen=True, tag=82):
+    """Rules 7: the sender, a node, is running."""
+
+
+class ReportRefusals(Body, frozen=True, tag=83):
+    """Rules 7: the sender, a witness of `epoch`, could not read from these nodes as an ordinary reader."""
+
+    epoch: Epoch
+    nodes: Annotated[list[NodeNumber], Meta(min_length=1, max_length=REFUSING_MAX)]  # strictly ascending
+
+
+# -- tiering (rules 7) ------------------------------------------------------------------------------------------------------
+
+
+class SetMoveBudget(Body, frozen=True, tag=100):
+    """What moves of the sender's segments may cost from now on, all together. 0 stops them."""
+
+    amount: Amount
+    archive_rent_ppm: Annotated[int, Meta(ge=0, le=1 << 40)]  # of a segment's rent: the most that it may cost in the archive
+
+
+class Encoding(Message, frozen=True):
+    """One way to store a segment, fixed to the byte by its hashes."""
+
+    class_name: Label
+    segment_root: ID
+    encoding_hash: ID
+    stripes: Annotated[list[StripeRun], Meta(min_length=1, max_length=STRIPES_PER_SEGMENT_MAX)]
+    signature: Signature  # the publisher's, of the encoding record: holders and readers see no trace of the mover
+
+
+class AllowMoves(Body, frozen=True, tag=101):
+    """The publisher's consent that the holders move a segment between these two encodings."""
+
+    contract: ID
+    segment_id: ID
+    present: Encoding
+    other: Encoding
+    after_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # without reads, until it goes to the archive
+
+
+class ForbidMoves(Body, frozen=True, tag=102):
+    segments: SegmentList
+
+
+class VoteMoves(Body, frozen=True, tag=103):
+    """The sender holds these segments, and its read counts call for their other encodings."""
+
+    segments: SegmentList
+
+
+class BeginMove(Body, frozen=True, tag=104):
+    """Select nodes for the other encoding; by the holder whose turn it is."""
+
+    segment_id: ID
+
+
+class FinishMove(Body, frozen=True, tag=105):
+    segment_id: ID
+    receipts: Annotated[list[RawReceipt], Meta(max_length=N_MAX)]  # by ascending index; each names the lease || stripes_hash
+
+
+# -- rules ------------------------------------------------------------------------------------------------------------------
+
+
+class AcceptRules(Body, frozen=True, tag=90):
+    """An operator's programs know the rules up to `version`; by it or one of its nodes. Enough of them make the rules hold."""
+
+    version: Annotated[int, Meta(ge=1, le=1 << 16)]
+
+
+AnyBody = (
+    Transfer
+    | Bond
+    | Unbond
+    | ReleaseBond
+    | FundPool
+    | DrainPool
+    | RegisterNode
+    | SetAsk
+    | RetireNode
+    | SetRoles
+    | CollectPay
+    | OpenContract
+    | SetContract
+    | TopUp
+    | WithdrawEscrow
+    | CancelContract
+    | SetRenewing
+    | Reserve
+    | CancelReservations
+    | RegisterSegments
+    | AddReceipts
+    | Sponsor
+    | Unsponsor
+    | ExtendSegments
+    | Settle
+    | Redraw
+    | ReportLoss
+    | Reencode
+    | HandOver
+    | TakeUp
+    | SealStripes
+    | ReportRollback
+    | RegisterHeld
+    | Deposit
+    | RequestWithdrawal
+    | Withdraw
+    | RedeemVouchers
+    | SponsorReads
+    | ClaimReads
+    | StopReads
+    | RefundReads
+    | Endow
+    | EndowContent
+    | SpendEndowment
+    | WitnessReport
+    | SubmitEvidence
+    | Heartbeat
+    | ReportRefusals
+    | SetMoveBudget
+    | AllowMoves
+    | ForbidMoves
+    | VoteMoves
+    | BeginMove
+    | FinishMove
+    | AcceptRules
+)

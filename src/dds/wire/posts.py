@@ -1,0 +1,73 @@
+"""What a record of the log of posts says to the homes of its owner. It is encrypted. Source: docs/spec/log.md, "Posts"."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+
+from dds.primitives.errors import IntegrityError, UnsupportedVersion
+from dds.primitives.hashing import tagged_hash
+from dds.wire.codec import UPGRADE_HINT, decode, newer
+
+VERSION: Final = 1
+SALT_BYTES: Final = 16
+_NONCE: Final = bytes(12)  # every note has its own key
+
+
+class Tree(msgspec.Struct, frozen=True, array_like=True):
+    """The shape of a post's DAG."""
+
+    positions: list[int]  # of its distinct blocks
+    dag_bytes: int
+    files: int
+    directories: int
+    symlinks: int
+    content_bytes: int
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True):
+    """A post's place in the catalog, and how it is to be packed."""
+
+    name: str
+    kind: str
+    put_ms: int
+    ends_ms: int  # of the term that its put promised
+    tree: Tree
+    class_name: str
+    k: int | None
+    m: int | None
+    chunker: str
+    archive_after_days: int | None
+    private: tuple[bytes, str, int] | None  # salt, and kind and size of the plaintext
+
+
+class Note(msgspec.Struct, frozen=True, array_like=True):
+    content: bytes
+    entry: Entry | None = None  # None: it is removed
+
+
+def seal_note(secret: bytes, salt: bytes, note: Note) -> bytes:
+    """`salt`: SALT_BYTES random bytes."""
+    header = bytes([VERSION]) + salt
+    return header + _cipher(secret, header).encrypt(_NONCE, msgspec.msgpack.encode(note), None)
+
+
+def open_note(secret: bytes, sealed: bytes) -> Note:
+    """
+    Raises:
+        UnsupportedVersion, IntegrityError, FormatError
+    """
+    header, body = sealed[: 1 + SALT_BYTES], sealed[1 + SALT_BYTES :]
+    if header and header[0] > VERSION:
+        raise UnsupportedVersion(newer("a record in the log of posts", header[0], VERSION), hint=UPGRADE_HINT)
+    try:
+        return decode(_cipher(secret, header).decrypt(_NONCE, body, None), Note)
+    except InvalidTag:
+        raise IntegrityError("a record in the log of posts was encrypted with another key") from None
+
+
+def _cipher(secret: bytes, header: bytes) -> ChaCha20Poly1305:
+    return ChaCha20Poly1305(tagged_hash(b"dds/post-note/v1", secret, header))

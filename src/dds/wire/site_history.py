@@ -1,0 +1,53 @@
+"""The versions of a published site. They travel in the note of its head, so every home of the publisher has them.
+
+Source: docs/spec/heads.md, "Sites".
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+from msgspec.structs import replace
+
+from dds.primitives.units import CID_BYTES
+from dds.wire.codec import Message, decode_versioned
+
+HISTORY_VERSION: Final = 1
+KEEP: Final = 10
+KEEP_MAX: Final = 100  # versions: 7 KiB
+SALT_BYTES: Final = 16
+TIME_MS_MAX: Final = 1 << 47  # the year 6429
+
+Count = Annotated[int, Meta(ge=0, le=1 << 53)]
+
+
+class Version(Message, frozen=True):
+    number: Count
+    content: Annotated[bytes, Meta(min_length=CID_BYTES, max_length=CID_BYTES)]
+    size_bytes: Count
+    published_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
+    restores: Count = 0  # of a rollback: the version that it brought back
+
+
+class History(Message, frozen=True):
+    version: int = HISTORY_VERSION
+    keep: Annotated[int, Meta(ge=1, le=KEEP_MAX)] = KEEP
+    versions: Annotated[tuple[Version, ...], Meta(max_length=KEEP_MAX)] = ()  # the newest first
+    build_salt: Annotated[bytes, Meta(max_length=SALT_BYTES)] = b""  # of the build key whose head this one points at
+    parent: Annotated[str, Meta(pattern=r"^(k51[a-z0-9]{59})?\Z")] = ""  # in a build key's head: the name that points at it
+
+    def with_version(self, content: bytes, size_bytes: int, now_ms: int, restores: int = 0) -> History:
+        """The newest version again adds nothing, so a publication is safe to repeat. Versions beyond `keep` are dropped."""
+        versions = self.versions
+        if not versions or versions[0].content != content:
+            versions = (Version(versions[0].number + 1 if versions else 1, content, size_bytes, now_ms, restores), *versions)
+        return replace(self, versions=versions[: self.keep])
+
+
+def decode_history(note: bytes) -> History:
+    """
+    Raises:
+        FormatError, UnsupportedVersion
+    """
+    return decode_versioned(note, History, HISTORY_VERSION, "the history of this site")

@@ -1,0 +1,231 @@
+"""`dds publish` and `dds site` on paid nodes in this process, and a stranger who reads by name in every way."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, closing, contextmanager
+from dataclasses import dataclass, replace
+from http.client import HTTPConnection, HTTPResponse
+from pathlib import Path
+from typing import Any
+
+import fsspec.asyn
+import pytest
+
+from dds import InputError, SyncClient
+from dds.api.filesystem import DDSFileSystem
+from dds.api.sync import LoopThread
+from dds.apps.cli.main import run
+from dds.client.client import open_client
+from dds.client.heads.keys import derive_key
+from dds.client.pay.home_terms import contract_of
+from dds.client.sites.sites import publish
+from dds.gateway.hosting import Settings, hosting
+from dds.ledger.records import ACCOUNTS, CONTRACTS
+from dds.primitives.ids import id_text, parse_id
+from dds.primitives.ipns_names import read_key
+from dds.primitives.money import TOKEN
+from dds.storage.homes.home import Home, write_client_config
+from dds.wire.ipns import open_record
+from dds.wire.ledger import SetMoveBudget
+from tests.support.ledger.ledger_desk import CREATOR, HOST_KEY, NETWORK
+from tests.support.network.node_sites import home_of
+from tests.support.network.paid_network import PaidNetwork, paid_network
+from tests.support.patience import HANG_S
+
+
+@dataclass
+class World:
+    paid: PaidNetwork
+    thread: LoopThread  # of the nodes: commands need the main thread
+    stack: AsyncExitStack
+    capsys: pytest.CaptureFixture[str]
+
+    def creator(self, name: str) -> Home:
+        return home_of(self.paid.directory / name, self.paid.nodes, CREATOR, self.paid.desk.home.client_config().ledger)
+
+    def dds(self, home: Home | Path, *argv: str, status: int = 0) -> Any:
+        assert run(["--home", str(home if isinstance(home, Path) else home.root), "--json", *argv]) == status, (
+            self.capsys.readouterr()
+        )
+        out, err = self.capsys.readouterr()
+        return json.loads(out or err)
+
+    def said(self, home: Home, *argv: str) -> str:
+        assert run(["--home", str(home.root), *argv]) == 0
+        return "".join(self.capsys.readouterr())
+
+    def paid_until_ms(self, home: Home, content: str) -> int:
+        return int(self.dds(home, "stat", content)["paid_until_ms"])
+
+    def publish(self, home: Home | Path, text: str, *argv: str, status: int = 0) -> Any:
+        site = self.paid.directory / "public"
+        site.mkdir(exist_ok=True)
+        (site / "index.html").write_text(text)
+        (site / "about me.txt").write_text("always the same")
+        return self.dds(home, "publish", str(site), "--name", "blog", "--yes", *argv, status=status)
+
+    def front_page(self, home: Home, address: str) -> str:
+        out = self.dds(home, "get", f"{address}/index.html", "-o", str(self.paid.directory / "page"), "--force")["out"]
+        return Path(out).read_text()
+
+
+@contextmanager
+def world_of(directory: Path, nodes: int, capsys: pytest.CaptureFixture[str]) -> Iterator[World]:
+    with closing(LoopThread()) as thread:
+        stack = AsyncExitStack()
+        try:
+            yield World(thread.run(stack.enter_async_context(paid_network(directory, nodes))), thread, stack, capsys)
+        finally:
+            thread.run(stack.aclose())
+
+
+def fetch(port: int, path: str, **headers: str) -> tuple[HTTPResponse, bytes]:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=HANG_S)) as connection:
+        connection.request("GET", path, headers=headers)
+        response = connection.getresponse()
+        return response, response.read()
+
+
+def test_a_site_outlives_its_publisher_six_nodes_and_the_ledger_and_a_new_home_publishes_the_next_version(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with world_of(tmp_path, 16, capsys) as world:
+        laptop, nodes = world.creator("laptop"), world.paid.nodes
+        first, second = world.publish(laptop, "one", "--ttl", "10min"), world.publish(laptop, "two")
+        address, name = first["address"], first["address"].removeprefix("/ipns/")
+        assert (second["address"], second["version"], second["dnslink"]) == (address, 2, f"dnslink={address}")
+        shutil.rmtree(laptop.root)
+        anchor = derive_key(CREATOR, NETWORK, "blog.site").anchor.segment
+        assert len(world.paid.segment(anchor).assignments) == 16
+        stopped = sorted(nodes, key=lambda node: node.heads.get(anchor).replica.record)[-6:]
+        for node in stopped:
+            world.thread.run(node.stop())
+
+        stranger = home_of(tmp_path / "stranger", nodes, None, f"{id_text(HOST_KEY.public)}@{stopped[0].address}")  # no ledger
+        client = world.thread.run(world.stack.enter_async_context(open_client(stranger)))
+        port = world.thread.run(world.stack.enter_async_context(hosting(client, stranger, Settings())))
+        stranger.names_dir.mkdir()
+        (stranger.names_dir / "blog.example").write_text(second["dnslink"])
+        for host, path in [(f"{name}.ipns.localhost", "/"), ("blog.example", "/"), ("127.0.0.1", f"{address}/index.html")]:
+            response, body = fetch(port, path, Host=f"{host}:{port}")
+            assert (response.status, body) == (200, b"two")
+            assert (
+                0 < int(response.headers["Cache-Control"].partition("max-age=")[2]) <= (60 if host == "blog.example" else 600)
+            )
+        _, raw = fetch(port, f"/routing/v1{address}", Accept="application/vnd.ipfs.ipns-record")
+        record = open_record(read_key(name), raw)
+        assert (record.path, record.ttl_s) == (f"/ipfs/{second['content']}", 600)
+        unknown = derive_key(CREATOR, NETWORK, "unknown").name
+        assert fetch(port, f"/routing/v1/ipns/{unknown}", Accept="application/vnd.ipfs.ipns-record")[0].status == 503
+
+        assert world.front_page(stranger, address) == "two"
+        assert world.dds(stranger, "stat", address)["content"] == second["content"]
+        assert len(world.dds(stranger, "ls", f"ipns://{name}")["entries"]) == 2
+        with SyncClient(stranger.root) as python:
+            assert python.read(f"https://gateway.example{address}/about%20me.txt") == b"always the same"
+            assert python.resolve(f"{name}/index.html") == f"{second['content']}/index.html"
+        files = DDSFileSystem(home=stranger.root, skip_instance_cache=True)
+        assert files.cat(f"dds://{name}/index.html") == b"two"
+        fsspec.asyn.sync(files.loop, files.close)
+
+        new = world.creator("new")
+        assert world.publish(new, "three", "--class", "custom", "-k", "1", "-m", "2")["version"] == 3
+        assert [each["number"] for each in world.dds(new, "site", "history", "blog")["versions"]] == [3, 2, 1]
+        assert world.dds(new, "site", "list")["sites"] == [{"name": "blog", "address": address}]
+        assert world.front_page(stranger, address) == "three"
+
+
+def keep_the_site_up(world: World, home: Home, address: str) -> None:
+    """Version 5 is live and prepaid; two versions are kept."""
+    old, anchor = (row["content"] for row in world.dds(home, "renew", "blog", "--term", "1y", "--yes")["contents"])
+    prepaid_ms = world.paid_until_ms(home, old)
+    new = world.publish(home, "prepaid")
+    assert world.paid_until_ms(home, "blog") >= prepaid_ms and not new["notes"]
+    world.dds(home, "contract", "topup", "small", "1", "--yes")  # so that the address renews itself as the versions do
+    listed = world.said(home, "list")
+    assert "(blog v6, live)" in listed and "(blog v5)" in listed and anchor not in listed
+    world.dds(home, "renew", new["content"], "--term", "5y", "--yes")
+    assert "(address of blog)" in world.said(home, "list"), "it ends before the live version now"
+
+    for name, harm in [(new["content"], "live version"), (anchor, "the address"), ("blog", "live version")]:
+        assert harm in str(world.dds(home, "rm", name, "--yes", status=2))
+    with SyncClient(home.root) as python:
+        with pytest.raises(InputError, match="live version of the site blog"):
+            python.remove(new["content"])
+        assert python.resolve("blog") == python.resolve(address) == new["content"]
+        python.remove(old)
+    assert f"{old}  rollback to 3  not paid for by this home" in world.said(home, "site", "history", "blog")
+    assert world.dds(home, "site", "rollback", "blog", "--to", "5", "--yes")["content"] == old
+    assert world.paid_until_ms(home, "blog") >= prepaid_ms
+
+    said = world.said(
+        home, "publish", str(world.paid.directory / "public" / "index.html"), "--name", "blog", "-y", "--term=90m"
+    )
+    assert "for 90 months write 90mo" in said and "this version is paid only until" in said
+    assert world.said(home, "get", "-q", address, "-fo", str(home.root / "page")) == f"{home.root / 'page'}\n"
+
+
+async def test_the_quote_covers_the_address_as_long_as_it_has_to_be_paid(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 3) as paid:
+        page, quotes = tmp_path / "page", list[int]()
+        async with open_client(
+            home_of(tmp_path / "laptop", paid.nodes, CREATOR, paid.desk.home.client_config().ledger)
+        ) as client:
+            for text in ("one", "two"):
+                page.write_text(text)
+                await publish(client, page, "blog", confirm=lambda offer: quotes.append(offer.quote.total) or True)
+                if text == "one":
+                    contract = paid.desk.replica.find(
+                        CONTRACTS, contract_of(client.catalog, CREATOR.public, *client.catalog.named("site/*"))
+                    )
+                    spent = 10_000 * TOKEN - paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance - contract.escrow
+        assert quotes[1] < spent <= quotes[0]
+
+
+def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with world_of(tmp_path, 3, capsys) as world:
+        home, server = world.creator("laptop"), tmp_path / "server"
+        assert world.dds(home, "site", "history", "blog", status=3)
+        first = world.publish(home, "one", "--keep", "2")
+        address = first["address"]
+        assert not world.publish(home, "one")["new"]
+        second = world.publish(home, "two")
+        world.dds(home, "put", str(tmp_path / "public"), "--yes")
+        assert world.publish(home, "three")["removed"] == [first["content"]]
+        assert world.publish(home, "four")["removed"] == []  # it was put by hand too
+        assert second["content"] in {each["content"] for each in world.dds(home, "list")["contents"]}
+        assert world.dds(home, "site", "rollback", "blog", "--to", "2", status=2)
+        assert world.dds(home, "site", "rollback", "blog", "--yes")["version"] == 5
+        assert world.front_page(home, address) == "three"
+
+        renewed = world.dds(home, "site", "renew", "blog", "--term", "90d", "--yes")["contents"]
+        assert sorted(row["name"] for row in renewed) == ["blog.site.head", "site/blog"]
+
+        keep_the_site_up(world, home, address)
+
+        account = parse_id(world.dds(home, "site", "key", "blog", "--budget", "2", "--out", str(server))["account"])
+        assert world.paid.desk.replica.find(ACCOUNTS, account).balance == 2 * TOKEN
+        assert world.publish(server, "built")["address"] == address
+        assert world.front_page(home, address) == "built"
+        with SyncClient(home.root) as python:
+            (tmp_path / "public" / "index.html").write_text("by the owner")
+            assert python.publish(tmp_path / "public", "blog", max_cost="1").version == 10
+            assert python.read(f"{address}/index.html") == b"by the owner"
+        assert 0 < world.dds(home, "site", "revoke", "blog", "--yes")["returned"] < 2 * TOKEN
+        assert "account has" in str(world.publish(server, "too late", status=2))
+        world.dds(home, "wallet", "send", id_text(account), "1", "--yes")
+        world.publish(server, "with other money")
+        assert world.front_page(world.creator("reader"), address) == "by the owner"
+        assert "the site goes offline" in world.said(home, "rm", "blog", "--yes", "--force")
+        assert world.dds(home, "site", "list")["sites"] == []
+
+        write_client_config(home.config_file, replace(home.client_config(), archive_after_days=30))
+        world.thread.run(world.paid.ledger.submit(CREATOR, SetMoveBudget(TOKEN, 0)))
+        (tmp_path / "album").mkdir()
+        (tmp_path / "album" / "photo").write_bytes(random.Random(1).randbytes(100_000))
+        said = world.said(home, "publish", str(tmp_path / "album"), "--name", "album", "--yes")
+        assert "it moves to the archive and back automatically" in said

@@ -1,0 +1,123 @@
+"""Reads and repairs on a fast link ask a node for several fragments at once. A bad answer costs only time."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections import Counter
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from dds.client.read import dag_host
+from dds.client.read.get import Reading
+from dds.client.repair.rebuilder import run_length
+from dds.client.repair.segment import repair_segment
+from dds.client.transfer import fragment
+from dds.content.reader import Window
+from dds.primitives.units import MIB
+from dds.transport.routes import Request, Response, Route, refusal
+from dds.wire.api import REPAIR_READ_PATH, ReadRequest, encode_frames
+from dds.wire.codec import decode
+from tests.integration.client.test_mend import holders, lose, stored
+from tests.support.network.node_sites import Site, reader, sites
+from tests.support.patience import HANG_S
+
+BYTES = 18 * MIB  # six stripes of 3 + 3
+READ = ("POST", "/v1/read")
+STAGED_TOGETHER = ("POST /v1/uploads/{upload}", 200)
+
+
+@pytest.fixture(autouse=True)
+def in_bulk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """From the first byte, at any speed, and in several batches."""
+    monkeypatch.setattr(fragment, "BULK_BYTES_MIN", 0)
+    monkeypatch.setattr(fragment, "BULK_BYTES_PER_S_MIN", 0)
+    monkeypatch.setattr(dag_host, "BULK_BATCH_BYTES", 6 * MIB)
+    monkeypatch.setattr(dag_host, "BULK_WINDOW", Window(13 * MIB))
+
+
+def lengths(request: Request) -> list[int]:
+    return [item.length for item in decode(request.body, ReadRequest).items]
+
+
+def served_together(nodes: list[Site]) -> int:
+    return sum(node._server.counters.requests.get(("POST /v1/read", 200), 0) for node in nodes)
+
+
+async def test_whatever_a_node_makes_of_a_request_for_several_fragments_the_read_is_right(tmp_path: Path) -> None:
+    asked = Counter[str]()
+
+    async def answer(request: Request) -> Response:
+        asked[how] += 1
+        if how == "hangs":
+            await asyncio.Event().wait()
+        return {
+            "refuses": refusal(404, "not-found", "no such route"),
+            "garbles": Response(200, b"\xff" * 8),
+            "shortens": Response(200, encode_frames([b"x" for _ in lengths(request)])),
+            "lacks": Response(200, encode_frames([None for _ in lengths(request)])),
+            "lies": Response(200, encode_frames([bytes(length) for length in lengths(request)])),
+        }[how]
+
+    async def read(nodes: list[Site]):
+        out = io.BytesIO()
+        async with reader(nodes) as network, asyncio.timeout(HANG_S):
+            result = await Reading(network, content).to_stream(out, "", None)
+        assert out.getvalue() == (tmp_path / "file").read_bytes()
+        return result
+
+    async with sites(tmp_path, 6) as nodes:
+        async with reader(nodes) as network:
+            content, segment = await stored(network, nodes, tmp_path, BYTES)
+        await read(nodes)
+        assert served_together(nodes)
+        (odd,) = holders(nodes, segment)[1]
+        odd.lies[READ] = answer
+        for how in ("refuses", "garbles", "shortens", "lacks", "hangs", "lies"):
+            while not asked[how]:  # an overloaded machine may make the reader avoid it
+                result = await read(nodes)
+            assert {culprit.node for culprit in result.culprits} <= ({odd.node_id} if how == "lies" else set())
+        del odd.lies[READ]
+        assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes >= 6
+
+
+@pytest.mark.parametrize(
+    ("stripes", "stripe_mib", "runs"), [(13, 11, [4, 3, 3, 3]), (5, 4, [3, 2]), (5, 16, [2, 2, 1]), (2, 65, [1, 1])]
+)
+def test_a_repair_takes_runs_of_equal_length_within_its_memory(stripes: int, stripe_mib: int, runs: list[int]) -> None:
+    assert [run_length(stripes - sum(runs[:at]), stripe_mib * MIB) for at in range(len(runs))] == runs
+
+
+async def test_a_repair_reads_several_stripes_at_a_time_from_old_new_and_lying_nodes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    behaviour: dict[Site, str] = {}
+    asked = Counter[str]()
+
+    async def answer(node: Site, request: Request) -> Response:
+        asked[how := behaviour.get(node, "new")] += 1
+        frames = node.service.read_many(decode(request.body, ReadRequest))
+        if how == "old":
+            return refusal(404, "not-found", "no such route")
+        return Response(200, encode_frames([bytes(len(frame)) if how == "lies" else frame for frame in frames]))
+
+    async def start(node: Site, nodes: list[Site], start=Site.start) -> None:
+        node.more_routes = [Route("POST", REPAIR_READ_PATH, partial(answer, node), MIB)]
+        await start(node, nodes)
+
+    monkeypatch.setattr(Site, "start", start)
+    async with sites(tmp_path, 9) as nodes:
+        async with reader(nodes) as network:
+            _, segment = await stored(network, nodes, tmp_path, BYTES // 2)
+        left = await lose(nodes, segment, 4, 5)
+        held = holders(left, segment)
+        staged_before = sum(node._server.counters.requests.get(STAGED_TOGETHER, 0) for node in left)
+        behaviour |= {held[0][0]: "old", held[1][0]: "old", held[2][0]: "lies"}
+        async with reader(left) as network:
+            monkeypatch.setattr(network.ranking, "expected_s", lambda node: 0.0)  # holders are asked by index
+            assert (await repair_segment(network, None, segment)).is_whole
+        assert asked["old"] and asked["lies"]
+        assert sum(node._server.counters.requests.get(STAGED_TOGETHER, 0) for node in left) > staged_before
+        assert set(holders([node for node in left if node is not held[2][0]], segment)) >= {0, 1, 3, 4, 5}

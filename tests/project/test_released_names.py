@@ -1,0 +1,62 @@
+"""What programs and service files of users name goes on working, wherever the code lives now."""
+
+import importlib
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import dds.client.client
+import dds.client.results
+import dds.moved
+import dds.runtime.client
+import dds.runtime.results
+from dds.storage.client_state.catalog import Catalog
+from tests.support.patience import HANG_S
+
+
+def test_the_client_and_its_results_are_imported_from_where_they_were() -> None:
+    assert dds.runtime.client.open_client is dds.client.client.open_client
+    assert dds.runtime.client.Client is dds.client.client.Client
+    assert dds.runtime.results.PutOptions is dds.client.results.PutOptions
+
+
+def test_every_released_module_is_imported_by_its_name() -> None:
+    released = Path(__file__).with_name("released_modules.txt").read_text().split()
+    assert len(released) > 400
+    for name in set(released) - {"dds.devnet.losses", "dds.node.home.knowing"}:  # internals of mechanisms that were replaced
+        importlib.import_module(name)
+    assert importlib.import_module("dds.storage.catalog").Catalog is Catalog
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module("dds.storage.nothing")
+
+
+@pytest.mark.parametrize(("program", "option"), [("dds.apps.demo", "--dir"), ("dds.apps.soak", "--minutes")])
+def test_a_program_that_has_moved_is_run_by_its_old_name(program: str, option: str) -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", program, "--help"], capture_output=True, text=True, timeout=HANG_S, check=False
+    )
+    assert done.returncode == 0 and option in done.stdout, done.stderr
+
+
+def test_modules_that_have_moved_are_imported_by_their_old_names() -> None:
+    for old, new in dds.moved.MODULES.items():
+        before, now = importlib.import_module(old), importlib.import_module(new)
+        renamed = dds.moved.NAMES.get(old, {})
+        assert all(getattr(before, was) is getattr(now, name) for was, name in renamed.items())
+    from dds.client.mend.results import RepairResult
+    from dds.client.mend.segment_mend import mend
+
+    from dds.protocol import healing
+
+    assert RepairResult.__module__ == "dds.client.repair.results" and mend.__name__ == "repair_segment"
+    assert healing.levels(10, 6).due == 14
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module("dds.client.mend.nothing")
+
+
+@pytest.mark.parametrize("daemon", ["dds.runtime.daemon", "dds.runtime.ledger_daemon"])
+def test_a_daemon_is_started_by_the_name_that_it_had(daemon: str) -> None:
+    done = subprocess.run([sys.executable, "-m", daemon, "--help"], capture_output=True, text=True, timeout=HANG_S, check=False)
+    assert done.returncode == 0 and "--home" in done.stdout, done.stderr

@@ -1,0 +1,218 @@
+"""Storing nodes inside the test's own process: real servers, stores and certificates, but no DHT and no daemon around them.
+
+    async with sites(tmp_path, 8) as nodes, reader(nodes) as network: ...
+
+A site may be stopped like a killed node, and any of its routes may be replaced by a handler that lies.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+
+from dds.client.find.network import Network
+from dds.client.pay.contract_desk import ContractDesk
+from dds.client.repair.segment import repair_for_put
+from dds.client.results import PutOptions, PutResult
+from dds.client.write.put import Put, Source
+from dds.node.heads import HeadKeeper
+from dds.node.keep.admission import Admission
+from dds.node.keep.folds import Folds
+from dds.node.keep.manifest_exchange import ManifestExchange
+from dds.node.keep.routes import NodeFaces, NodeRoutes
+from dds.node.keep.service import NodeService
+from dds.node.keep.staging import StagingQuota
+from dds.node.log import LogKeeper
+from dds.node.reads.meter import PaidMeter
+from dds.node.reads.popularity import PopularityCounter
+from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.primitives.cid import CID
+from dds.primitives.ids import NodeID, id_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.units import GIB
+from dds.runtime.ledger_client import LedgerClient
+from dds.runtime.metrics import Registry
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig, write_client_config
+from dds.storage.homes.keyfile import create_key
+from dds.storage.node_state.head_store import HeadStore
+from dds.storage.node_state.log_store import LogStore
+from dds.transport.bandwidth import Bandwidth
+from dds.transport.client import PeerClient
+from dds.transport.routes import Request, Response, Route
+from dds.transport.server import PeerServer
+from dds.wire.discovery import NODE, format_address, sign_record
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX
+from tests.support.network.discovery_samples import NETWORK, node_record
+
+PUBLISHER = SigningKey(b"\x01" * 32)
+Handler = Callable[[Request], Awaitable[Response]]
+
+
+def site_key(number: int) -> SigningKey:
+    return SigningKey(bytes([50 + number if number != 14 else 49]) * 32)  # 64 is the seed of a paid network's witness
+
+
+class Site:
+    """One storing node."""
+
+    staging_bytes_max = GIB
+
+    def __init__(self, number: int, directory: Path) -> None:
+        self.key = site_key(number)
+        self.node_id = NodeID(self.key.public)
+        self.number, self.address = number, ""
+        self.roles = ["ssn"]
+        self.software = "0.1.0"
+        self.more_routes: Sequence[Route] = ()  # to be set before it starts
+        self.admission: Admission | None = None  # of a paid node; to be set before it starts
+        self.meter: PaidMeter | None = None  # of one that is paid for reads; likewise
+        self.store = FragmentStore(directory, StoreConfig(GIB))
+        self.service = NodeService(self.store, self.key, NETWORK)
+        self.popularity = PopularityCounter(self.store, directory)
+        self.lies: dict[tuple[str, str], Handler] = {}  # (method, path) -> what answers instead
+        self.more_routes: Sequence[Route] = ()  # likewise
+        self._pool = ThreadPoolExecutor(1)
+        self.exchange = ManifestExchange(self.store, self.service, self._pool, is_paid=False)
+        self.heads = HeadStore(directory)
+        self.logs = LogStore(directory)
+        self._server: PeerServer | None = None
+
+    def head_keeper(self, nodes: Sequence[Site], ledger: LedgerClient | None = None, ahead_ms: int = 0) -> HeadKeeper:
+        """Its part that keeps heads, with a clock that is so far ahead."""
+        client = self._own_client(nodes)
+        return HeadKeeper(self.heads, self.store, self.service, NETWORK, client, ledger, lambda: wall_clock_ms() + ahead_ms)
+
+    def log_keeper(self, nodes: Sequence[Site], ledger: LedgerClient | None = None, ahead_ms: int = 0) -> LogKeeper:
+        """The same for append logs."""
+        client, clock_ms = self._own_client(nodes), lambda: wall_clock_ms() + ahead_ms
+        return LogKeeper(self.logs, self.store, self.service, NETWORK, client, ledger, clock_ms=clock_ms)
+
+    def _own_client(self, nodes: Sequence[Site]) -> OwnClient:
+        config, peers = NodeConfig(f"node-{self.number}", NETWORK), lambda: [node.record() for node in nodes]
+        context = RepairContext(config, self.key, self.store, self._pool, Registry(), Bandwidth(), None, None, peers, Path())
+        return OwnClient(context)
+
+    def record(self) -> bytes:
+        made = node_record(self.key, seq=time.time_ns() // 1_000_000)
+        record = msgspec.structs.replace(
+            made,
+            addresses=[self.address],
+            roles=self.roles,
+            software=self.software,
+            region=f"region-{self.number % 5}",
+            operator=f"operator-{self.number}",
+            subnet=f"net-{self.number}",
+        )
+        return sign_record(self.key, NODE, record)
+
+    async def start(self, nodes: Sequence[Site]) -> None:
+        async def no_metrics() -> str:
+            return ""
+
+        faces = NodeFaces(
+            record=self.record,
+            peers=lambda: [node.record() for node in nodes],
+            health=lambda: {"ready": True},
+            metrics=no_metrics,
+            committed=lambda receipted: None,
+            published=lambda manifest: None,
+            popularity=self.popularity,
+            admission=self.admission,
+            meter=self.meter,
+        )
+        quota = StagingQuota(total_bytes_max=self.staging_bytes_max, ttl_s=3600)
+        routes = [*NodeRoutes(self.service, self._pool, quota, faces).routes(), *Folds(self.store).routes(), *self.more_routes]
+        routes += [*self.exchange.routes(), *self.head_keeper(nodes).routes()]
+        routes = [*(logs := self.log_keeper(nodes)).with_posts(routes), *logs.routes()]
+        routes += self.more_routes
+        routes += [] if self.meter is None else self.meter.routes()
+        self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in routes])
+        self.address = format_address("127.0.0.1", await self._server.start())
+
+    def _route(self, route: Route) -> Route:
+        async def handle(request: Request) -> Response:
+            return await self.lies.get((route.method, route.path), route.handler)(request)
+
+        return replace(route, handler=handle)
+
+    async def stop(self) -> None:
+        """Like a killed node: its port is closed."""
+        if self._server is not None:
+            server, self._server = self._server, None
+            await server.stop(0.0)
+
+    def close(self) -> None:
+        self._pool.shutdown()
+        self.heads.close()
+        self.logs.close()
+        self.store.close()
+
+
+@asynccontextmanager
+async def sites(
+    directory: Path, count: int, archive: int = 0, door: Callable[[Site], Admission] | None = None
+) -> AsyncIterator[list[Site]]:
+    """So many storage nodes, and behind them so many archive nodes. `door`: of nodes that are paid."""
+    nodes = [Site(number, directory / f"node-{number}") for number in range(count + archive)]
+    for node in nodes[count:]:
+        node.roles = ["asn"]
+    async with AsyncExitStack() as stack:
+        for node in nodes:
+            stack.callback(node.close)
+            node.admission = None if door is None else door(node)
+            await node.start(nodes)
+            stack.push_async_callback(node.stop)
+        yield nodes
+
+
+@asynccontextmanager
+async def reader(nodes: Sequence[Site], key: SigningKey = PUBLISHER) -> AsyncIterator[Network]:
+    """A client's view of them, which knows them all."""
+    async with PeerClient(key, network=NETWORK) as client:
+        network = Network(key, ClientConfig(NETWORK), client)
+        for node in nodes:
+            network._learn(node.record())
+        try:
+            yield network
+        finally:
+            await network.stop()
+
+
+async def put(
+    network: Network,
+    directory: Path,
+    source: Source,
+    options: PutOptions,
+    *,
+    inline_bytes: int = 0,
+    desk: ContractDesk | None = None,
+) -> PutResult:
+    """Put `source` from a home in `directory`. `desk`: where it is paid for."""
+    with Catalog(directory / "catalog.sqlite") as catalog:
+        room = inline_bytes or INLINE_BODY_BYTES_MAX
+        spool = directory / "spool"
+        one = Put(network, catalog, spool, options, lambda progress: None, desk=desk, inline_body_bytes_max=room, serve=False)
+        one.mend = repair_for_put
+        return await one.run(source)
+
+
+def home_of(directory: Path, nodes: Sequence[Site], key: SigningKey | None = PUBLISHER, ledger: str = "") -> Home:
+    """A new home on their network, for `open_client` and commands. Without `key` a stranger's."""
+    home, bootstrap = Home.open(directory), tuple(f"{id_text(node.node_id)}@{node.address}" for node in nodes)
+    write_client_config(home.config_file, ClientConfig(NETWORK, bootstrap, ledger=ledger))
+    create_key(home.identity_file, None if key is None else key.seed)
+    return home
+
+
+def holders_of(nodes: Sequence[Site], content: CID) -> list[Site]:
+    """Who keeps a manifest of the content."""
+    return [node for node in nodes if node.store.manifests(content)]

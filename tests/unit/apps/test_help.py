@@ -1,0 +1,48 @@
+"""Every command and option is documented in whole sentences, in `--help` and in the command reference."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from dds.apps.cli.common.help_pages import CommandGroup, summary_of
+from dds.apps.cli.main import COMMANDS, GROUPS, SECTIONS, run
+from dds.apps.cli.reference import commands, page, program
+
+COLUMNS = 80
+ROOT = Path(__file__).parents[3]
+
+
+def test_each_top_level_command_is_under_exactly_one_heading() -> None:
+    assert sorted(name for names in SECTIONS.values() for name in names) == sorted([*COMMANDS, *GROUPS])
+
+
+def test_every_help_page_fits_the_terminal_and_cuts_nothing_off(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(COLUMNS))
+    everything = [program(), *commands(*program())]
+    assert len(everything) > 100
+    for command, context in everything:
+        assert run([*context.command_path.split()[1:], "--help"]) == 0
+        shown = capsys.readouterr().out
+        assert max(map(len, shown.splitlines())) <= COLUMNS, shown
+        for name, child in command.commands.items() if isinstance(command, CommandGroup) else ():
+            assert child.hidden or "".join(f"{name} {summary_of(child.help)}".split()) in "".join(shown.split()), shown
+
+
+def test_every_command_and_option_is_described_in_sentences() -> None:
+    wrong = []
+    for command, context in [program(), *commands(*program())]:
+        summary = summary_of(command.help)
+        if not (summary[:1].isupper() and summary.endswith(".") and len(summary) <= COLUMNS):
+            wrong.append((context.command_path, summary))
+        for parameter in command.params:
+            is_sentence = (parameter.help or "").partition(" [default:")[0].endswith(".")
+            if not is_sentence or re.search("[A-Za-z] [a-z]", parameter.metavar or ""):
+                wrong.append((context.command_path, parameter.name))
+    assert not wrong
+
+
+def test_the_command_reference_is_current() -> None:
+    assert (ROOT / "docs/manual/commands.md").read_text() == page(), "run: make reference"

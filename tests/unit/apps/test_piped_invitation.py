@@ -1,0 +1,19 @@
+"""`dds network join -` reads an invitation however a shell or an editor saved it."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+
+from dds.apps.cli.admin.network import _read
+from dds.wire.invitation import VERSION, Contact, Invitation, invitation_text
+
+INVITATION = Invitation(VERSION, "village", None, (), (Contact(b"n" * 32, "node.test:4001"),))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
+def test_a_piped_invitation_is_read_in_any_encoding(encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    raw = f"{invitation_text(INVITATION)}\r\n".encode(encoding)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(raw)))
+    assert _read(["-"]) == INVITATION

@@ -1,0 +1,84 @@
+"""The catalog's format and merge."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from dds.client.heads.heads import NOTE_BYTES_MAX
+from dds.primitives.errors import IntegrityError, UnsupportedVersion
+from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, unread_packs
+from dds.wire.catalog import Entry, Pack, Root, encode, open_pack, open_root, seal
+
+DAY_MS = 86_400_000
+BASE = Entry("album", 10, "standard", "directory", 1000, needs=b"old", ends_ms=30 * DAY_MS)
+AGAIN, REPACKED = replace(BASE, put_ms=2000, needs=b"again"), replace(BASE, needs=b"repacked")
+RENAMED, RENEWED = replace(BASE, name="site/blog"), replace(BASE, ends_ms=90 * DAY_MS, keep_term="30d")
+SECRET, SALT = b"s" * 32, b"t" * 16
+
+
+@pytest.mark.parametrize(
+    ("base", "one", "other", "merged"),
+    [
+        (None, BASE, None, BASE),
+        (BASE, BASE, None, None),
+        (BASE, RENEWED, None, None),
+        (BASE, AGAIN, None, AGAIN),
+        (BASE, REPACKED, None, REPACKED),
+        (BASE, RENAMED, RENEWED, replace(RENEWED, name="site/blog")),
+        (BASE, RENAMED, REPACKED, replace(REPACKED, name="site/blog")),
+        (BASE, AGAIN, REPACKED, replace(AGAIN, needs=None, ends_ms=None)),
+        (None, RENAMED, AGAIN, AGAIN),
+        (None, RENAMED, BASE, BASE),  # what was put by hand is not left to a site's retention
+    ],
+)
+def test_a_merge_is_the_same_in_both_homes(base: Entry | None, one: Entry, other: Entry | None, merged: Entry | None) -> None:
+    assert merge(base, one, other) == merge(base, other, one) == merged
+
+
+def test_hints_and_small_corrections_are_not_uploaded() -> None:
+    assert not is_changed(BASE, replace(BASE, holders=b"h" * 32, ends_ms=31 * DAY_MS))
+    assert is_changed(BASE, replace(BASE, ends_ms=60 * DAY_MS))
+
+
+def test_an_update_that_was_read_but_never_took_effect_is_noticed() -> None:
+    packs = [Pack(b"1", 100, BASE), Pack(b"2", 10, BASE)]
+    common = next_root(Root(b"g", packs=packs), b"a", {})
+    lost, chosen = next_root(common, b"a", {b"x": b""}), next_root(next_root(common, b"b", {}), b"b", {})
+    assert descends(chosen, common) and not descends(chosen, lost)
+    assert not descends(replace(chosen, generation=b"h"), common)
+    assert unread_packs(chosen, common) == [] and unread_packs(chosen, lost) == packs
+    assert unread_packs(replace(chosen, packs=[packs[0], Pack(b"3", 30, BASE)]), common) == [Pack(b"3", 30, BASE)]
+
+
+def test_a_million_changes_are_rewritten_a_few_times_and_their_packs_fit_in_a_head() -> None:
+    packs, written, most = list[Pack](), 0, 0
+    for _ in range(25_000):
+        kept = packs_kept(packs, 40)
+        packs[kept:] = [Pack(b"c" * 36, 40 + sum(each.changes for each in packs[kept:]), BASE)]
+        written, most = written + packs[-1].changes, max(most, len(packs))
+    assert written < 15 * 1_000_000
+    entry = Entry("catalog/pack", 1 << 30, "standard", "file", 1 << 41, bytes(96), bytes(4 * 42), 1 << 41)
+    root = Root(bytes(8), [(bytes(8), 1 << 30)] * WRITERS_MAX, [Pack(bytes(36), 1 << 20, entry)] * most, {}, entry)
+    assert len(encode(root)) < NOTE_BYTES_MAX * 3 // 4
+
+
+def test_only_the_key_opens_it_and_only_as_what_it_is() -> None:
+    root = Root(b"g", tail={b"cx": encode(BASE), b"cy": None})
+    sealed = seal(SECRET, SALT, root)
+    assert open_root(SECRET, sealed) == root and b"album" not in sealed
+    for secret, damaged in [(b"x" * 32, sealed), (SECRET, sealed[:-1]), (SECRET, b"")]:
+        with pytest.raises(IntegrityError):
+            open_root(secret, damaged)
+    with pytest.raises(IntegrityError):
+        open_pack(SECRET, sealed)
+    with pytest.raises(UnsupportedVersion):
+        open_root(SECRET, b"\x02" + sealed[1:])
+
+
+def test_format_1_stays_readable() -> None:
+    sealed = bytes.fromhex(
+        "01747474747474747474747474747474748bf48bcb90b1198c72b6a37b5053363f59b77a3b148cb7c9706a120a8822b730c83e9fbf2f91"
+        "e72e9150ce8026e5a9e340fb3c197401738ec62aa5fbaff5ec893866ec5dc79e730b3e43c3b4040309bb6475e1c60433c6dbf827a2c060f4db9b5bea0f02d5cbc760853cb116a7a9cb"
+    )
+    assert open_root(SECRET, sealed) == Root(b"g", [(b"a", 1)], [Pack(b"p", 1, BASE)], {b"cx": encode(BASE), b"cy": None})

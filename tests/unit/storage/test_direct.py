@@ -1,0 +1,116 @@
+"""Direct I/O gives the same bytes as the page cache, which takes over where a file system refuses."""
+
+from __future__ import annotations
+
+import errno
+import random
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from dds.primitives.errors import CorruptError
+from dds.primitives.hashing import Buffer
+from dds.primitives.units import MIB
+from dds.storage.disk.direct import ALIGNMENT_BYTES, DIRECT_BYTES_MAX, read_uncached, write_uncached
+from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments.image import IN_PLACE_BYTES_MIN, ImageBuffer, release_all
+from tests.support.storage.store_kit import OWNER, UPLOAD, open_store
+
+DATA = random.Random(1).randbytes(DIRECT_BYTES_MAX + 1)
+
+
+class WithoutDirect(FileOps):
+    def set_direct(self, fd: int, is_direct: bool) -> bool:
+        return False
+
+
+class Refusing(FileOps):
+    """Takes the flag, and fails each direct transfer."""
+
+    def __init__(self, code: int) -> None:
+        self._code, self._is_direct = code, False
+
+    def set_direct(self, fd: int, is_direct: bool) -> bool:
+        self._is_direct = is_direct
+        return True
+
+    def write(self, fd: int, parts: Sequence[Buffer], at: int) -> None:
+        if self._is_direct:
+            raise OSError(self._code, "refused")
+        super().write(fd, parts, at)
+
+    def read_into(self, fd: int, buffer: memoryview, at: int) -> int:
+        raise OSError(self._code, "refused")
+
+
+@pytest.mark.parametrize("ops", [FileOps(), WithoutDirect(), Refusing(errno.EINVAL)], ids=lambda ops: type(ops).__name__)
+def test_files_of_any_size_are_written_and_read_exactly(tmp_path: Path, ops: FileOps) -> None:
+    for size in (DIRECT_BYTES_MAX + 1, DIRECT_BYTES_MAX, 300_001, ALIGNMENT_BYTES, ALIGNMENT_BYTES - 1):
+        path, data = tmp_path / str(size), DATA[-size:]
+        fd = ops.create(path)
+        try:
+            write_uncached(ops, fd, [data[:77], memoryview(data)[77:]])
+            assert path.read_bytes() == data
+            is_direct = type(ops) is FileOps and ops.set_direct(fd, True) and size <= DIRECT_BYTES_MAX
+            ops.set_direct(fd, False)
+            with read_uncached(ops, fd, size) as found:
+                assert found == (data if is_direct else None)
+            with read_uncached(ops, fd, size + 1) as found:
+                assert found is None  # not what the buffer held before
+            assert ops.read(fd, 5, 3) == data[3:8]
+        finally:
+            ops.close(fd)
+
+
+def test_a_failing_disk_is_not_taken_for_a_lack_of_direct_io(tmp_path: Path) -> None:
+    ops = Refusing(errno.EIO)
+    fd = ops.create(tmp_path / "file")
+    try:
+        with pytest.raises(OSError, match="refused"):
+            write_uncached(ops, fd, [DATA[:10_000]])
+        with pytest.raises(OSError, match="refused"), read_uncached(ops, fd, 10_000):
+            pass
+    finally:
+        ops.close(fd)
+
+
+class Counting(FileOps):
+    """Reads as if directly on every file system."""
+
+    direct_reads = 0
+
+    def set_direct(self, fd: int, is_direct: bool) -> bool:
+        return True
+
+    def read_into(self, fd: int, buffer: memoryview, at: int) -> int:
+        self.direct_reads += 1
+        return super().read_into(fd, buffer, at)
+
+
+@pytest.mark.parametrize("ops", [FileOps(), WithoutDirect()], ids=lambda ops: type(ops).__name__)
+def test_fragments_received_in_place_give_the_same_files(tmp_path: Path, ops: FileOps) -> None:
+    sizes = (MIB, IN_PLACE_BYTES_MIN, IN_PLACE_BYTES_MIN - 1, MIB - 1)
+    with open_store(tmp_path / "copied") as copied, open_store(tmp_path / "in-place", ops=ops) as in_place:
+        for at, size in enumerate(sizes):  # one buffer serves them in turn
+            buffer = ImageBuffer(size)
+            buffer.data[:] = DATA[at : at + size]
+            assert in_place.stage(UPLOAD, OWNER, buffer) == copied.stage(UPLOAD, OWNER, DATA[at : at + size])
+            release_all([buffer, buffer])
+            assert in_place.files.path(at).read_bytes() == copied.files.path(at).read_bytes()
+    assert ImageBuffer(MIB).borrowed is not ImageBuffer(MIB).borrowed  # released twice, lent once
+
+
+def test_only_the_first_large_read_of_a_fragment_is_direct_and_it_is_checked(tmp_path: Path) -> None:
+    ops = Counting()
+    with open_store(tmp_path / "store", ops=ops) as store:
+        sound, flipped, cut = store.stage_many(UPLOAD, OWNER, [DATA[at : at + MIB] for at in range(3)])
+        for length, direct_reads in ((1000, 0), (MIB - 7, 1), (MIB - 7, 1)):
+            assert (store.read(sound, 7, length), ops.direct_reads) == (DATA[7 : 7 + length], direct_reads)
+        _, second, third = (store.files.path(number) for number, _ in sorted(store.files.listing()))
+        second.write_bytes(second.read_bytes()[:-4] + b"flip")
+        third.write_bytes(third.read_bytes()[:-1])
+        for root in (flipped, cut):
+            with pytest.raises(CorruptError):
+                store.read(root)
+        assert ops.direct_reads == 3

@@ -1,0 +1,91 @@
+"""A home's keys in a file under a passphrase, and back into this home or another."""
+
+from __future__ import annotations
+
+import io
+import json
+import stat
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.main import run
+from dds.primitives.errors import FormatError
+from dds.storage.homes import key_backup
+from dds.storage.homes.home import Home
+from dds.storage.homes.keyfile import load_key
+from tests.support.age_files import age_file
+
+PASSPHRASE = "horses on the moon"
+
+
+@pytest.fixture
+def passphrase(tmp_path: Path) -> list[str]:
+    file = tmp_path / "passphrase"
+    file.write_text(PASSPHRASE + "\n")
+    return ["--passphrase-file", str(file)]
+
+
+def made_home(root: Path) -> Home:
+    for words in (["wallet", "new"], ["wallet", "new", "--wallet", "savings"], ["node", "init", "--network", "n"]):
+        assert run(["--home", str(root), *words]) == exits.OK
+    return Home(root)
+
+
+NAMES = ("identity.key", "node/node.key", "wallets/savings.key")
+
+
+def test_every_key_comes_back_and_none_is_replaced_unasked(
+    tmp_path: Path, passphrase: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    """One backup for all of it: every use of a passphrase costs a second or two."""
+    home, backup, weak = made_home(tmp_path / "a"), tmp_path / "keys.age", tmp_path / "weak"
+    back_up = ["--home", str(home.root), "key", "backup", str(backup)]
+    weak.write_text("secret")
+    assert run([*back_up, "--passphrase-file", str(weak)]) == exits.BAD_INPUT
+    assert not backup.exists()
+    assert run([*back_up, *passphrase]) == exits.OK
+    assert "ContentIDs" in capsys.readouterr().err  # what the backup does not have
+    assert stat.S_IMODE(backup.stat().st_mode) == 0o600
+    assert not any(load_key(home.root / name).seed.hex().encode() in backup.read_bytes() for name in NAMES)
+    assert run([*back_up, *passphrase]) == exits.BAD_INPUT  # no file is replaced either
+
+    other = Home.open(tmp_path / "b")
+    before = other.identity().seed
+    restore = ["--json", "--home", str(other.root), "key", "restore", str(backup), *passphrase]
+    assert run(restore) == exits.BAD_INPUT
+    assert other.identity().seed == before and not other.node.key_file.exists()
+    capsys.readouterr()
+    assert run([*restore, "--replace"]) == exits.OK
+    told = json.loads(capsys.readouterr().out)["keys"]
+    assert [(key["name"], key["state"]) for key in told] == list(zip(NAMES, ("replaced", "new", "new"), strict=True))
+    for name in NAMES:
+        assert load_key(other.root / name).seed == load_key(home.root / name).seed
+        assert stat.S_IMODE((other.root / name).stat().st_mode) == 0o600
+    assert (other.root / "identity.key.replaced-1").read_text() == before.hex() + "\n"
+    assert run(restore) == exits.OK  # the same keys are no others
+    assert run([*restore[:-1], str(weak)]) == exits.BAD_INPUT
+
+
+@pytest.mark.parametrize("name", ["../identity.key", "/identity.key", "node/store/FORMAT", "wallets/../identity.key"])
+def test_a_backup_with_anything_else_than_keys_is_refused_whole(name: str) -> None:
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        for entry in (tarfile.TarInfo("identity.key"), tarfile.TarInfo(name)):
+            entry.size = 65
+            archive.addfile(entry, io.BytesIO(b"a" * 64 + b"\n"))
+    with pytest.raises(FormatError):
+        key_backup.unpack(packed.getvalue())
+
+
+@pytest.mark.parametrize(("made_with", "encoding"), [(PASSPHRASE, "utf-16"), ("\ufeff" + PASSPHRASE, "utf-8-sig")])
+def test_a_byte_order_mark_is_no_part_of_a_passphrase_unless_it_once_was(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, made_with: str, encoding: str
+) -> None:
+    monkeypatch.setattr("pyrage.passphrase.encrypt", age_file)  # the same format, without seconds of scrypt
+    backup, words = tmp_path / "keys.age", tmp_path / "words"
+    key_backup.back_up_keys(made_home(tmp_path / "a").root, backup, made_with)
+    words.write_text(PASSPHRASE + "\r\n", encoding)
+    assert run(["--home", str(tmp_path / "b"), "key", "restore", str(backup), "--passphrase-file", str(words)]) == exits.OK
