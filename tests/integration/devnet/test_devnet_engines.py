@@ -89,7 +89,9 @@ def test_a_server_that_ends_at_once_is_named_with_what_it_said(tmp_path: Path, m
     ledger = laid_out(tmp_path / "ledger", "nats")
     with pytest.raises(UnavailableError, match=r"the ledger's nats-\d did not start: .*no luck today"):
         ledger.start()
-    assert ledger.stop() == 0
+    ledger.stop()  # the first to exit ends the start; the other servers may not have exited yet
+    status = ledger.status()
+    assert status is not None and {part.state for part in status.processes} == {"stopped"}
 
 
 def _nats(home: Path) -> list[str]:
