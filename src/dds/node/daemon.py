@@ -7,15 +7,15 @@ carries no command-line or terminal library. Exit codes: 0 stopped as asked, 1 f
 from __future__ import annotations
 
 import argparse
-import gc
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
+from dds.runtime.loading import loading_modules
 from dds.runtime.ready import announce
 from dds.storage.homes.home import NodeHome, load_node_config
 
@@ -28,16 +28,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd))
 
 
-@contextmanager
-def loading() -> Iterator[None]:
-    """Around the imports of a node. Modules are never garbage, so the collector leaves them alone, now and later."""
+def loading() -> AbstractContextManager[None]:
+    """Around the imports of a node."""
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # or numpy starts a spinning thread per core, which folds never use
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
+    return loading_modules()
 
 
 def serve(root: Path, ready: Callable[[], None]) -> int:

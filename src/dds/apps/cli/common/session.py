@@ -8,7 +8,6 @@ so that `dds --help` stays fast.
 from __future__ import annotations
 
 import dataclasses
-import gc
 import inspect
 import json
 import os
@@ -16,7 +15,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
@@ -31,6 +30,7 @@ from dds.primitives.ids import ID_BYTES, id_text
 from dds.primitives.text import printable as printable
 from dds.primitives.text import printable_lines
 from dds.primitives.units import CID_BYTES, human_bytes
+from dds.runtime.loading import loading_modules
 
 if TYPE_CHECKING:
     import typer
@@ -270,7 +270,7 @@ def with_client(
     """Open the home's client for one command, in `region` instead of the configured one; `grant`: a sponsor's, for reading."""
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
-    with _loading():
+    with nullcontext() if "dds.client.client" in sys.modules else loading_modules():
         from dds.client.client import open_client
 
     async def work() -> T:
@@ -284,20 +284,6 @@ def with_client(
 
         tell_ends(home, command_hint("renew --all", session))
     return result
-
-
-@contextmanager
-def _loading() -> Iterator[None]:
-    """Modules are no garbage, and the collector would go through them again and again."""
-    if "dds.client.client" in sys.modules or not gc.isenabled():
-        yield
-        return
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 @contextmanager
