@@ -20,6 +20,8 @@ from dds.client.client import Client, open_client
 from dds.client.log.choice import noted_anchor
 from dds.client.log.post_log import PostLog
 from dds.client.results import PutOptions
+from dds.erasure.geometry import SMALL_CLASS, SMALL_GEOMETRIES, contract_class
+from dds.ledger.records import CONTRACTS, contract_id
 from dds.node.home.packing import AGE_MS_MAX, Packing
 from dds.node.home.session import HomeSession
 from dds.primitives.cid import CID
@@ -155,6 +157,30 @@ async def kill_at_every_step(
     return {step.what for step in killed}
 
 
+async def check_a_registered_pack_is_used(writer: Writer, *, posts: int, by_another_home: bool) -> None:
+    """The log grows between the kill and the next packing, and still no segment is paid for that no post needs."""
+
+    def paid_segments() -> int:
+        ids = (contract_id(writer.key.public, contract_class(SMALL_CLASS, *each)) for each in SMALL_GEOMETRIES)
+        return sum(found.segments for each in ids if (found := writer.paid.desk.replica.find(CONTRACTS, each)))
+
+    async def pack(_writer: Writer, client: Client, _victim: Victim) -> None:
+        await client.posts.pack()
+
+    async with open_client(writer.home) as client:
+        for _ in range(posts):
+            await writer.post(client)
+    before = paid_segments()
+    await writer.live(pack, lambda step: step.what == "INSERT INTO segments")
+    assert paid_segments() == before + 1
+    async with open_client(writer.new_home(CatalogMode.OFF) if by_another_home else writer.home) as client:
+        await writer.post(client)
+        await client.posts.pack()
+        needs = client.catalog.terms.needs()
+        assert paid_segments() - before == len({segment for each in writer.posts for segment in needs[each]})
+        await writer.check_packed(client)
+
+
 @asynccontextmanager
 async def network(directory: Path) -> AsyncIterator[Writer]:
     async with (
@@ -196,4 +222,7 @@ async def test_no_kill_while_a_log_is_created_keeps_it_from_being_used(tmp_path:
 
     async with network(tmp_path) as writer:
         kinds = await kill_at_every_step(writer, first_post, new_identity, [by_the_same_home, by_a_new_home])
+        await new_identity(writer)
+        await check_a_registered_pack_is_used(writer, posts=2, by_another_home=False)
+        await check_a_registered_pack_is_used(writer, posts=1, by_another_home=True)
     assert kinds >= {"POST /v1/ledger/txs", "POST /v1/commit/paid", "log mark", "log batch"}

@@ -24,6 +24,7 @@ from dds.wire.posts import SALT_BYTES, Entry, Note, open_note, seal_note
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 6  # while other processes keep taking the log
 RETRY_PAUSE_S: Final = 0.1  # at most, times the attempts so far
+POSITION_BYTES: Final = 8
 
 
 class LoggedPost(NamedTuple):
@@ -100,6 +101,14 @@ class PostLog:
             return await log.replay()
 
         return await self._using(replay)
+
+    async def packing_end(self) -> int:
+        """The position before which the last packing ended, if the log was not truncated since; otherwise 0."""
+        return int.from_bytes((await self.open()).note, "big")
+
+    async def note_packing(self, end: int) -> None:
+        """The posts before this position are about to be stored together."""
+        await self._using(lambda log: log.truncate(log.start, end.to_bytes(POSITION_BYTES, "big")))
 
     async def drop(self, records: Collection[Logged]) -> int:
         """Truncate the log up to its first record that is not among these. Returns where it starts then."""

@@ -178,6 +178,7 @@ class Posts:
             known = await asyncio.to_thread(self._catalog.posts.unpacked)
             try:
                 records, is_synced = await self._log.records(), await self._sync.is_on()
+                begun_end = await self._log.packing_end()
             except NotFoundError:
                 hint = "put those objects again, or forget them with 'dds rm'; after a ledger restore run 'dds recover'"
                 raise NotFoundError("the log of small objects has expired", hint=hint) from None
@@ -187,7 +188,7 @@ class Posts:
             if records:
                 await asyncio.to_thread(self._note, records[0].position, records[-1].position + 1, posts, is_synced)
             waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
-            spent, refused = await self._store(waiting)
+            spent, refused = await self._store_all(waiting, begun_end)
             kept = await self._give_up(refused, must_empty=bool(without))
             try:
                 if is_synced:
@@ -231,8 +232,19 @@ class Posts:
             kept.append(post.position)
         return kept
 
+    async def _store_all(self, waiting: Sequence[LoggedPost], begun_end: int) -> tuple[int, list[LoggedPost]]:
+        """What it cost, and the posts that nodes withhold or refuse. An interrupted packing of the posts before `begun_end`
+        may have registered its segment. Storing them apart from the later ones gives the same segment, and so uses it."""
+        spent, refused = await self._store([each for each in waiting if each.position < begun_end])
+        if not (later := [each for each in waiting if each.position >= begun_end]):
+            return spent, refused
+        with suppress(DDSError):  # the note only saves rent after a kill
+            await self._log.note_packing(later[-1].position + 1)
+        spent_later, refused_later = await self._store(later)
+        return spent + spent_later, [*refused, *refused_later]
+
     async def _store(self, waiting: Sequence[LoggedPost]) -> tuple[int, list[LoggedPost]]:
-        """What it cost, and the posts that nodes withhold or refuse."""
+        """In one segment. Returns as `_store_all`."""
         posts, refused = [each for each in waiting if each.post], [each for each in waiting if not each.post]
         if not posts:
             return 0, refused
