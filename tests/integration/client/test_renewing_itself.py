@@ -173,6 +173,21 @@ def test_a_contract_says_what_keeps_it_from_renewing_and_what_helps(desk: Ledger
     assert "and then from the endowment" in shown and "needs another" not in shown
 
 
+def test_a_contracts_end_is_not_that_of_what_was_removed(desk: LedgerDesk, capsys: Capture) -> None:
+    store(desk, "b")
+    content(desk, "going", b=3)
+    answer(desk, capsys, "rm", "going", "--yes")
+    (row,) = answer(desk, capsys, "list", "--no-health")["contents"]
+    (contract,) = answer(desk, capsys, "contract", "list")["contracts"]
+    assert (contract["segments"], contract["paid_until"]) == (2, row["paid_until"])
+    assert desk.run("contract", "list") == exits.OK
+    assert "2 (1 released)" in capsys.readouterr().out
+    answer(desk, capsys, "rm", "site", "--yes")
+    assert answer(desk, capsys, "contract", "show", "custom")["paid_until"] is None
+    assert desk.run("contract", "show", "custom") == exits.OK
+    assert "nothing to renew" in capsys.readouterr().out
+
+
 def test_an_endowment_says_how_long_it_lasts_and_what_that_takes_for_granted(desk: LedgerDesk, capsys: Capture) -> None:
     desk.run("endow", "custom", "0.0000001", "-y")
     (found,) = answer(desk, capsys, "endow", "--show")["endowments"]

@@ -59,15 +59,15 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
         return await standings_of(desk, await desk.contracts(desk.key.public)), await desk.params()
 
     found, params = with_ledger(session, work, wallet=wallet)
-    head = ("class", "k+m", "escrow", "segments", "rent per epoch", "paid until", "escrow lasts", "price limit", "contract")
+    head = ("class", "k+m", "escrow", "segments", "rent per epoch", "earliest end", "escrow lasts", "price limit", "contract")
     rows = [
         (
             item.record.class_name + (" (cancelled)" if item.record.cancelled_epoch >= 0 else ""),
             f"{item.record.k}+{item.record.m}",
             short_tokens(item.record.escrow),
-            item.record.segments,
+            f"{item.record.segments}{_released(item)}",
             short_tokens(item.rent),
-            epoch_date(item.first_end, params) if item.paying else "-",
+            "-" if item.first_end is None else epoch_date(item.first_end, params),
             _lasts_text(item, params),
             f"{item.record.price_max:,}",
             id_text(item.contract),
@@ -78,6 +78,9 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
     session.result({"contracts": [document(item, params) for item in found]}, text)
     if rows:
         session.say("k+m: data and parity fragments; price limit: base units (10^-12 token) per MiB and epoch")
+        session.say(f"earliest end: of the content that is paid for the shortest time; see: {command_hint('list', session)}")
+        if any(item.released for item in found):
+            session.say("released: left over from removed or repacked content; its rent ends with this epoch or the next")
     else:
         session.say(f"hint: {command_hint('contract open standard --deposit 1', session)}")
 
@@ -173,7 +176,7 @@ def set_contract(
             if term is None and price_max is None:
                 (found,) = await standings_of(desk, [await desk.contract(contract)])
                 text = f"renews: {_renews(found, contract)}"
-                if found.paying:
+                if found.first_end is not None:
                     when = "escrow lasts" if renew else "earliest end date"
                     text += f"\n{when}: {_lasts_text(found, params) if renew else epoch_date(found.first_end, params)}"
                 told(session, done, text, contract=id_text(identifier), renews=renew)
@@ -328,7 +331,7 @@ def document(found: ContractStanding, params: Params) -> dict[str, object]:
         "rent_per_epoch": found.rent,
         "prepaid": found.prepaid,
         "escrow_lasts_epochs": found.lasts(params),
-        "paid_until": iso_text(paid_until_ms(params, found.first_end)) if found.paying else None,
+        "paid_until": None if found.first_end is None else iso_text(paid_until_ms(params, found.first_end)),
         "renewed_until": None if found.renewed_until is None else iso_text(paid_until_ms(params, found.renewed_until)),
         "endowment": found.endowment,
         "lacks": None if found.outlook is None else found.outlook.lacks,
@@ -350,7 +353,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
         ("term", span_text(record.term_epochs, params)),
         ("price limit", price_text(record.price_max, params)),
         ("renews", _renews(found, name)),
-        ("segments", f"{record.segments:,}, {human_bytes(size)} of fragments"),
+        ("segments", f"{record.segments:,}{_released(found)}, {human_bytes(size)} of fragments"),
         ("rent", f"{short_tokens(found.rent)} per epoch of {params.epoch_ms / 1000:g} s"),
         ("prepaid", short_tokens(found.prepaid)),
     ]
@@ -359,8 +362,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
     if found.unnamed:
         text = f"{found.unnamed:,} of the segments were stored from another home; their rent is estimated at today's price"
         pairs.append(("other homes", text))
-    if found.paying:
-        first = found.first_end
+    if (first := found.first_end) is not None:
         left = span_text(first - found.epoch, params)
         pairs.append(("paid until", f"{epoch_date(first, params)}, {left} from now, for the segment that ends first"))
     grace = sum(item.in_grace for item in found.paying)
@@ -370,6 +372,10 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
     if record.cancelled_epoch >= 0:
         pairs.append(("cancelled", f"in epoch {record.cancelled_epoch:,}, {epoch_date(record.cancelled_epoch, params)}"))
     return facts(pairs)
+
+
+def _released(found: ContractStanding) -> str:
+    return f" ({found.released:,} released)" if found.released else ""
 
 
 def _reserved(record: Contract) -> str:
@@ -400,6 +406,8 @@ def _lasts_text(found: ContractStanding, params: Params) -> str:
     epochs = found.lasts(params)
     if epochs is None:
         return "no rent is due"
+    if found.first_end is None and not found.unnamed:
+        return "nothing to renew"
     if found.outlook is None:
         return f"{span_text(epochs, params)} more"
     if found.renewed_until is None:
@@ -428,7 +436,7 @@ def _segment_table(found: ContractStanding, params: Params) -> str:
             short_tokens(item.rent),
             short_tokens(item.prepaid),
             item.end_epoch - 1,
-            epoch_date(item.end_epoch, params),
+            epoch_date(item.end_epoch, params) + (" (released)" if item.released else ""),
         )
         for item in found.paying
     ]

@@ -35,6 +35,7 @@ class Paying:
     end_epoch: int
     in_grace: bool = False  # its term is over, and the reserve pays until `end_epoch`
     sealed_bytes: int = 0  # of `fragment_bytes`: sealed because this contract asks
+    released: bool = False  # by a removal or a compaction: nothing needs it, and its rent ends at `end_epoch`
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,15 +67,20 @@ class ContractStanding:
         return sum(item.prepaid for item in self.paying)
 
     @property
-    def first_end(self) -> int:
-        """The epoch before which the first of its segments ends; where it pays for none, the present one."""
-        return min((item.end_epoch for item in self.paying), default=self.epoch)
+    def released(self) -> int:
+        """How many of its segments are."""
+        return sum(item.released for item in self.paying)
+
+    @property
+    def first_end(self) -> int | None:
+        """The epoch before which the first of its segments ends, leaving out the released ones; None: it has no others."""
+        return min((item.end_epoch for item in self.paying if not item.released), default=None)
 
     @property
     def renewed_until(self) -> int | None:
         """About the epoch in which the first of its segments ends for good; None: that is when its paid time is over."""
         end = None if self.outlook is None else self.outlook.first_end
-        return end if end is not None and end > self.first_end else None
+        return end if end is not None and end > (self.first_end or self.epoch) else None
 
     def lasts(self, params: Params) -> int | None:
         """Epochs that the escrow can pay for beyond what is prepaid, fee and reserve included; None: it pays for nothing."""
@@ -181,6 +187,7 @@ def paying(contract: bytes, segments: Sequence[tuple[bytes, Segment | None]], ep
             end_epoch=sponsor.end_epoch,
             in_grace=sponsor.course == Course.GRACE,
             sealed_bytes=sponsored_bytes(segment.stripes, sponsor.sealed),
+            released=sponsor.course == Course.LEAVING,
         )
         for identifier, segment in segments
         if segment is not None
