@@ -29,7 +29,8 @@ from dds.client.write.origin_client import own_daemon
 from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
 from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
-from dds.client.write.put import Blocks, KeptSource, Put, Source
+from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
+from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
 from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.private import Keys
@@ -174,6 +175,10 @@ class Storing:
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
             async with own_daemon(self._home, self.network) as daemon:
                 result = await daemon.put(source, options, progress)
+            if not result.on_network:
+                name = listed_name(source)
+                notes = await asyncio.to_thread(renaming_notes, self._catalog, result.content, name, is_held=True)
+                result = replace(result, notes=[*result.notes, *notes])
         if options.class_name == SMALL_CLASS and options.ack == "all":
             result = replace(result, losses_survived=options.m)
         return replace(result, link=link_text(result.content))

@@ -192,7 +192,8 @@ def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.Captu
         assert world.dds(home, "site", "history", "blog", status=3)
         first = world.publish(home, "one", "--keep", "2")
         address = first["address"]
-        assert not world.publish(home, "one")["new"]
+        again = world.publish(home, "one")
+        assert not again["new"] and "already stored as" not in str(again)  # it keeps the site's name
         second = world.publish(home, "two")
         world.dds(home, "put", str(tmp_path / "public"), "--yes")
         assert world.publish(home, "three")["removed"] == [first["content"]]

@@ -370,8 +370,12 @@ def test_commands_say_what_they_do_with_the_log(
         assert declined.count("quote with the append log: ") == declined.count("quote: ") == 1
         paid = json.loads(dds(*put, "-y", "--json"))["payment"]
         assert 0 < paid["rent"] <= quote["rent"] + quote["reserve"]
+        (copy := tmp_path / "copy").write_bytes(data_of("latin"))
+        assert "already stored as caf\\xe9; 'dds list' shows it once, now as copy" in dds("put", str(copy), "-y")
+        assert "already stored as copy" in dds(*put, "-y") and "already stored as" not in dds(*put, "-y")
         assert "copies in the append log" in dds("stat", name)
         assert "packed 1 small object from the append log" in dds("compact", "-y")
+        assert "now as copy" in dds("put", str(copy), "-y") and "copy" in wait(classes(here.client))
         assert "--append-log was not used" in dds(*put, "-y")
         assert "in the append log" in dds(*put, "-y", "--private")
         assert "was private" in dds(*put, "-y", status=2)

@@ -30,6 +30,7 @@ from dds.client.pay.offers import Confirm, Offer
 from dds.client.pay.put_terms import PutTerms
 from dds.client.results import Payment, PutOptions, PutResult
 from dds.client.write.put import KeptSource
+from dds.client.write.renaming import renaming_notes
 from dds.erasure.geometry import Geometry
 from dds.ledger.rent import stripe_count
 from dds.primitives.errors import DDSError, InputError, LogFenced, LogFull, NotFoundError
@@ -122,12 +123,18 @@ class Posting:
             log.info("the log of posts cannot be used, so this put stores a segment: %s", error.message)
             self._failed_ms = self._network.now_ms()
             return None
-        await asyncio.to_thread(self._catalog.posts.add, LoggedPost(position, new.manifest.content, entry, new.post).row)
+        notes += await asyncio.to_thread(self._remember, LoggedPost(position, new.manifest.content, entry, new.post))
         if not self._network.is_small:  # there readers ask every node
             await self._network.announce(new.manifest.content, taken.holders.preferred)
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
         return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment)
+
+    def _remember(self, post: LoggedPost) -> list[str]:
+        """Returns notes for the user."""
+        notes = renaming_notes(self._catalog, post.content, post.entry.name)
+        self._catalog.posts.add(post.row)
+        return notes
 
     def _make(self, source: Path | KeptSource, options: PutOptions, now_ms: int) -> NewPost | None:
         """Content that this home has in segments stays there."""

@@ -24,6 +24,7 @@ from dds.client.reader import silent
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.sites.address_quote import with_address
 from dds.client.sites.site_head import LABEL_ENDING, SiteHead, anchors_of, change_site, find_site, require_published
+from dds.client.write.renaming import RENAMED
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, NotFoundError
@@ -219,6 +220,7 @@ async def _store(
     stored = await client.put(source, options, progress, confirm=confirm)
     if stored.content == tree.root.cid and (before is None or before.name == CATALOG_PREFIX + name):
         await asyncio.to_thread(client.catalog.rename, stored.content, CATALOG_PREFIX + name)
+        return replace(stored, notes=[note for note in stored.notes if not note.startswith(RENAMED)])
     return stored
 
 

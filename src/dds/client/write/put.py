@@ -18,6 +18,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Protocol, TypeVar
 
@@ -34,6 +35,7 @@ from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.put_segments import NewSegments
+from dds.client.write.renaming import renaming_notes
 from dds.client.write.resume_key import path_key
 from dds.client.write.reuse_paid import pay_for_reused
 from dds.client.write.stoppable_input import StoppableInput
@@ -139,7 +141,7 @@ class Put:
         """
         async with using_segments(self.catalog):
             with surviving_outages():
-                manifest = await self._store(source, total_bytes, block_bytes, self._publish)
+                manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, listed_name(source)))
             await asyncio.to_thread(self._remember, source, manifest)
         # Holders announce it within seconds, and readers of a small network ask them directly: not worth round trips there.
         if not (self.network.is_small and self.network.connections.is_distant):
@@ -237,7 +239,8 @@ class Put:
         connections.keep_open()
         return await asyncio.to_thread(preview_segment, source, self.options)
 
-    async def _publish(self, built: BuiltTree) -> Manifest:
+    async def _publish(self, name: str, built: BuiltTree) -> Manifest:
+        self._notes += await asyncio.to_thread(renaming_notes, self.catalog, built.root.cid, name)
         if self._origin is not None:
             self._origin.start_soon(built.root.cid, built.content_bytes)
         self._built = built
@@ -383,13 +386,12 @@ class Put:
     # -- the end ----------------------------------------------------------------------------------------------------------
 
     def _remember(self, source: Source, manifest: Manifest) -> None:
-        name = valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
         if isinstance(source, KeptSource) and source.is_partial:
             self.catalog.care.note_partial(manifest.content, manifest.created_ms)
         self.catalog.add_content(
             ContentNote(
                 cid=manifest.content,
-                name=name,
+                name=listed_name(source),
                 size_bytes=manifest.content_bytes,
                 class_name=manifest.class_name,
                 kind=manifest.kind,
@@ -456,6 +458,11 @@ class Put:
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=self._geometry().m,
         )
+
+
+def listed_name(source: Source) -> str:
+    """What the home calls the content."""
+    return valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
 
 
 def _source_key(source: Source | KeptPack, options: PutOptions, publisher: bytes) -> bytes:

@@ -1,0 +1,18 @@
+"""A home lists each content once, under the name of its latest put. This tells whoever puts it under another name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dds.primitives.cid import CID
+from dds.storage.client_state.catalog import Catalog
+
+RENAMED: Final = "the same content is already stored as"  # how the note begins
+
+
+def renaming_notes(catalog: Catalog, content: CID, name: str, *, is_held: bool = False) -> list[str]:
+    """Call this before the put is recorded. `is_held`: it is recorded only when the daemon has uploaded it."""
+    before = catalog.content(content) or catalog.posts.get(content)
+    if before is None or before.name == name:
+        return []
+    return [f"{RENAMED} {before.name}; 'dds list' shows it once, {'after the upload' if is_held else 'now'} as {name}"]
