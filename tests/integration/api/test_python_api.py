@@ -188,10 +188,10 @@ async def test_a_client_says_what_is_missing(tmp_path: Path) -> None:
     assert caught.value.__notes__ == [f"hint: {caught.value.hint}"]  # Python shows them
     with pytest.raises(InputError, match="not open"):
         await Client(tmp_path).read("any")
-    before = threading.active_count()
+    before = set(threading.enumerate())  # some may be of earlier tests, and about to end
     with pytest.raises(ConfigError):
         dds.SyncClient(tmp_path / "none")
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 async def test_a_price_is_accepted_by_the_limit_or_by_the_home(tmp_path: Path) -> None:

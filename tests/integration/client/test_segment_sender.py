@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import random
 from collections.abc import AsyncIterator
@@ -95,6 +96,7 @@ async def test_a_fault_of_ours_ends_a_segment_instead_of_hanging_it(tmp_path: Pa
 async def test_a_put_without_descriptors_for_its_connections_is_told_so(tmp_path: Path) -> None:
     closed = closed_segment()
     async with sites(tmp_path, K + M) as nodes, reader(nodes) as network, sending(nodes, network, tmp_path) as sender:
+        gc.collect()  # or it may free lower descriptors later, of files that earlier tests left open
         lowest = os.dup(0)
         os.close(lowest)
         with open_files_at_most(lowest + 1):  # the spool has the last one

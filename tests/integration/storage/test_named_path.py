@@ -18,6 +18,8 @@ from dds.apps.cli.main import run
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import own_descriptor, readable
 from dds.storage.trees.source import SourceOptions, build_stream
+from tests.support.descriptors import descriptors
+from tests.support.patience import HANG_S
 
 HELLO = "bafkreifzjut3te2nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e"  # "hello world", as Kubo names it
 DDS = f"{sys.executable} -m dds.apps.cli.main"
@@ -97,7 +99,7 @@ def test_an_open_descriptor_is_read_from_where_it_stands(
 
 def test_a_shell_may_hand_a_command_s_output_over_by_any_of_its_ways() -> None:
     script = f"{DDS} cid <(printf 'hello world'); printf 'hello world' | {DDS} cid /dev/stdin"
-    done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=60, check=True)
+    done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=HANG_S, check=True)
     assert done.stdout == f"{HELLO}\n{HELLO}\n"
 
 
@@ -130,13 +132,13 @@ def test_what_cannot_be_stored_is_named_before_anything_is_done(
 
 def test_a_stream_that_was_opened_is_closed_again(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    before = os.listdir("/proc/self/fd")
+    before = descriptors()
     writer = write_to(tmp_path / "pipe")
     with readable(tmp_path / "pipe") as source:
         assert not isinstance(source, Path)
         writer.join()
         assert build_stream(source, SourceOptions(), lambda block, position: None).content_bytes == 11
-    assert os.listdir("/proc/self/fd") == before
+    assert descriptors() <= before
 
 
 def test_a_file_of_proc_is_a_stream_and_an_empty_file_is_not(tmp_path: Path) -> None:

@@ -28,6 +28,7 @@ from dds.storage.trees.source import BuiltTree, NotKept, SourceOptions, build_da
 from dds.storage.trees.source_facts import facts_of, look_at
 from tests.support.content.content_dags import Store, tree_of
 from tests.support.content.content_trees import keystream
+from tests.support.descriptors import descriptors
 
 DEPTH = 1000
 
@@ -239,7 +240,7 @@ def test_a_thousand_levels_need_neither_recursion_nor_open_files(tmp_path: Path)
 def test_no_descriptor_is_left_behind_whatever_happens(tmp_path: Path) -> None:
     (tmp_path / "a" / "b").mkdir(parents=True)
     (tmp_path / "a" / "b" / "file").write_bytes(b"x")
-    before = open_descriptors()
+    before = descriptors()
 
     def stop(block: Block, position: int) -> None:
         raise LimitError("enough")
@@ -249,7 +250,7 @@ def test_no_descriptor_is_left_behind_whatever_happens(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "a" / "c")
     with pytest.raises(InputError):
         compute_cid(tmp_path)
-    assert open_descriptors() == before
+    assert descriptors() <= before
 
 
 @pytest.mark.parametrize("count", [4000, 4400, 4600, 4700, 5200])

@@ -178,12 +178,15 @@ async def test_stop_with_everything_under_way_answers_all_who_wait() -> None:
 
 
 async def test_stopped_node_refuses_work_and_its_threads_are_gone() -> None:
-    before = psutil.Process().num_threads()
+    def threads() -> set[int]:
+        return {thread.id for thread in psutil.Process().threads()}
+
+    before = threads()  # some may be of earlier tests, and about to end
     async with dht_network(3, "stopped") as nodes:
-        assert psutil.Process().num_threads() > before
+        assert threads() - before
     assert await nodes[0].stop()
     async with asyncio.timeout(HANG_S):  # the last thread tells of its end just before it ends
-        while psutil.Process().num_threads() > before:
+        while threads() - before:
             await asyncio.sleep(0.01)
     with pytest.raises(UnavailableError):
         await nodes[0].put(random_key(), b"value", ValueType.NODE)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import time
 from contextlib import closing, suppress
@@ -30,14 +29,14 @@ from tests.integration.transport.kit import (
     scripted_server,
     serving,
 )
+from tests.support.descriptors import descriptors
 from tests.support.patience import HANG_S
 
 OK = "HTTP/1.1 200 OK\nDDS-Network: test\n"
 
 
-def open_sockets() -> int:
-    links = (Path("/proc/self/fd") / name for name in os.listdir("/proc/self/fd"))
-    return sum(link.is_symlink() and os.readlink(link).startswith("socket:") for link in links)
+def sockets() -> set[tuple[int, str]]:
+    return descriptors("socket:")
 
 
 async def settled(condition: object, timeout_s: float = HANG_S) -> None:
@@ -350,14 +349,14 @@ async def test_cancelled_transfers_leak_no_connection_and_stop_the_sender() -> N
         await answering(OK + f"Content-Length: {1 << 40}\n", then=flood)(reader, writer)
 
     async with scripted_server(endless) as port, client_of(port) as client:
-        before = open_sockets()
+        before = sockets()
         for _ in range(3):
             tasks = [asyncio.create_task(client.get(SERVER, "/x", max_bytes=1 << 41, timeout_s=HANG_S)) for _ in range(5)]
-            await settled(lambda: open_sockets() >= before + 10)  # both ends of five connections are in this process
+            await settled(lambda: len(sockets() - before) >= 10)  # both ends of five connections are in this process
             for task in tasks:
                 task.cancel()
             assert all(isinstance(e, asyncio.CancelledError) for e in await asyncio.gather(*tasks, return_exceptions=True))
-            await settled(lambda: open_sockets() <= before)
+            await settled(lambda: sockets() <= before)
         assert client.counters[SERVER].failures == 15
 
 
@@ -365,13 +364,13 @@ async def test_cancelling_while_connecting_or_queueing_leaks_nothing() -> None:
     silent = socket.create_server(("127.0.0.1", 0))
     limits = ClientLimits(connections_per_peer_max=2)
     async with client_of(silent.getsockname()[1], limits=limits) as client:
-        before = open_sockets()
+        before = sockets()
         tasks = [asyncio.create_task(client.get(SERVER, "/x", max_bytes=1, timeout_s=HANG_S)) for _ in range(6)]
-        await settled(lambda: open_sockets() >= before + 2)
+        await settled(lambda: len(sockets() - before) >= 2)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await settled(lambda: open_sockets() <= before)
+        await settled(lambda: sockets() <= before)
     silent.close()
 
 

@@ -35,6 +35,7 @@ from tests.integration.transport.kit import (
     scripted_server,
     serving,
 )
+from tests.support.descriptors import descriptors
 from tests.support.patience import HANG_S
 
 BOTH_LOOPS = True
@@ -233,10 +234,10 @@ async def test_no_session_can_be_resumed() -> None:
 
 
 async def test_a_context_leaves_no_key_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    before = set(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else set()
+    before = descriptors() if os.path.isdir("/proc/self/fd") else set()
     server_context(SERVER_KEY)
     if before:
-        assert set(os.listdir("/proc/self/fd")) == before
+        assert descriptors() <= before
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.delattr(os, "memfd_create", raising=False)
     server_context(SERVER_KEY)

@@ -8,7 +8,6 @@ import shutil
 import time
 from pathlib import Path
 
-import psutil
 import pytest
 
 from dds.client.write.spool import STRAY_S, Spool
@@ -22,6 +21,7 @@ from dds.primitives.units import KIB, MIB
 from dds.storage.trees.large_file import OPEN_FILES_MAX
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
 from dds.wire.segment import StripeShape
+from tests.support.descriptors import descriptors
 
 
 def test_any_part_of_any_slot_is_read_back(tmp_path: Path) -> None:
@@ -62,7 +62,7 @@ def test_a_large_file_is_read_again_instead_of_copied_and_a_change_is_noticed(
     tree.mkdir()
     (tree / "a").write_bytes(source.randbytes(1000))  # so that chunks lie across slots and stripes
     (tree / "b").write_bytes(source.randbytes(3 * MIB) + bytes(MIB) + source.randbytes(MIB + 77))
-    plain_cid, open_before = compute_cid(tree, options), psutil.Process().num_fds()
+    plain_cid, open_before = compute_cid(tree, options), descriptors()
     monkeypatch.setattr("dds.storage.trees.source.LARGE_FILE_BYTES_MIN", MIB)
     spool, builder, expected, written = Spool(tmp_path / "spool"), SegmentBuilder(2, 1, "custom"), [], []
     pwritev = os.pwritev
@@ -89,7 +89,7 @@ def test_a_large_file_is_read_again_instead_of_copied_and_a_change_is_noticed(
             with pytest.raises(SourceChangedError, match="b changed while it was being stored"):
                 spool.read(0)
     spool.close()
-    assert psutil.Process().num_fds() <= open_before
+    assert descriptors() <= open_before
 
 
 def test_only_so_many_large_files_are_kept_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

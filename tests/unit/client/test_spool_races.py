@@ -11,6 +11,7 @@ from dds.client.write.spool import Spool
 from dds.erasure.stripes import EncodedStripe, encode_stripe
 from dds.primitives.errors import StorageError
 from dds.wire.segment import StripeShape
+from tests.support.descriptors import descriptors
 
 
 def stripe_of(byte: int) -> EncodedStripe:
@@ -18,11 +19,11 @@ def stripe_of(byte: int) -> EncodedStripe:
 
 
 def test_what_is_appended_after_the_end_opens_no_file(tmp_path: Path) -> None:
-    spool, before = Spool(tmp_path / "spool"), len(os.listdir("/proc/self/fd"))
+    spool, before = Spool(tmp_path / "spool"), descriptors()
     spool.close()
     with pytest.raises(StorageError, match="closed"):
         spool.append(stripe_of(1))
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert descriptors() <= before
 
 
 def test_two_puts_of_the_same_upload_keep_their_spools_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
