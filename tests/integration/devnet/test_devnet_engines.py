@@ -18,10 +18,11 @@ from dds.primitives.errors import ConfigError, UnavailableError
 from dds.runtime import processes
 from dds.storage.homes.home import Home
 from dds.storage.ledger_state.ledger_home import LedgerHome
+from tests.support.patience import HANG_S
 
 GENESIS = new_genesis("laid-out", devnet_params(1_700_000_000_000))
 PORTS = range(20_001, 20_001 + PORTS_MAX)
-SLEEP = "import time; time.sleep(60)"
+SLEEP = f"import time; print(flush=True); time.sleep({HANG_S})"
 
 
 def laid_out(root: Path, engine: Engine) -> LedgerProcesses:
@@ -109,10 +110,12 @@ def test_an_engines_program_is_known_by_its_home_alone_and_stopped(
     ours, theirs = tmp_path / "ledger/part-0", tmp_path / "other/part-0"
     ours.mkdir(parents=True)
     with (
-        subprocess.Popen([sys.executable, "-c", SLEEP, *command(ours)]) as mine,
-        subprocess.Popen([sys.executable, "-c", SLEEP, *command(theirs)]) as another,
+        subprocess.Popen([sys.executable, "-c", SLEEP, *command(ours)], stdout=subprocess.PIPE) as mine,
+        subprocess.Popen([sys.executable, "-c", SLEEP, *command(theirs)], stdout=subprocess.PIPE) as another,
     ):
         try:
+            for process in (mine, another):  # Popen may return before the kernel shows the new command line
+                assert process.stdout is not None and process.stdout.readline()
             found = processes.find([ours])
             assert [process.pid for process in found.values()] == [mine.pid]
             assert LedgerProcesses(tmp_path / "ledger").stop() == 1  # though no layout knows of it

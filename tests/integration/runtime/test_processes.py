@@ -118,7 +118,10 @@ def test_readiness_is_heard_from_each_and_silence_ends_in_time() -> None:
 
 
 def test_a_detached_process_has_no_terminal_no_input_and_a_session_of_its_own(tmp_path: Path) -> None:
-    pid, pipe = processes.spawn("dds.node.daemon", tmp_path / "empty", console=tmp_path / "console.log")
+    (tmp_path / "sleeper.py").write_text(SLEEPER)  # a node without a home would end before it is looked at
+    pid, pipe = processes.spawn(
+        "sleeper", tmp_path, console=tmp_path / "console.log", environment={"PYTHONPATH": str(tmp_path)}
+    )
     try:
         assert os.getsid(pid) == pid
         assert os.readlink(f"/proc/{pid}/fd/0") == "/dev/null"
