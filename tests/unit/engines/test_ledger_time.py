@@ -14,6 +14,7 @@ from dds.engines.replica import Replica
 from dds.primitives.errors import ConfigError
 from dds.storage.disk.clock import wall_clock_ms
 from tests.support.ledger.ledger_kit import small_genesis, transfer
+from tests.support.patience import HANG_S
 
 HOUR_MS = 3_600_000
 NOW_MS = int(datetime(2031, 5, 17, 8, tzinfo=UTC).timestamp() * 1000)
@@ -116,18 +117,19 @@ async def test_a_ledger_with_a_block_of_next_year_goes_on(tmp_path: Path) -> Non
     replica.commit()
     engine, epoch = EmbeddedEngine(replica), replica.epoch
     await engine.start()
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(HANG_S):
         while engine.head().epoch < epoch + 3:
             await asyncio.sleep(0.01)
     (outcome,) = await engine.submit([transfer(1)])
     assert outcome.ok
-    again = Replica.open(tmp_path / "again.sqlite", genesis)
+    await engine.stop()  # or it would add blocks while they are replayed
+    replica, again = (Replica.open(tmp_path / name, genesis) for name in ("ledger.sqlite", "again.sqlite"))
     for height, block in replica.blocks():
         again.apply(height, block.time_ms, block.txs)
         again.commit()
     assert again.root == replica.root
     again.close()
-    await engine.stop()
+    replica.close()
 
 
 async def test_an_engine_writes_no_block_by_a_clock_that_is_far_ahead(tmp_path: Path) -> None:

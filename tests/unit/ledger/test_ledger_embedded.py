@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -89,16 +89,17 @@ async def test_what_changes_nothing_is_answered_and_not_kept(tmp_path: Path) -> 
 
 
 async def test_an_epoch_ends_though_nobody_sends_anything(tmp_path: Path) -> None:
-    replica = Replica.open(tmp_path / "ledger.sqlite", small_genesis(genesis_ms=wall_clock_ms(), epoch_ms=100))
-    engine = EmbeddedEngine(replica)
+    genesis = small_genesis(genesis_ms=wall_clock_ms(), epoch_ms=100)
+    engine = EmbeddedEngine(Replica.open(tmp_path / "ledger.sqlite", genesis))
     await engine.start()
     async with asyncio.timeout(HANG_S):
         while engine.head().epoch < 3:
             await asyncio.sleep(0.02)
-    chain = replica.find(CHAIN)
-    await engine.stop()
+    await engine.stop()  # it may write one more block until then
+    with closing(Replica.open(tmp_path / "ledger.sqlite", genesis)) as replica:
+        chain, height = replica.find(CHAIN), replica.height
     assert chain is not None and chain.epoch >= 3
-    assert replica.height <= chain.epoch, "one block an epoch, no more"
+    assert height <= chain.epoch, "one block an epoch, no more"
 
 
 async def test_time_never_runs_back(tmp_path: Path) -> None:
