@@ -19,7 +19,7 @@ from dds.content.car import CarReader
 from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.content.reader import read_tree, run
 from dds.content.unixfs import DataType, UnixFSData, encode_unixfs
-from dds.gateway import listing
+from dds.gateway import listing, server
 from dds.gateway.port import refused_by
 from dds.gateway.server import Times
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, cid_text, codec_of
@@ -286,7 +286,9 @@ async def test_why_content_is_not_to_be_had_is_told(site: tuple[Store, Ref], err
         assert ("Retry-After" in got.headers) == (status > 500)
 
 
-async def test_many_slow_readers_share_what_they_hold_and_are_let_go() -> None:
+async def test_many_slow_readers_share_what_they_hold_and_are_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    untimed: list[server._Patience] = []  # their clocks start when the test says so: until then no reader is let go
+    monkeypatch.setattr(server._Patience, "__enter__", lambda patience: untimed.append(patience) or patience)
     data = random.Random(2).randbytes(24 * MIB)
     store, root = stored(data, chunk_bytes=MIB)
     contents = ContentsHere(store.blocks, Shelf(8 * MIB))
@@ -297,6 +299,8 @@ async def test_many_slow_readers_share_what_they_hold_and_are_let_go() -> None:
         assert (busy.status, busy.headers["Retry-After"]) == (503, "10")
         assert (await browser.get(address, Range="bytes=0-9")).body == data[:10], "what is short is still answered"
         assert sum(map(len, contents.shelf._blocks.values())) <= 8 * MIB
+        for patience in untimed:
+            patience._look()
         await _ended(contents)  # none has got all of it: they took nothing for too long
         for reader, writer in slow:
             assert await _rest(reader) < len(data)

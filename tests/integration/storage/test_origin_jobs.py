@@ -155,13 +155,18 @@ async def test_a_finished_job_is_dropped_when_its_time_is_over(home: Home, sourc
     async with an_origin(home) as origin:
         job = await origin.submit(a_put(source))
         await until(origin, job.id, lambda report: report.state == WAITING)
-    directory = JobDirectory(home.node.origin_dir)
-    ended_ms = time.time_ns() // 1_000_000 - 3_599_000
-    directory.save(job.id, SavedJob(a_put(source), 1, DONE, is_enough=True, ended_ms=ended_ms))
+    directory, first = JobDirectory(home.node.origin_dir), blocks_of(source)[0]
+
+    def end(ago_ms: int) -> None:
+        ended_ms = time.time_ns() // 1_000_000 - ago_ms
+        directory.save(job.id, SavedJob(a_put(source), 1, DONE, is_enough=True, ended_ms=ended_ms))
+
+    end(1_800_000)  # half of its time is left
     async with an_origin(home) as origin:
-        first = blocks_of(source)[0]
         await until(origin, job.id, lambda report: report.content != b"")
         assert await origin.block(first.cid) == first.data
+    end(3_599_000)  # a second is left, which may be over before anybody can look
+    async with an_origin(home) as origin:
         async with asyncio.timeout(HANG_S):
             while origin.jobs():
                 await asyncio.sleep(0.02)

@@ -398,7 +398,7 @@ async def test_a_reader_that_does_not_read_is_cut_off_while_others_wait() -> Non
 
 
 async def test_too_many_bodies_at_once_are_told_to_come_back() -> None:
-    limits = ServerLimits(bodies_bytes_max=2 * MIB, waiting_max=1, waiting_timeout_s=60)
+    limits = ServerLimits(bodies_bytes_max=2 * MIB, waiting_max=1, waiting_timeout_s=HANG_S, pressed_grace_s=HANG_S)
     request = HEAD + b"Content-Length: 1048576\r\n\r\n"
     async with serving(limits) as served, opened(served.port, 2, request):
         await settled(lambda: served.server.counters.requests_now == 2)
