@@ -182,9 +182,9 @@ async def test_node_with_very_much_to_say_makes_records_that_live_longer_and_are
 
 async def test_rate_of_puts_is_bounded(tmp_path: Path) -> None:
     async with dht_network(3, NETWORK) as dhts:
+        began = time.monotonic()  # before the announcer saves up any allowance
         host = announcer(1, dhts[1], tmp_path / "queue", rate=20, burst=20)
         await host.start()
-        began = time.monotonic()
         for at in range(40):
             host.announce_segment(SegmentID(bytes((at,)) * 32), at)
         assert await host.settled(HANG_S)

@@ -31,6 +31,7 @@ from dds.wire.codec import decode
 from dds.wire.dialback import DIALBACK_REPLY_BYTES_MAX, DialbackReply, DialbackRequest, SelfTestRequest
 from dds.wire.discovery import NODE, NodeRecord, sign_record
 from tests.support.network.discovery_samples import NETWORK, node_id, node_record, signing_key
+from tests.support.network.edge_kit import until
 from tests.support.patience import HANG_S
 
 QUICK_S = 0.3
@@ -199,6 +200,7 @@ async def test_names_that_hang_hold_up_neither_the_node_nor_what_else_is_asked(m
                 assert all("not tried" in seen.problem for seen in names)
                 assert literal.problem == ""
             assert "too many names" in names[0].problem
+            await until(lambda: len(looked_up) >= dialback.LOOKUPS_MAX)  # their threads may not have had a turn yet
             assert len(looked_up) == dialback.LOOKUPS_MAX
             assert all(name.startswith("dialback-names") for name in looked_up)  # not where all else is done
     finally:
