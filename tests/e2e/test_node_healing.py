@@ -12,6 +12,7 @@ from dds.primitives.units import GIB
 from dds.storage.homes.home import Home
 from dds.storage.node_state.repair_notes import RepairNotes, load_repair_notes
 from tests.e2e.devnet_cli import Program, running_devnet, wait_until, write_random
+from tests.support.network.slow_nodes import wait_for_slow_nodes
 
 pytestmark = pytest.mark.e2e
 
@@ -22,6 +23,7 @@ SHAPE = Shape(nodes=6, regions=3, operators=6, epoch_ms=3000)  # four witnesses 
 def dds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
     """Its ledger lets others take a node's place after the fewest epochs, and not only after 20 s."""
     monkeypatch.setattr("dds.ledger.params.DEVNET_AWAY_MS", 0)
+    wait_for_slow_nodes(monkeypatch)
     Devnet(Home.open(tmp_path / "home"))._lay_out(SHAPE, GIB)
     with running_devnet(tmp_path / "home", laid_out=True) as program:
         yield program

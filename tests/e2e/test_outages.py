@@ -12,6 +12,7 @@ from dds.harness.outages import bytes_of, put_all, read_all
 from dds.primitives.cid import cid_text
 from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program, running_devnet
+from tests.support.network.slow_nodes import wait_for_slow_nodes
 
 pytestmark = pytest.mark.e2e
 
@@ -24,7 +25,10 @@ def out(dds: Program, *argv: str) -> set[str]:
     return {row["name"] for row in dds.json("devnet", "outage", *argv)["nodes"]}
 
 
-def test_every_object_reads_while_a_whole_region_and_then_a_whole_operator_is_gone(tmp_path: Path) -> None:
+def test_every_object_reads_while_a_whole_region_and_then_a_whole_operator_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_for_slow_nodes(monkeypatch)
     with running_devnet(tmp_path / "home", *SHAPE) as dds:
         home = Home.open(dds.home)
         stored = asyncio.run(put_all(home, ["standard"] * OBJECTS))

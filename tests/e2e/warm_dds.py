@@ -74,6 +74,8 @@ def serve(requests: socket.socket) -> int:
     for name in ("dds.devnet.devnet", "dds.devnet.ledger", *client):
         import_module(name)
     warm.load([*main.COMMANDS, *main.GROUPS])
+    from tests.support.network import slow_nodes
+
     with selectors.DefaultSelector() as selector:
         selector.register(requests, selectors.EVENT_READ)
         while True:
@@ -93,6 +95,7 @@ def serve(requests: socket.socket) -> int:
                 pid = os.fork()
                 if pid == 0:
                     _become(*json.loads(request), *files)
+                    slow_nodes.wait_if_the_test_does()
                     _run(main.main)
                 for file in files[:3]:
                     os.close(file)
