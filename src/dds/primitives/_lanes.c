@@ -2,15 +2,16 @@
  * lanes.py is its only caller, and works without it.
  *
  * One message cannot be hashed faster than its chain of rounds allows. Several fill the processor: two with the SHA
- * extensions, eight in the registers of AVX2. No branch depends on the data.
+ * extensions, eight in the registers of AVX2, sixteen with AVX-512. No branch depends on the data.
  */
 #define Py_LIMITED_API 0x030B0000
 #include <Python.h>
 #include <stdint.h>
 #include <string.h>
 
-enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 8, PREFIX_BYTES_MAX = 63, WITH_GIL_BYTES_MAX = 128 << 10 };
+enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 16, PREFIX_BYTES_MAX = 63, WITH_GIL_BYTES_MAX = 128 << 10 };
 enum { FRAGMENTS_MAX = 128, TABLE_BYTES = 32, VECTOR_BYTES = 32, PARITIES_AT_ONCE = 6, STRIP_ROWS = 4 };
+enum { PREFETCH_BYTES = 256 };
 
 typedef uint32_t State[8];
 
@@ -22,14 +23,15 @@ typedef struct {
     uint64_t *matrices; /* the same coefficients for GFNI */
 } Stripe;
 
-typedef struct {
+typedef struct Kernel {
     const char *name;
     size_t lanes;
     void (*compress)(State *states, const uint8_t *const *data, size_t blocks);
     void (*code)(const Stripe *stripe, size_t from, size_t to); /* NULL where the processor has no AVX2 */
+    const struct Kernel *narrower; /* faster for so few rows as it has lanes; may be NULL */
 } Kernel;
 
-static Kernel kernels[2]; /* that this processor runs, the fastest first */
+static const Kernel *kernels[3]; /* that this processor runs, the fastest first */
 static Py_ssize_t kernel_count;
 
 static const State START = {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19};
@@ -49,6 +51,7 @@ static const uint32_t K[64] = {
     0x748f82ee, 0x78a5636f, 0x84c87814, 0x8cc70208, 0x90befffa, 0xa4506ceb, 0xbef9a3f7, 0xc67178f2,
 };
 
+#define INLINED static inline __attribute__((always_inline))
 #define UNROLLED _Pragma("GCC unroll 64")
 #define LOAD(at) _mm_loadu_si128((const __m128i *)(at))
 #define BIG_ENDIAN_WORDS _mm_set_epi8(12, 13, 14, 15, 8, 9, 10, 11, 4, 5, 6, 7, 0, 1, 2, 3)
@@ -108,28 +111,81 @@ __attribute__((target("avx2"))) static inline void gather(Words *w, const uint8_
     w[3] = (Words)_mm256_unpackhi_epi64(high01, high23);
 }
 
+__attribute__((target("avx2"))) INLINED void gather_eight(Words *w, const uint8_t *const *data, size_t at)
+{
+    UNROLLED for (int i = 0; i < 16; i += 4)
+        gather(w + i, data, at + 4 * i);
+}
+
+typedef uint32_t WideWords __attribute__((vector_size(64))); /* of sixteen lanes */
+#define AVX512 __attribute__((target("avx512f,avx512bw,avx512vl")))
+
+/* One block of each lane: a transposition of 16 by 16 words, first within the registers' quarters and then of the quarters. */
+AVX512 INLINED void gather_sixteen(WideWords *w, const uint8_t *const *data, size_t at)
+{
+    __m512i fours[4][4];
+    UNROLLED for (int group = 0; group < 4; group++) {
+        __m512i rows[4];
+        UNROLLED for (int i = 0; i < 4; i++) {
+            const uint8_t *block = data[4 * group + i] + at;
+            __builtin_prefetch((const void *)((uintptr_t)block + PREFETCH_BYTES));
+            rows[i] = _mm512_shuffle_epi8(_mm512_loadu_si512(block), _mm512_broadcast_i32x4(BIG_ENDIAN_WORDS));
+        }
+        __m512i low01 = _mm512_unpacklo_epi32(rows[0], rows[1]), high01 = _mm512_unpackhi_epi32(rows[0], rows[1]);
+        __m512i low23 = _mm512_unpacklo_epi32(rows[2], rows[3]), high23 = _mm512_unpackhi_epi32(rows[2], rows[3]);
+        fours[0][group] = _mm512_unpacklo_epi64(low01, low23);
+        fours[1][group] = _mm512_unpackhi_epi64(low01, low23);
+        fours[2][group] = _mm512_unpacklo_epi64(high01, high23);
+        fours[3][group] = _mm512_unpackhi_epi64(high01, high23);
+    }
+    UNROLLED for (int i = 0; i < 4; i++) {
+        const __m512i *four = fours[i];
+        __m512i even01 = _mm512_shuffle_i32x4(four[0], four[1], 0x88), odd01 = _mm512_shuffle_i32x4(four[0], four[1], 0xdd);
+        __m512i even23 = _mm512_shuffle_i32x4(four[2], four[3], 0x88), odd23 = _mm512_shuffle_i32x4(four[2], four[3], 0xdd);
+        w[i] = (WideWords)_mm512_shuffle_i32x4(even01, even23, 0x88);
+        w[i + 4] = (WideWords)_mm512_shuffle_i32x4(odd01, odd23, 0x88);
+        w[i + 8] = (WideWords)_mm512_shuffle_i32x4(even01, even23, 0xdd);
+        w[i + 12] = (WideWords)_mm512_shuffle_i32x4(odd01, odd23, 0xdd);
+    }
+}
+
+/* The body of a kernel that has each word of all lanes in one Vector. With AVX-512 the compiler makes one instruction of a
+ * rotation, and one of any function of three words. */
+#define COMPRESS_VECTORS(Vector, gather_block)                                                                                 \
+    enum { LANES = sizeof(Vector) / sizeof(uint32_t) };                                                                        \
+    Vector s[8], w[16];                                                                                                        \
+    for (int i = 0; i < 8 * LANES; i++)                                                                                        \
+        s[i / LANES][i % LANES] = states[i % LANES][i / LANES];                                                                \
+    for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {                                                        \
+        Vector a = s[0], b = s[1], c = s[2], d = s[3], e = s[4], f = s[5], g = s[6], h = s[7];                                 \
+        gather_block(w, data, at);                                                                                             \
+        UNROLLED for (int t = 0; t < 64; t++) {                                                                                \
+            if (t >= 16) {                                                                                                     \
+                Vector x = w[(t - 15) % 16], y = w[(t - 2) % 16];                                                              \
+                w[t % 16] += (ROTR(x, 7) ^ ROTR(x, 18) ^ x >> 3) + w[(t - 7) % 16] + (ROTR(y, 17) ^ ROTR(y, 19) ^ y >> 10);    \
+            }                                                                                                                  \
+            Vector t1 = h + (ROTR(e, 6) ^ ROTR(e, 11) ^ ROTR(e, 25)) + ((e & f) ^ (~e & g)) + K[t] + w[t % 16];                \
+            Vector t2 = (ROTR(a, 2) ^ ROTR(a, 13) ^ ROTR(a, 22)) + (b ^ ((a ^ b) & (b ^ c)));                                  \
+            h = g, g = f, f = e, e = d + t1, d = c, c = b, b = a, a = t1 + t2;                                                 \
+        }                                                                                                                      \
+        s[0] += a, s[1] += b, s[2] += c, s[3] += d, s[4] += e, s[5] += f, s[6] += g, s[7] += h;                                \
+    }                                                                                                                          \
+    for (int i = 0; i < 8 * LANES; i++)                                                                                        \
+        states[i % LANES][i / LANES] = s[i / LANES][i % LANES];
+
 __attribute__((target("avx2"))) static void compress_avx2(State *states, const uint8_t *const *data, size_t blocks)
 {
-    Words s[8], w[16];
-    for (int i = 0; i < 64; i++)
-        s[i / 8][i % 8] = states[i % 8][i / 8];
-    for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {
-        Words a = s[0], b = s[1], c = s[2], d = s[3], e = s[4], f = s[5], g = s[6], h = s[7];
-        UNROLLED for (int i = 0; i < 16; i += 4)
-            gather(w + i, data, at + 4 * i);
-        UNROLLED for (int t = 0; t < 64; t++) {
-            if (t >= 16) {
-                Words x = w[(t - 15) % 16], y = w[(t - 2) % 16];
-                w[t % 16] += (ROTR(x, 7) ^ ROTR(x, 18) ^ x >> 3) + w[(t - 7) % 16] + (ROTR(y, 17) ^ ROTR(y, 19) ^ y >> 10);
-            }
-            Words t1 = h + (ROTR(e, 6) ^ ROTR(e, 11) ^ ROTR(e, 25)) + ((e & f) ^ (~e & g)) + K[t] + w[t % 16];
-            Words t2 = (ROTR(a, 2) ^ ROTR(a, 13) ^ ROTR(a, 22)) + (b ^ ((a ^ b) & (b ^ c)));
-            h = g, g = f, f = e, e = d + t1, d = c, c = b, b = a, a = t1 + t2;
-        }
-        s[0] += a, s[1] += b, s[2] += c, s[3] += d, s[4] += e, s[5] += f, s[6] += g, s[7] += h;
-    }
-    for (int i = 0; i < 64; i++)
-        states[i % 8][i / 8] = s[i / 8][i % 8];
+    COMPRESS_VECTORS(Words, gather_eight)
+}
+
+AVX512 static void compress_avx512_eight(State *states, const uint8_t *const *data, size_t blocks)
+{
+    COMPRESS_VECTORS(Words, gather_eight)
+}
+
+AVX512 static void compress_avx512(State *states, const uint8_t *const *data, size_t blocks)
+{
+    COMPRESS_VECTORS(WideWords, gather_sixteen)
 }
 
 /* The SHA instructions have only the old encoding, 2.5 times slower after ISA-L's CRC has left the wide registers in use. */
@@ -138,8 +194,6 @@ __attribute__((target("avx"))) static void compress_sha_after_avx(State *states,
     _mm256_zeroupper();
     compress_sha(states, data, blocks);
 }
-
-#define INLINED static inline __attribute__((always_inline))
 
 typedef struct {
     const uint8_t *tables;
@@ -205,18 +259,31 @@ __attribute__((target("avx2,gfni"))) static void code_gfni(const Stripe *stripe,
     CODE_GROUPS(times_gfni)
 }
 
-/* Only the first kernel codes with GFNI, so that a processor that has it runs the tests of both coders. */
+/* Intel's SHA extensions are slower than its AVX-512, and AMD's are not. The AVX2 kernel never codes with GFNI, so that a
+ * processor that has it runs the tests of both coders. */
 static void find_kernels(void)
 {
+    static Kernel sha, avx2, eight, avx512;
     unsigned a, b = 0, c = 0, d;
-    const int has_avx2 = __builtin_cpu_supports("avx2");
     __get_cpuid_count(7, 0, &a, &b, &c, &d);
+    const int has_avx2 = __builtin_cpu_supports("avx2"), has_sha = (b & bit_SHA) && __builtin_cpu_supports("sse4.1");
+    const int has_avx512 = has_avx2 && __builtin_cpu_supports("avx512f") && __builtin_cpu_supports("avx512bw") &&
+                           __builtin_cpu_supports("avx512vl");
+    const int is_avx512_first = __builtin_cpu_is("intel");
+    sha = (Kernel){"sha", 2, __builtin_cpu_supports("avx") ? compress_sha_after_avx : compress_sha,
+                   !has_avx2 ? NULL : c & bit_GFNI ? code_gfni : code_avx2, NULL};
+    avx2 = (Kernel){"avx2", 8, compress_avx2, code_avx2, NULL};
+    eight = (Kernel){"avx512", 8, compress_avx512_eight, sha.code, has_sha ? &sha : NULL};
+    avx512 = (Kernel){"avx512", 16, compress_avx512, sha.code, &eight};
     kernel_count = 0;
-    if ((b & bit_SHA) && __builtin_cpu_supports("sse4.1"))
-        kernels[kernel_count++] = (Kernel){"sha", 2, __builtin_cpu_supports("avx") ? compress_sha_after_avx : compress_sha,
-                                           !has_avx2 ? NULL : c & bit_GFNI ? code_gfni : code_avx2};
+    if (has_avx512 && is_avx512_first)
+        kernels[kernel_count++] = &avx512;
+    if (has_sha)
+        kernels[kernel_count++] = &sha;
+    if (has_avx512 && !is_avx512_first)
+        kernels[kernel_count++] = &avx512;
     if (has_avx2)
-        kernels[kernel_count++] = (Kernel){"avx2", 8, compress_avx2, code_avx2};
+        kernels[kernel_count++] = &avx2;
 }
 #else
 static void find_kernels(void) {}
@@ -278,9 +345,12 @@ static void flush(Queue *queue)
 {
     if (!queue->filled)
         return;
-    for (size_t lane = queue->filled; lane < queue->kernel->lanes; lane++)
+    const Kernel *kernel = queue->kernel;
+    while (kernel->narrower && queue->filled <= kernel->narrower->lanes)
+        kernel = kernel->narrower;
+    for (size_t lane = queue->filled; lane < kernel->lanes; lane++)
         queue->rows[lane] = queue->rows[0];
-    hash_lanes(queue->kernel, queue->shape, queue->rows, queue->filled, queue->digests);
+    hash_lanes(kernel, queue->shape, queue->rows, queue->filled, queue->digests);
     queue->filled = 0;
 }
 
@@ -373,7 +443,7 @@ static PyObject *hash_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (digests) {
         uint8_t *out = (uint8_t *)PyBytes_AsString(digests);
         PyThreadState *thread = rows > WITH_GIL_BYTES_MAX / width ? PyEval_SaveThread() : NULL;
-        hash_buffers(&kernels[kernel], shape, buffers, count, out);
+        hash_buffers(kernels[kernel], shape, buffers, count, out);
         if (thread)
             PyEval_RestoreThread(thread);
     }
@@ -391,7 +461,7 @@ static PyObject *code_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_ssize_t kernel, width;
     if (!PyArg_ParseTuple(arguments, "nO!SnS", &kernel, &PyTuple_Type, &slots, &tables, &width, &prefix))
         return NULL;
-    if (kernel < 0 || kernel >= kernel_count || !kernels[kernel].code || width < 1 || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
+    if (kernel < 0 || kernel >= kernel_count || !kernels[kernel]->code || width < 1 || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
         return PyErr_Format(PyExc_ValueError, "no such kernel, width or prefix");
     const size_t k = PyTuple_Size(slots), table_bytes = PyBytes_Size(tables), m = k ? table_bytes / (k * TABLE_BYTES) : 0;
     if (!k || k + m > FRAGMENTS_MAX || table_bytes != m * k * TABLE_BYTES)
@@ -429,7 +499,7 @@ static PyObject *code_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
         const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width};
         uint8_t *out = (uint8_t *)PyBytes_AsString(digests);
         PyThreadState *thread = (size_t)length > WITH_GIL_BYTES_MAX / (k + m) ? PyEval_SaveThread() : NULL;
-        code_and_hash(&kernels[kernel], shape, &stripe, length, out);
+        code_and_hash(kernels[kernel], shape, &stripe, length, out);
         if (thread)
             PyEval_RestoreThread(thread);
         result = PyTuple_Pack(2, parity, digests);
@@ -445,14 +515,14 @@ release:
 
 static PyObject *has_coder(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(nothing))
 {
-    return PyBool_FromLong(kernel_count && kernels[0].code);
+    return PyBool_FromLong(kernel_count && kernels[0]->code);
 }
 
 static PyObject *list_kernels(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(nothing))
 {
     PyObject *list = PyList_New(kernel_count);
     for (Py_ssize_t i = 0; list && i < kernel_count; i++) {
-        PyObject *entry = Py_BuildValue("sn", kernels[i].name, (Py_ssize_t)kernels[i].lanes);
+        PyObject *entry = Py_BuildValue("sn", kernels[i]->name, (Py_ssize_t)kernels[i]->lanes);
         if (!entry || PyList_SetItem(list, i, entry) < 0)
             Py_CLEAR(list);
     }

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from dds.primitives.hashing import Buffer
 
 DIGEST_BYTES: Final = 32
+PROBED_ROWS: Final = (2, 8, 16)  # a kernel leaves few rows to a narrower one
 
 # (slots, multiplication tables, width, prefix) -> (parity fragments, `hash_rows` of the slots and the parity)
 Coder = Callable[[tuple[Buffer, ...], bytes, int, bytes], tuple[tuple[bytes, ...], bytes]]
@@ -49,8 +50,8 @@ def kernels() -> list[Kernel]:
 
 
 def first_sound(found: Sequence[Kernel]) -> Kernel:
-    probe = (bytes(range(256)) * 9,), 249, b"\x01"
-    return next(kernel for kernel in found if kernel.run(*probe) == one_by_one(*probe))
+    probes = [((bytes(range(256)) * rows,), 249, b"\x01") for rows in PROBED_ROWS]
+    return next(kernel for kernel in found if all(kernel.run(*probe) == one_by_one(*probe) for probe in probes))
 
 
 KERNEL: Final = first_sound(kernels())

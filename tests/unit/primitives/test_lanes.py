@@ -64,14 +64,15 @@ def test_one_pass_gives_the_parity_of_isa_l_and_the_same_leaf_hashes(kernel):
             kernel.code(slots, tables, 1, b"")
 
 
-def test_a_kernel_that_errs_in_one_lane_is_passed_over():
+@pytest.mark.parametrize("lanes", [2, 8, 16])
+def test_a_kernel_that_errs_in_the_last_lane_of_one_width_is_passed_over(lanes):
     plain = kernels()[-1]
 
     def erring(*arguments):
         right = plain.run(*arguments)
-        return right[: 7 * 32] + bytes(32) + right[8 * 32 :]
+        return right[:-32] + bytes(32) if len(right) == lanes * 32 else right
 
-    assert first_sound([Kernel("erring", 8, erring), plain]) is plain
+    assert first_sound([Kernel("erring", 16, erring), plain]) is plain
 
 
 def by_the_rfc(hashes):
