@@ -44,7 +44,8 @@ FAILURES_MAX: Final = 3  # requests of one node that fail before it is asked no 
 LAST_CHANCE_FAILURES: Final = 2  # who failed so often is asked once more, after LAST_CHANCE_PAUSE_S, when nobody else is left
 LAST_CHANCE_PAUSE_S: Final = 3.0
 RECENT_MAX: Final = 64
-BATCH_BYTES_MAX: Final = 64 * MIB  # of all lanes together; the host keeps two batches in memory
+BATCH_BYTES_MAX: Final = 64 * MIB  # of all lanes together
+WINDOW_STRIPES_MIN: Final = 3  # 16 MiB each at 10+6
 BATCH_S_MAX: Final = 2.0  # that a batch takes on the link, and that it waits to be filled
 
 
@@ -125,6 +126,11 @@ def stripes_per_batch(width: int, slot_bytes: int, link_bytes_per_s: float) -> i
     """
     room_bytes = min(BATCH_BYTES_MAX, int(link_bytes_per_s * BATCH_S_MAX))
     return max(1, min(room_bytes // (width * slot_bytes), FRAME_BODY_BYTES_MAX // slot_bytes))
+
+
+def stripes_in_window(width: int, slot_bytes: int, batch_stripes: int) -> int:
+    """How many stripes the host keeps in memory. One batch is enough: a stripe that has been sent makes room for the next."""
+    return max(WINDOW_STRIPES_MIN, min(2 * batch_stripes, BATCH_BYTES_MAX // (width * slot_bytes)))
 
 
 @dataclass(slots=True)

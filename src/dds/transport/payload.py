@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from dds.primitives.hashing import Buffer
@@ -13,16 +14,25 @@ PIECE_BYTES: Final = 256 * KIB  # encrypted at a time: TLS copies it three times
 
 
 class Parts:
-    """A large body in parts, which are never joined, and are encrypted only as fast as the connection takes them."""
+    """A large body in parts, which are never joined, and are encrypted only as fast as the connection takes them.
 
-    def __init__(self, *parts: Buffer) -> None:
-        self.parts, self._size_bytes = parts, sum(map(len, parts))
+    It can be sent once: when the connection has taken a part, the part is dropped and `on_taken` gets its position.
+    """
+
+    def __init__(self, *parts: Buffer, on_taken: Callable[[int], None] = lambda position: None) -> None:
+        self._parts, self._size_bytes, self._on_taken = deque(parts), sum(map(len, parts)), on_taken
 
     def __len__(self) -> int:
         return self._size_bytes
 
     def __bytes__(self) -> bytes:
-        return b"".join(self.parts)
+        return b"".join(self._parts)
+
+    def take(self) -> Iterator[Buffer]:
+        assert sum(map(len, self._parts)) == self._size_bytes, "it has been sent"
+        for position in range(len(self._parts)):
+            yield self._parts.popleft()
+            self._on_taken(position)
 
 
 Payload = Buffer | Parts
@@ -30,6 +40,6 @@ Payload = Buffer | Parts
 
 def pieces(body: Payload, gate: Gate) -> Iterator[memoryview]:
     size_bytes = PIECE_BYTES if gate.is_open else gate.piece_bytes
-    for part in body.parts if isinstance(body, Parts) else (body,):
+    for part in body.take() if isinstance(body, Parts) else (body,):
         for start in range(0, len(part), size_bytes):
             yield memoryview(part)[start : start + size_bytes]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from dds.client.find.network import Network
 from dds.primitives.errors import IntegrityError, PeerProtocolError, PeerRefused
@@ -38,6 +38,13 @@ M = TypeVar("M", bound=Message)
 WRITE_TIMEOUT_S: Final = 30.0  # without progress; includes the node's fsync
 CONTROL_TIMEOUT_S: Final = 5.0
 REPLY_BYTES_MAX: Final = 64 * KIB
+
+
+class Source(NamedTuple):
+    """Of a request's fragments, where they can be made again."""
+
+    again: Callable[[], Awaitable[list[bytes]]]
+    on_sent: Callable[[int], None]  # the connection has taken the fragment at this position; the node may not have it yet
 
 
 @dataclass(slots=True)
@@ -73,17 +80,27 @@ class ShareUpload:
         put, path = self.network.client.put, f"/v1/uploads/{self.upload.hex()}/{root.hex()}"
         await self._run(len(fragment), lambda flow: put(self.node, path, fragment, timeout_s=WRITE_TIMEOUT_S, flow=flow))
 
-    async def stage_many(self, roots: Sequence[FragmentRoot], fragments: Sequence[bytes]) -> None:
-        """Stage up to FRAME_BODY_BYTES_MAX in one request, all or none."""
+    async def stage_many(self, roots: Sequence[FragmentRoot], fragments: list[bytes], source: Source | None = None) -> None:
+        """Stage up to FRAME_BODY_BYTES_MAX in one request, all or none. With `source`, several fragments are not kept for a
+        retry: the list is emptied."""
         if len(fragments) == 1:
             await self.stage(roots[0], fragments[0])
             return
         post, path = self.network.client.post, f"/v1/uploads/{self.upload.hex()}"
-        body = Parts(frames_head(fragments), *fragments)
-        reply = await self._run(
-            sum(map(len, fragments)),
-            lambda flow: post(self.node, path, body, max_bytes=REPLY_BYTES_MAX, timeout_s=WRITE_TIMEOUT_S, flow=flow),
-        )
+
+        def on_taken(position: int) -> None:
+            if source is not None and position:  # the head is first
+                source.on_sent(position - 1)
+
+        async def attempt(flow: Flow) -> bytes:
+            if source is not None and not fragments:
+                fragments.extend(await source.again())
+            body = Parts(frames_head(fragments), *fragments, on_taken=on_taken)
+            if source is not None:
+                fragments.clear()
+            return await post(self.node, path, body, max_bytes=REPLY_BYTES_MAX, timeout_s=WRITE_TIMEOUT_S, flow=flow)
+
+        reply = await self._run(sum(map(len, fragments)), attempt)
         if decode(reply, StageManyReply, max_bytes=REPLY_BYTES_MAX).roots != list(roots):
             raise IntegrityError("the node staged other fragments than were sent")
 

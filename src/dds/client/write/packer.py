@@ -123,8 +123,9 @@ class Packer:
         if twin is Twin.WHOLE:
             self._use_twin(closed)
             return
-        for stripe in closed.stripes:
-            self.outlet.stripe(self._number, stripe, last=stripe is closed.stripes[-1])
+        while closed.stripes:  # or they would stay in memory until the segment is registered
+            stripe = closed.stripes.pop(0)
+            self.outlet.stripe(self._number, stripe, last=not closed.stripes)
         self.outlet.closed(self._number, closed, final)
 
     def _use_twin(self, closed: ClosedSegment) -> None:

@@ -1,8 +1,9 @@
 """Performs one segment's upload: SegmentUpload's effects as requests, its events as their outcomes.
 
-Keeps the fragments of `WINDOW_STRIPES` stripes in memory, or of two batches on a fast link; the producer waits in `add` while
-they are on their way. The data space is spooled meanwhile, so that a spare that comes in late can be given stripes that have
-left memory. The spool is deleted when the segment is done, whatever came of it.
+Keeps a window of stripes in memory; the producer waits in `add` while it is full. A stripe leaves it when the nodes have
+acknowledged it or, in a batch, as soon as every connection has taken its fragment. The data space is spooled meanwhile, so that
+a retry or a late spare can be given stripes that have left memory. The spool is deleted when the segment is done, whatever
+came of it.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.client.find.network import Network
-from dds.client.transfer.share import ShareUpload
+from dds.client.transfer.share import ShareUpload, Source
 from dds.client.write.spool import Spool
 from dds.erasure.layout import SlotRange
 from dds.erasure.reed_solomon import encode
@@ -35,6 +36,7 @@ from dds.primitives.errors import (
 from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, SegmentRoot, UploadID, id_text
 from dds.protocol.upload import (
     BATCH_S_MAX,
+    WINDOW_STRIPES_MIN,
     Abandon,
     Commit,
     Effect,
@@ -46,6 +48,7 @@ from dds.protocol.upload import (
     Send,
     Settled,
     enough_receipts,
+    stripes_in_window,
     stripes_per_batch,
 )
 from dds.transport.link import Operation
@@ -57,7 +60,6 @@ from dds.wire.segment import EncodingRecord, StripeShape
 log = logging.getLogger(__name__)
 
 REFUSAL_CHARS_MAX: Final = 120  # of what a node says, in a message
-WINDOW_STRIPES: Final = 3  # stripes whose fragments are kept in memory: 16 MiB each at 10+6
 TICK_S: Final = 0.1
 LACKS_STATUS: Final = 404  # at a commit: it has not all of the fragments
 BUSY_STATUS: Final = 503  # it has more to do than it can hold just now: come back later
@@ -103,6 +105,7 @@ class SegmentSender:
     _machine: SegmentUpload = field(init=False)
     _spool: Spool = field(init=False)
     _stripes: dict[int, EncodedStripe] = field(default_factory=dict)  # whose fragments are in memory
+    _unsent: dict[int, set[int]] = field(default_factory=dict)  # by stripe, indices that no batch has sent yet
     _batches: dict[int, list[int]] = field(default_factory=dict)  # stripes that the machine knows, by the first
     _filling: list[int] = field(default_factory=list)  # the next batch
     _filling_since_s: float = 0.0
@@ -143,7 +146,7 @@ class SegmentSender:
         if last and self._fits_commit(stripe):
             self._held_back[stripe.number] = stripe
             self._send_batch()
-            await self._wait_for_room(WINDOW_STRIPES)
+            await self._wait_for_room(WINDOW_STRIPES_MIN)
             return
         self._start_ticker()
         await asyncio.to_thread(self._spool.append, stripe)  # a disk under load must not hold up what is being sent
@@ -151,16 +154,17 @@ class SegmentSender:
         self._stripes[stripe.number] = stripe
         self._shapes[stripe.number] = stripe.shape
         self._roots[stripe.number] = [record.root for record in stripe.records]
-        rate = self.network.client.link.up.bytes_per_s
-        batch_stripes = 1 if last else stripes_per_batch(len(stripe.fragments), stripe.shape.slot_bytes, rate)
-        if self._filling and len(self._roots[self._filling[0]]) != len(stripe.fragments):
+        width, slot_bytes, rate = len(stripe.fragments), stripe.shape.slot_bytes, self.network.client.link.up.bytes_per_s
+        self._unsent[stripe.number] = set(range(width))
+        batch_stripes = 1 if last else stripes_per_batch(width, slot_bytes, rate)  # behind the last, the next segment needs room
+        if self._filling and len(self._roots[self._filling[0]]) != width:
             self._send_batch()
         if not self._filling:
             self._filling_since_s = self._now()
         self._filling.append(stripe.number)
         if len(self._filling) >= batch_stripes:
             self._send_batch()
-        await self._wait_for_room(max(WINDOW_STRIPES, 2 * batch_stripes))  # behind the last, the next segment needs the memory
+        await self._wait_for_room(stripes_in_window(width, slot_bytes, batch_stripes))
 
     def _send_batch(self) -> None:
         if self._filling:
@@ -346,9 +350,18 @@ class SegmentSender:
             self._perform(self._machine.staged(index, node, first, self._now()))
 
     async def _stage(self, index: int, node: NodeID, stripes: Sequence[int]) -> None:
-        fragments = [await self._fragment(stripe, index) for stripe in stripes]
-        await self._share(node).stage_many([self._roots[stripe][index] for stripe in stripes], fragments)
-        self._count(sum(map(len, fragments)))
+        async def fragments() -> list[bytes]:
+            return [await self._fragment(stripe, index) for stripe in stripes]
+
+        source = Source(fragments, lambda position: self._note_sent(stripes[position], index))
+        await self._share(node).stage_many([self._roots[stripe][index] for stripe in stripes], await fragments(), source)
+        self._count(sum(self._shapes[stripe].slot_bytes for stripe in stripes))
+
+    def _note_sent(self, stripe: int, index: int) -> None:
+        self._unsent[stripe].discard(index)
+        if not self._unsent[stripe]:
+            self._stripes.pop(stripe, None)
+            self._news.set()
 
     async def _has_already(self, node: NodeID, root: FragmentRoot) -> bool:
         if root in self.there.get(node, ()):
