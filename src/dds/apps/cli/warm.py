@@ -24,7 +24,7 @@ from contextlib import redirect_stdout, suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, Literal, TextIO
+from typing import Final, Literal, TextIO
 
 from dds.apps.cli import main as program
 from dds.apps.cli.common import exits, shortcut
@@ -71,14 +71,11 @@ PR_SET_PDEATHSIG: Final = 1  # prctl(2)
 
 
 def load(commands: Sequence[str]) -> None:
-    """All that these commands would import and build."""
+    """All that these commands would import and build for a well-formed line. typer's parser would take 10 MB more."""
     for name in LOADED:
         import_module(name)
     for name in commands:
         shortcut.read(program.declared(name), [name])
-        root: Any = program.prepared(name)
-        outer = root.make_context("dds", [], resilient_parsing=True)  # typer makes its converters when it first parses
-        root.commands[name].make_context(name, [], parent=outer, resilient_parsing=True)
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
     from dds.transport.tls import client_context

@@ -21,7 +21,7 @@ from dds.primitives.units import MIB
 READ_WINDOW: Final = Window(bytes_max=40 * MIB, requests_max=1024)
 BATCH_BYTES: Final = 10 * MIB  # a full stripe of whole chunks
 BATCH_REQUESTS: Final = 256
-BULK_BATCH_BYTES: Final = 4 * BATCH_BYTES  # one reply has room for four slots
+BULK_BATCH_BYTES: Final = 3 * BATCH_BYTES  # a reply has room for four slots, but the fourth saves no measurable time
 BULK_WINDOW: Final = Window(bytes_max=2 * BULK_BATCH_BYTES, requests_max=READ_WINDOW.requests_max)
 
 Fetch = Callable[[Sequence[Ref]], Awaitable[list[bytes]]]

@@ -168,6 +168,9 @@ class Fetcher:
         ahead = await self._ahead(segment, wants) if len(wants) > 1 and self.downloader.is_bulk() else {}
         reads = [self._stripe(segment, number, slots, ahead.get(number, ())) for number, slots in wants.items()]
         stripes = dict(zip(wants, await gather_all(reads), strict=True))
+        if self.downloader.is_bulk():  # such a read never comes back to a stripe that it has passed
+            for number in sorted(wants)[:-1]:
+                self.pieces.drop(segment.encoding, number)
         return stripes, [_assemble(stripes, plan) for plan in plans]
 
     async def _ahead(self, segment: Segment, wants: dict[int, list[Wanted]]) -> dict[int, list[Piece]]:
@@ -261,7 +264,7 @@ class Fetcher:
         for index in range(len(segment.record.records[number])):
             rows = stuck.tried.get(index)
             if rows is not None:
-                seen = dict.fromkeys(f"{names(node)} ({why})" for node, why in rows)  # some were asked twice
+                seen = [f"{names(node)} ({why})" for node, why in dict(rows).items()]  # of a node asked twice, the later reason
                 where.append(f"{index} at " + (", ".join(seen) or "no known node"))
         short = stuck.need - stuck.have
         return NotEnoughFragments(

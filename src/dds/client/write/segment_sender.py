@@ -146,7 +146,7 @@ class SegmentSender:
         if last and self._fits_commit(stripe):
             self._held_back[stripe.number] = stripe
             self._send_batch()
-            await self._wait_for_room(WINDOW_STRIPES_MIN)
+            await self._wait_behind_last()
             return
         self._start_ticker()
         await asyncio.to_thread(self._spool.append, stripe)  # a disk under load must not hold up what is being sent
@@ -156,7 +156,7 @@ class SegmentSender:
         self._roots[stripe.number] = [record.root for record in stripe.records]
         width, slot_bytes, rate = len(stripe.fragments), stripe.shape.slot_bytes, self.network.client.link.up.bytes_per_s
         self._unsent[stripe.number] = set(range(width))
-        batch_stripes = 1 if last else stripes_per_batch(width, slot_bytes, rate)  # behind the last, the next segment needs room
+        batch_stripes = 1 if last else stripes_per_batch(width, slot_bytes, rate)
         if self._filling and len(self._roots[self._filling[0]]) != width:
             self._send_batch()
         if not self._filling:
@@ -164,7 +164,12 @@ class SegmentSender:
         self._filling.append(stripe.number)
         if len(self._filling) >= batch_stripes:
             self._send_batch()
-        await self._wait_for_room(stripes_in_window(width, slot_bytes, batch_stripes))
+        await (self._wait_behind_last() if last else self._wait_for_room(stripes_in_window(width, slot_bytes, batch_stripes)))
+
+    async def _wait_behind_last(self) -> None:
+        """The next segment has a window of its own. On a fast link it fills that at once, so this one is emptied first."""
+        is_fast = any(len(batch) > 1 for batch in self._batches.values())
+        await self._wait_for_room(1 if is_fast else WINDOW_STRIPES_MIN)
 
     def _send_batch(self) -> None:
         if self._filling:
