@@ -51,6 +51,7 @@ CONCURRENT_GETS_MAX = 32
 CONCURRENT_PUTS_MAX = 32
 LISTENERS_MAX = 64
 GET_TIMEOUT_S = 10.0
+QUIET_STEPS = 4  # in which silence is waited out: a pause of our own process then uses up only one
 PUT_TIMEOUT_S = 10.0
 PING_TIMEOUT_S = 5.0
 STOP_TIMEOUT_S = 5.0
@@ -172,7 +173,8 @@ class _Get(_Pending):
                 seen = -1
                 while not self._done.done() and seen != self._seen_left:
                     seen = self._seen_left
-                    await asyncio.wait((self._done,), timeout=quiet_s)
+                    for _ in range(QUIET_STEPS):
+                        await asyncio.wait((self._done,), timeout=quiet_s / QUIET_STEPS)
         self.closed = True
 
     def values(self) -> list[bytes]:

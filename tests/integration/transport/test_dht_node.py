@@ -7,6 +7,8 @@ import os
 import socket
 import subprocess
 import sys
+import time
+from types import SimpleNamespace
 
 import msgspec
 import psutil
@@ -20,6 +22,7 @@ from dds.transport.dht import (
     VALUE_LIFETIME,
     DHTNode,
     ValueType,
+    _Get,
     network_number,
 )
 from dds.wire.discovery import (
@@ -151,6 +154,18 @@ async def test_node_whose_bootstrap_is_dead_answers_within_the_timeout() -> None
         assert not patient.done()  # nothing but the timeout ended the others
         assert await node.stop()
         await asyncio.wait([patient])
+
+
+async def test_a_pause_of_our_own_process_is_not_taken_for_silence() -> None:
+    loop, get, quiet_s = asyncio.get_running_loop(), _Get(1, 1, None), 0.04
+
+    def pause_then_answer() -> None:
+        time.sleep(2 * quiet_s)  # the pause itself: nothing on the loop runs
+        loop.call_later(quiet_s / 4, get.on_value, SimpleNamespace(data=b"found"))
+
+    loop.call_soon(pause_then_answer)
+    await get.wait_while_coming(HANG_S, quiet_s)
+    assert get.values() == [b"found"]
 
 
 async def test_stop_with_everything_under_way_answers_all_who_wait() -> None:
