@@ -20,18 +20,18 @@ class Parts:
     """
 
     def __init__(self, *parts: Buffer, on_taken: Callable[[int], None] = lambda position: None) -> None:
-        self._parts, self._size_bytes, self._on_taken = deque(parts), sum(map(len, parts)), on_taken
+        self.parts, self._size_bytes, self._on_taken = deque(parts), sum(map(len, parts)), on_taken
 
     def __len__(self) -> int:
         return self._size_bytes
 
     def __bytes__(self) -> bytes:
-        return b"".join(self._parts)
+        return b"".join(self.parts)
 
     def take(self) -> Iterator[Buffer]:
-        assert sum(map(len, self._parts)) == self._size_bytes, "it has been sent"
-        for position in range(len(self._parts)):
-            yield self._parts.popleft()
+        assert sum(map(len, self.parts)) == self._size_bytes, "it has been sent"
+        for position in range(len(self.parts)):
+            yield self.parts.popleft()
             self._on_taken(position)
 
 

@@ -83,6 +83,20 @@ async def test_whatever_a_node_makes_of_a_request_for_several_fragments_the_read
         assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes >= 6
 
 
+async def test_a_bulk_read_does_not_keep_the_decoded_stripes_that_it_has_passed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dag_host, "BULK_BATCH_BYTES", 2 * BYTES)
+    monkeypatch.setattr(dag_host, "BULK_WINDOW", Window(2 * BYTES))
+    async with sites(tmp_path, 6) as nodes:
+        async with reader(nodes) as network:
+            content, segment = await stored(network, nodes, tmp_path, BYTES)
+        async with reader(await lose(nodes, segment, 0)) as network:
+            reading = Reading(network, content)
+            assert (await reading.to_stream(io.BytesIO(), "", None)).decoded_stripes >= 6
+            assert reading.fetcher.pieces._bytes < BYTES // 2
+
+
 @pytest.mark.parametrize(
     ("stripes", "stripe_mib", "runs"), [(13, 11, [4, 3, 3, 3]), (5, 4, [3, 2]), (5, 16, [2, 2, 1]), (2, 65, [1, 1])]
 )

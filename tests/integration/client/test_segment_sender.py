@@ -8,6 +8,7 @@ import os
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,12 +17,13 @@ from dds.client.find.network import Network
 from dds.client.write import segment_sender
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
+from dds.erasure.stripes import EncodedStripe
 from dds.placement.draw import Draw
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import NotEnoughNodes, UnavailableError
 from dds.primitives.ids import UploadID
 from dds.primitives.units import MIB
-from dds.protocol.upload import Failure, SegmentUpload, stripes_per_batch
+from dds.protocol.upload import Failure, SegmentUpload, stripes_in_window, stripes_per_batch
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.api import CommitReply, CommitRequest, StageManyReply
 from dds.wire.codec import decode
@@ -35,6 +37,7 @@ from tests.support.patience import HANG_S
 
 K, M = 2, 2
 UPLOAD = UploadID(b"u" * 16)
+STAGE_MANY = ("POST", "/v1/uploads/{upload}")
 
 
 async def hang(request: Request) -> Response:
@@ -134,25 +137,68 @@ def test_only_a_fast_link_sends_batches(width: int, bytes_per_s: int, stripes: i
     assert stripes_per_batch(width, MIB, bytes_per_s) == stripes
 
 
-async def test_batches_reach_every_holder_and_the_spare_of_one_that_lies_late(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize(("width", "batch", "window"), [(16, 1, 3), (16, 2, 4), (16, 4, 4), (6, 4, 8), (30, 2, 3), (128, 1, 3)])
+def test_the_window_has_room_for_a_batch_and_little_more(width: int, batch: int, window: int) -> None:
+    assert stripes_in_window(width, MIB, batch) == window
+
+
+@pytest.fixture
+def in_batches(monkeypatch: pytest.MonkeyPatch) -> tuple[list[EncodedStripe], ClosedSegment]:
+    """Six full stripes, which are sent two at a time."""
     monkeypatch.setattr(segment_sender, "stripes_per_batch", lambda *_: 2)
     monkeypatch.setattr(segment_sender, "BATCH_S_MAX", HANG_S)
     monkeypatch.setattr(SegmentUpload, "_straggles", lambda *_: False)
     builder, source = SegmentBuilder(K, M, "custom"), random.Random(3)
     blocks = [source.randbytes(MIB) for _ in range(6 * K)]
-    stripes = [stripe for block in blocks for stripe in builder.add(cid_of(block), block)]
-    closed = builder.close()
+    return [stripe for block in blocks for stripe in builder.add(cid_of(block), block)], builder.close()
+
+
+async def test_a_batch_leaves_memory_unacknowledged_and_is_made_again_when_connections_break(
+    tmp_path: Path, in_batches: tuple[list[EncodedStripe], ClosedSegment]
+) -> None:
+    stripes, closed = in_batches
+    received, may_break = asyncio.Semaphore(0), asyncio.Event()
+
+    async def swallow(node: Site, request: Request) -> Response:
+        del node.lies[STAGE_MANY]
+        await request.stream.read_into(memoryview(bytearray(request.stream.left_bytes)))
+        received.release()
+        await may_break.wait()
+        raise ConnectionResetError
+
+    async with sites(tmp_path, K + M) as nodes, reader(nodes) as network, sending(nodes, network, tmp_path) as sender:
+        for node in nodes:
+            node.lies[STAGE_MANY] = partial(swallow, node)
+        async with asyncio.timeout(HANG_S):
+            for stripe in stripes[:2]:
+                await sender.add(stripe)
+            for _ in nodes:
+                await received.acquire()
+            assert not sender._stripes
+            may_break.set()
+            for stripe in stripes[2:]:
+                await sender.add(stripe)
+            await sender.add(closed.stripes[0], last=True)
+            assert not sender._stripes, "the next segment needs the room"
+            await finish(sender, closed)
+        assert not sender._machine.replaced
+        for index, node in enumerate(nodes):
+            assert all(node.store.read(each.records[index].root) == each.fragments[index] for each in stripes)
+
+
+async def test_batches_reach_every_holder_and_the_spare_of_one_that_lies_late(
+    tmp_path: Path, in_batches: tuple[list[EncodedStripe], ClosedSegment]
+) -> None:
+    stripes, closed = in_batches
     async with sites(tmp_path, K + M + 1) as nodes, reader(nodes) as network, sending(nodes, network, tmp_path, 1) as sender:
-        liar, spare, batches = nodes[K], nodes[K + M], "/v1/uploads/{upload}"
+        liar, spare = nodes[K], nodes[K + M]
 
         async def other_roots(request: Request) -> Response:
             return message_response(StageManyReply([bytes(32)] * 2))
 
         for stripe in stripes:
             if stripe.number == 5:  # the first batch has left memory
-                liar.lies["POST", batches] = other_roots
+                liar.lies[STAGE_MANY] = other_roots
             await sender.add(stripe)
             assert len(sender._stripes) < 4
         await sender.add(closed.stripes[0], last=True)
@@ -160,4 +206,4 @@ async def test_batches_reach_every_holder_and_the_spare_of_one_that_lies_late(
         assert sender._machine.replaced == [(K, liar.node_id, Failure.BROKEN)]
         for index, node in enumerate([*nodes[:K], spare, nodes[K + 1]]):
             assert all(node.store.read(each.records[index].root) == each.fragments[index] for each in stripes)
-            assert node._server.counters.requests[f"POST {batches}", 200] == 3
+            assert node._server.counters.requests[" ".join(STAGE_MANY), 200] == 3

@@ -21,7 +21,6 @@ from dds.primitives.lanes import KERNEL
 from dds.primitives.units import MIB
 
 LARGE_FILE_BYTES_MIN: Final = 32 * MIB
-CHUNKS_AT_ONCE_MAX: Final = 8  # sixteen are hashed faster, but take 8 MiB more
 OPEN_FILES_MAX: Final = 64  # in this process; the blocks of further files are spooled
 
 _open_files: weakref.WeakSet[_OpenFile] = weakref.WeakSet()
@@ -36,7 +35,7 @@ def build_large_file(fd: int, where: str, chunker: Chunker, out: PostOrder) -> B
     file = _OpenFile(fd, where) if len(_open_files) < OPEN_FILES_MAX else None
     builder, offset = FileBuilder(out), 0
     chunks = read_chunks(partial(os.read, fd), chunker)
-    while batch := list(islice(chunks, min(KERNEL.lanes, CHUNKS_AT_ONCE_MAX))):
+    while batch := list(islice(chunks, KERNEL.lanes)):
         for chunk, cid in zip(batch, cids_of(batch), strict=True):
             out.take(Block(cid, chunk, None if file is None else partial(file.reread, offset, len(chunk), cid)))
             builder.add_emitted(cid, len(chunk))
