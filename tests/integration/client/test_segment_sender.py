@@ -197,7 +197,11 @@ async def test_batches_reach_every_holder_and_the_spare_of_one_that_lies_late(
             return message_response(StageManyReply([bytes(32)] * 2))
 
         for stripe in stripes:
-            if stripe.number == 5:  # the first batch has left memory
+            if stripe.number == 5:
+                async with asyncio.timeout(HANG_S):
+                    while 0 not in sender._machine._settled:  # the spare will have to get the first batch from the spool
+                        sender._news.clear()
+                        await sender._news.wait()
                 liar.lies[STAGE_MANY] = other_roots
             await sender.add(stripe)
             assert len(sender._stripes) < 4
