@@ -19,8 +19,8 @@ from dds.storage.fragments.fragment_store import FragmentStore
 class LyingStore(FragmentStore):
     """A fragment store that alters what it gives out."""
 
-    def read(self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False) -> bytes:
-        return altered(super().read(root, offset, length, fresh=fresh))
+    def read_view(self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False) -> bytes:
+        return altered(bytes(super().read_view(root, offset, length, fresh=fresh)))
 
     def read_chosen(self, root: FragmentRoot, choose: Callable[[int], tuple[int, int] | None]) -> tuple[int, bytes]:
         size, data = super().read_chosen(root, choose)

@@ -6,7 +6,10 @@ Source: RFC 9112, section 6.3.
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Sequence
 from io import BytesIO
+from itertools import pairwise
 from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
@@ -23,8 +26,8 @@ NOT_HTTP: Final = "malformed HTTP response"
 class Answer:
     """`feed` it until it `is_over`. Then it `is_whole`, or has a `fault` of the peer, or neither: the peer went away."""
 
-    def __init__(self, max_bytes: int) -> None:
-        """`max_bytes`: of the body of a success."""
+    def __init__(self, max_bytes: int, cuts: Sequence[int] = ()) -> None:
+        """`max_bytes`: of the body of a success. `cuts`: the offsets, ascending, at which `parts` divides the body."""
         self.status = 0  # until its head has come
         self.headers: dict[bytes, bytes] = {}  # names in lower case
         self.size = 0  # of the body so far
@@ -34,8 +37,10 @@ class Answer:
         self._max_bytes, self._room = max_bytes, HEAD_BYTES_MAX
         self._head = b""
         self._declared: int | None = None
+        self._cuts = cuts
         self._pieces: list[bytes] = []
-        self._large: BytesIO | None = None  # instead of the pieces; its value is taken without a copy
+        self._buffers: list[BytesIO] = []  # instead of the pieces, one for each part begun; a value is taken without a copy
+        self._buffer_span = range(0)  # of the last one, within the body
 
     @property
     def is_over(self) -> bool:
@@ -46,19 +51,31 @@ class Answer:
         return 200 <= self.status < 300
 
     def body(self) -> bytes:
-        if self._large is None:
-            return b"".join(self._pieces)
-        return self._large.getvalue()[: self.size]
+        return b"".join(self.parts())
+
+    def parts(self) -> list[bytes]:
+        """The body so far. Each part has its own memory, so one can be kept without the others."""
+        if not self._buffers:
+            body, starts = b"".join(self._pieces), [0, *(cut for cut in self._cuts if cut < self.size)]
+            return [body[start:stop] for start, stop in pairwise([*starts, self.size])]
+        *whole, last = (buffer.getvalue() for buffer in self._buffers)
+        return [*whole, last[: self.size - self._buffer_span.start]]
 
     def room(self) -> memoryview | None:
-        """Where the rest of a large body belongs. Write into it and call `filled`, instead of `feed`; then drop the view."""
+        """Where the next bytes of a large body belong. Write them there and call `filled`, not `feed`; then drop the view."""
         if self.is_over or self._declared is None or self._declared < IN_PLACE_BYTES_MIN:
             return None
-        if self._large is None:
-            self._large = BytesIO(bytes(self._declared))
-            self._large.writelines(self._pieces)
-            self._pieces = []
-        return self._large.getbuffer()[self.size :]
+        while self._buffer_span.stop <= self.size:
+            self._begin_part(self._buffer_span.stop, self._declared)
+        return self._buffers[-1].getbuffer()[self.size - self._buffer_span.start :]
+
+    def _begin_part(self, start: int, declared: int) -> None:
+        at = bisect_right(self._cuts, start)
+        self._buffer_span = range(start, min([*self._cuts[at : at + 1], declared]))
+        early, size_bytes = b"".join(self._pieces), len(self._buffer_span)
+        self._buffers.append(BytesIO(bytes(size_bytes)))
+        self._buffers[-1].write(early[:size_bytes])
+        self._pieces = [early[size_bytes:]]
 
     def filled(self, count: int) -> None:
         self.size += count

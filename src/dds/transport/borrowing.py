@@ -30,7 +30,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
-from dds.transport.client import PeerClient, _Peer
+from dds.transport.client import PeerClient, Received, _Peer
 from dds.transport.flow import Flow
 from dds.transport.payload import Parts, Payload
 from dds.wire.borrowing import BorrowedReply, BorrowedRequest, Greeting, PeerFailure
@@ -84,20 +84,21 @@ class BorrowingClient(PeerClient):
         max_bytes: int,
         timeout_s: float,
         flow: Flow | None,
-    ) -> tuple[int, bytes]:
+        cuts: Sequence[int] = (),
+    ) -> Received:
         node = peer.node_id
-        is_small = path.startswith(BORROWED_PATHS) and len(body or b"") <= BODY_BYTES_MAX
+        is_small = path.startswith(BORROWED_PATHS) and len(body or b"") <= BODY_BYTES_MAX and not cuts
         if self._socket_name and is_small and node not in self._direct and not isinstance(body, Parts):
             request = BorrowedRequest(
                 node, list(self.known(node)), path, None if body is None else bytes(body), max_bytes, timeout_s
             )
             try:
-                return HTTPStatus.OK, await self._forward(peer, request, flow or Flow())
+                return Received(HTTPStatus.OK, [await self._forward(peer, request, flow or Flow())])
             except BROKEN:
                 self._socket_name = ""
                 if path.startswith(TRANSACTIONS):  # not idempotent: its sender must flag the repetition
                     raise PeerUnreachable("cannot be reached: the home's daemon has stopped", peer=peer.text) from None
-        reply = await super()._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
+        reply = await super()._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         if self._socket_name:
             self._direct.add(node)
         return reply

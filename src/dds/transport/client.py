@@ -20,8 +20,9 @@ import ssl
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import accumulate
 from types import TracebackType
-from typing import Final, Protocol, Self, TypeVar
+from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
 from dds.primitives.errors import FormatError, InputError, PeerProtocolError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
@@ -72,6 +73,17 @@ class Payer(Protocol):
     async def pay(self, node: NodeID, path: str) -> bool:
         """A request was refused until the node is paid; whether it was, so that it can be repeated."""
         ...
+
+
+class Received(NamedTuple):
+    """A successful response."""
+
+    status: int
+    parts: list[bytes]
+
+    @property
+    def body(self) -> bytes:
+        return b"".join(self.parts)
 
 
 class PeerClient:
@@ -181,14 +193,14 @@ class PeerClient:
         """The body under `path`, of at most `max_bytes`; with `range` = (start, stop) exactly those bytes of it."""
         peer = self._peer(node_id)
         if range is None:
-            return (await self._exchange(peer, "GET", path, None, None, max_bytes, timeout_s, flow))[1]
+            return (await self._exchange(peer, "GET", path, None, None, max_bytes, timeout_s, flow)).body
         start, stop = range
         assert 0 <= start < stop
         headers = {"Range": f"bytes={start}-{stop - 1}"}
-        status, body = await self._exchange(peer, "GET", path, headers, None, min(max_bytes, stop - start), timeout_s, flow)
-        if status != 206 or len(body) != stop - start:
+        reply = await self._exchange(peer, "GET", path, headers, None, min(max_bytes, stop - start), timeout_s, flow)
+        if reply.status != 206 or len(reply.body) != stop - start:
             raise PeerProtocolError("the response does not match the requested range", peer=peer.text)
-        return body
+        return reply.body
 
     async def put(
         self,
@@ -202,7 +214,7 @@ class PeerClient:
         flow: Flow | None = None,
     ) -> bytes:
         """Store `body` under `path`; returns the answer's body, of at most `max_bytes`."""
-        return (await self._exchange(self._peer(node_id), "PUT", path, headers, body, max_bytes, timeout_s, flow))[1]
+        return (await self._exchange(self._peer(node_id), "PUT", path, headers, body, max_bytes, timeout_s, flow)).body
 
     async def post(
         self,
@@ -216,7 +228,14 @@ class PeerClient:
     ) -> bytes:
         """POST raw bytes, get raw bytes: for what has a format of its own. Not repeated on a lost connection: the peer may
         have acted."""
-        return (await self._exchange(self._peer(node_id), "POST", path, None, body, max_bytes, timeout_s, flow))[1]
+        return (await self._exchange(self._peer(node_id), "POST", path, None, body, max_bytes, timeout_s, flow)).body
+
+    async def post_for_parts(
+        self, node_id: NodeID, path: str, body: Payload, *, sizes: Sequence[int], timeout_s: float, flow: Flow | None = None
+    ) -> list[bytes]:
+        """`post`, with the reply received into separate parts of these sizes; a shorter reply gives fewer or shorter ones."""
+        *cuts, max_bytes = accumulate(sizes)
+        return (await self._exchange(self._peer(node_id), "POST", path, None, body, max_bytes, timeout_s, flow, cuts)).parts
 
     async def delete(self, node_id: NodeID, path: str, *, timeout_s: float) -> None:
         await self._exchange(self._peer(node_id), "DELETE", path, None, None, ERROR_BODY_BYTES_MAX, timeout_s, None)
@@ -251,18 +270,19 @@ class PeerClient:
         max_bytes: int,
         timeout_s: float,
         flow: Flow | None,
-    ) -> tuple[int, bytes]:
+        cuts: Sequence[int] = (),
+    ) -> Received:
         """As `_attempt`; once more when the node wanted to be paid, and was."""
         payer = self._payer
         if payer is None:
-            return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
+            return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         try:
             try:
-                status, answer = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
+                reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
             except PeerRefused as error:
                 if error.status != PAYMENT_REQUIRED or not await payer.pay(peer.node_id, path):
                     raise
-                status, answer = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow)
+                reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         except (PeerTimeout, PeerUnreachable):
             if flow is not None and flow.partial_body:  # the caller uses it
                 payer.took(peer.node_id, path, len(flow.partial_body))
@@ -271,8 +291,8 @@ class PeerClient:
             if headers is not None and "Range" in headers:
                 payer.gave_up(peer.node_id, path, max_bytes)  # it may have been read and sent
             raise
-        payer.took(peer.node_id, path, len(answer))
-        return status, answer
+        payer.took(peer.node_id, path, sum(map(len, reply.parts)))
+        return reply
 
     async def _attempt(
         self,
@@ -284,8 +304,9 @@ class PeerClient:
         max_bytes: int,
         timeout_s: float,
         flow: Flow | None,
-    ) -> tuple[int, bytes]:
-        """Status (2xx) and body of the answer; every failure translated."""
+        cuts: Sequence[int] = (),
+    ) -> Received:
+        """Every failure is translated."""
         head = _head(peer, method, path, headers, body)
         peer.traffic.requests += 1
         flow, done, has_turn, waited_bytes = flow or Flow(), False, False, 0
@@ -302,25 +323,25 @@ class PeerClient:
                     await asyncio.sleep(self._distance(peer.node_id))
                 async with peer.turns, self._turns:
                     has_turn = True
-                    answer = await self._ask(peer, head, body, max_bytes, flow, fresh=False)
+                    answer = await self._ask(peer, head, body, Answer(max_bytes, cuts), flow, fresh=False)
                     if not answer.has_begun and method != "POST":  # the peer may have closed an idle line just then
-                        answer = await self._ask(peer, head, body, max_bytes, flow, fresh=True)
+                        answer = await self._ask(peer, head, body, Answer(max_bytes, cuts), flow, fresh=True)
             self._check(peer, answer)
             done = True
-            return answer.status, answer.body()
+            return Received(answer.status, answer.parts())
         except TimeoutError:
             raise PeerTimeout(f"no progress for {timeout_s:g} s", peer=peer.text) from None
         finally:
             peer.traffic.failures += not done
 
-    async def _ask(self, peer: _Peer, head: bytes, body: Payload | None, max_bytes: int, flow: Flow, *, fresh: bool) -> Answer:
+    async def _ask(self, peer: _Peer, head: bytes, body: Payload | None, answer: Answer, flow: Flow, *, fresh: bool) -> Answer:
         try:
             line = await self._lines.take(peer.node_id, fresh=fresh)
         except (OSError, UnicodeError) as error:  # the latter: a host name that DNS cannot spell
             if isinstance(error, ConnectionRefusedError):
                 self._presence.heard(peer.node_id)
             raise _unreachable(peer, error) from None
-        answer, before = Answer(max_bytes), flow.update()
+        before = flow.update()
         flow.begin(line, answer, len(body or b""))
         added_s = self._distance(peer.node_id) if self._distance else 0.0
         self.link.measured(flow.round_trip_s + added_s, flow.base_round_trip_s + added_s)

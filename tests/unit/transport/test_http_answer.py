@@ -1,15 +1,19 @@
 """Where an HTTP answer ends, however its bytes are cut, and when its connection may carry another."""
 
+import random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.transport.answer import Answer
+from dds.transport.answer import IN_PLACE_BYTES_MIN, Answer
 
 OK = b"HTTP/1.1 200 OK\r\n"
 SIZED = OK + b"Content-Length: 5\r\n\r\nhello"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\nLate: x\r\n\r\n"
 INTERIM = b"HTTP/1.1 100 Continue\r\nLate: x\r\n\r\n"
+LARGE = random.Random(1).randbytes(2 * IN_PLACE_BYTES_MIN)
+OFFSETS = st.integers(1, len(LARGE)) | st.sampled_from([1, 16, IN_PLACE_BYTES_MIN, len(LARGE)])
 
 
 def read(raw, step):
@@ -51,3 +55,19 @@ def test_any_damage_gives_a_verdict(raw, at, put_in, left_out, step):
     answer = read(raw[:at] + put_in + raw[at + left_out :], step)
     answer.end()
     assert not (answer.is_whole and (answer.fault or (answer.is_success and len(answer.body()) > 5)))
+
+
+@given(st.sets(OFFSETS, max_size=5).map(sorted), OFFSETS, OFFSETS, OFFSETS, st.integers(5000, 300_000))
+def test_a_body_is_cut_at_the_same_places_however_it_arrives(cuts, size, early, arrived, step):
+    body, answer = LARGE[: min(size, arrived)], Answer(len(LARGE), cuts)
+    answer.feed(OK + b"Content-Length: %d\r\n\r\n" % size + body[:early])
+    while rest := body[answer.size : answer.size + step]:
+        if (room := answer.room()) is None:
+            answer.feed(rest)
+        else:
+            count = min(len(room), len(rest))
+            room[:count] = rest[:count]
+            answer.filled(count)
+    starts = [0, *(cut for cut in cuts if cut < len(body))]
+    assert answer.parts() == [body[start:stop] for start, stop in zip(starts, [*starts[1:], None], strict=True)]
+    assert answer.is_whole == (arrived >= size)

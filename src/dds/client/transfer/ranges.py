@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from dds.client.find.patience import may_pass
 from dds.client.find.upkeep import marked
@@ -21,13 +21,20 @@ from dds.primitives.ids import FragmentRoot, NodeID, id_text
 from dds.protocol.download import Fetch, StripeRead
 from dds.runtime.tasks import cancel_all
 from dds.transport.link import TICK_S
-from dds.wire.api import FRAME_BODY_BYTES_MAX, READ_PATH, REPAIR_READ_PATH, ReadItem, ReadRequest, decode_frames
+from dds.wire.api import (
+    FRAME_BODY_BYTES_MAX,
+    FRAME_FIELD_BYTES,
+    READ_PATH,
+    REPAIR_READ_PATH,
+    ReadItem,
+    ReadRequest,
+    decode_frames,
+    frames_head,
+)
 from dds.wire.codec import encode
 from dds.wire.segment import EncodingRecord
 
 log = logging.getLogger(__name__)
-
-LENGTH_BYTES: Final = 4  # of a frame list's count, and of each frame's length
 
 
 class _Range(NamedTuple):
@@ -123,29 +130,32 @@ class _Request:
             self._network.ranking.succeeded(self._node, self._transfer.first_byte_s)
         for (stripe, _, fetch), frame in zip(self._ranges, frames, strict=True):
             if frame is not None:
-                # A reader caches single pieces, and a view would keep the whole reply in memory.
-                data = frame if self._downloader.for_repair else bytes(frame)
-                self._pieces[stripe].append(Piece(fetch.index, self._node, fetch.lo, data))
+                self._pieces[stripe].append(Piece(fetch.index, self._node, fetch.lo, frame))
 
-    async def _ask(self) -> bytes:
+    async def _ask(self) -> list[bytes]:
+        """The reply in parts, cut where the frames would begin if the node had them all."""
         client, purse, node, flow = self._network.client, self._network.purse, self._node, self._transfer.flow
         body = encode(ReadRequest([ReadItem(each.root, each.fetch.lo, each.size_bytes) for each in self._ranges]))
         path = REPAIR_READ_PATH if self._downloader.for_repair else marked(READ_PATH)
-        max_bytes = self._size_bytes + LENGTH_BYTES * (len(self._ranges) + 1)
+        sizes = [FRAME_FIELD_BYTES * (len(self._ranges) + 1), *(each.size_bytes for each in self._ranges)]
         try:
             return await client.link.run(
                 self._transfer,
-                lambda flow: client.post(node, path, body, max_bytes=max_bytes, timeout_s=FETCH_TIMEOUT_S, flow=flow),
+                lambda flow: client.post_for_parts(node, path, body, sizes=sizes, timeout_s=FETCH_TIMEOUT_S, flow=flow),
             )
         except PeerRefused:
             raise
         except (asyncio.CancelledError, DDSError):
             if purse is not None and (flow.sent_bytes or flow.received_bytes):
-                purse.gave_up(node, path, max_bytes)  # the node may have read it, and counts it
+                purse.gave_up(node, path, sum(sizes))  # the node may have read it, and counts it
             raise
 
-    def _frames(self, raw: bytes) -> list[memoryview | None]:
-        frames = decode_frames(raw, max_frame_bytes=self._size_bytes)
+    def _frames(self, parts: list[bytes]) -> Sequence[bytes | None]:
+        """Each in its own memory: a reader caches single pieces, and a whole piece is often a block as it is."""
+        frames: Sequence[bytes | None] = parts[1:]
+        if parts[0] != frames_head(frames):  # some are absent, so the cuts fell elsewhere
+            views = decode_frames(b"".join(parts), max_frame_bytes=self._size_bytes)
+            frames = [None if view is None else bytes(view) for view in views]
         sizes = [each.size_bytes for each in self._ranges]
         if len(frames) != len(sizes) or any(f is not None and len(f) != size for f, size in zip(frames, sizes, strict=True)):
             raise FormatError("the response does not match the requested ranges")

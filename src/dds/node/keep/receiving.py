@@ -8,18 +8,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dds.primitives.hashing import Buffer
-from dds.storage.fragments.image import ImageBuffer, release_all
+from dds.storage.fragments.image import ImageBuffer
 from dds.transport.routes import BodyStream, Request
 from dds.wire.api import FRAME_FIELD_BYTES, decode_frames, frame_count, frame_sizes
 
 
 async def receive_fragment(request: Request) -> Sequence[Buffer | ImageBuffer]:
-    """The body as one fragment. The caller releases it."""
+    """The body as one fragment."""
     return [request.body] if request.stream is None else await _receive(request.stream, [request.stream.left_bytes])
 
 
 async def receive_frames(request: Request) -> Sequence[Buffer | ImageBuffer]:
-    """The frames that are not empty. The caller releases them.
+    """The frames that are not empty.
 
     Raises:
         FormatError
@@ -41,9 +41,5 @@ async def _read(stream: BodyStream, size_bytes: int) -> memoryview:
 
 async def _receive(stream: BodyStream, sizes: Sequence[int]) -> list[ImageBuffer]:
     buffers = [ImageBuffer(size) for size in sizes]
-    try:
-        await stream.read_into(*(buffer.data for buffer in buffers))
-    except BaseException:
-        release_all(buffers)
-        raise
+    await stream.read_into(*(buffer.data for buffer in buffers))
     return buffers

@@ -31,7 +31,7 @@ from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID, parse_id
 from dds.primitives.units import BLOCK_BYTES_MAX, KIB
 from dds.runtime.metrics import CONTENT_TYPE as METRICS_TYPE
-from dds.storage.fragments.image import ImageBuffer, release_all
+from dds.storage.fragments.image import ImageBuffer
 from dds.transport.payload import Parts
 from dds.transport.routes import Request, Response, Route, message_response, ranged_response, requested_span, rpc_route
 from dds.wire.api import (
@@ -255,7 +255,6 @@ class NodeRoutes:
         self._quota.take(peer, upload, wanted, self._now(), before=before)
         work = asyncio.get_running_loop().run_in_executor(self._pool, stage)
         work.add_done_callback(lambda done: self._quota.landed(peer, upload, wanted, kept=done.exception() is None))
-        work.add_done_callback(lambda _: release_all(fragments))
         return await asyncio.shield(work)
 
     async def _discard(self, peer: NodeID, upload: UploadID) -> None:

@@ -258,10 +258,10 @@ class NodeService:
 
     # ---- parts
 
-    def _read_item(self, root: FragmentRoot, offset: int, length: int) -> bytes | None:
+    def _read_item(self, root: FragmentRoot, offset: int, length: int) -> bytes | memoryview | None:
         try:
             self._check_fragment(root)
-            return self._store.read(root, offset, length)
+            return self._store.read_view(root, offset, length)
         except (ContentRefused, CorruptError, NotFoundError):
             return None
 
@@ -315,7 +315,7 @@ class NodeService:
             encodings += records
             if sum(wanted.values()) <= INLINE_BYTES_MAX - sum(len(each.data) for each in inline):
                 parts = [(root, self._read_item(root, 0, size)) for root, size in wanted.items()]
-                inline += [InlineFragment(root, data) for root, data in parts if data is not None]
+                inline += [InlineFragment(root, bytes(data)) for root, data in parts if data is not None]
         return encodings, inline
 
     def _small_parts(self, segments: set[SegmentID], bytes_max: int) -> tuple[list[bytes], dict[FragmentRoot, int]]:

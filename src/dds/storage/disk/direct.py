@@ -7,6 +7,7 @@ Source: open(2), "O_DIRECT"; docs/why/fragment-store.md.
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import mmap
 from collections.abc import Iterator, Sequence
@@ -21,21 +22,29 @@ ALIGNMENT_BYTES: Final = 4 * KIB  # of addresses, offsets and lengths; a device 
 DIRECT_BYTES_MAX: Final = SLOT_BYTES_MAX + 64 * KIB  # the largest fragment with its tables
 IDLE_BUFFERS_MAX: Final = 8  # two requests' fragments
 
-_idle: list[memoryview] = []
+_idle: list[mmap.mmap] = []  # `pop` and `append` are atomic
+
+
+class _Loan(ctypes.Array[ctypes.c_ubyte]):
+    """Every view of a borrowed buffer refers to this object, so the buffer is not lent again while anything can reach it."""
+
+    _type_, _length_ = ctypes.c_ubyte, DIRECT_BYTES_MAX
+    pages: mmap.mmap
+
+    def __del__(self, idle: list[mmap.mmap] = _idle, idle_max: int = IDLE_BUFFERS_MAX) -> None:  # globals are gone at exit
+        if len(idle) < idle_max:
+            idle.append(self.pages)
 
 
 def borrow() -> memoryview:
-    """An aligned buffer of DIRECT_BYTES_MAX that nobody else uses (`pop` and `append` are atomic). It holds old bytes."""
+    """An aligned buffer of DIRECT_BYTES_MAX that holds old bytes. It is reused once the last view of it has been dropped."""
     try:
-        return _idle.pop()
+        pages = _idle.pop()
     except IndexError:
-        return memoryview(mmap.mmap(-1, DIRECT_BYTES_MAX, flags=mmap.MAP_PRIVATE))
-
-
-def give_back(buffer: memoryview) -> None:
-    """Once, and only when no view of it is in use. A buffer that is not given back is merely freed."""
-    if len(_idle) < IDLE_BUFFERS_MAX:
-        _idle.append(buffer)
+        pages = mmap.mmap(-1, DIRECT_BYTES_MAX, flags=mmap.MAP_PRIVATE)
+    loan = _Loan.from_buffer(pages)
+    loan.pages = pages
+    return memoryview(loan).cast("B")
 
 
 def write_uncached(ops: FileOps, fd: int, parts: Sequence[Buffer]) -> None:
@@ -47,16 +56,17 @@ def write_uncached(ops: FileOps, fd: int, parts: Sequence[Buffer]) -> None:
     if not ALIGNMENT_BYTES <= sum(map(len, parts)) <= DIRECT_BYTES_MAX:
         ops.write(fd, parts, 0)
         return
-    with _borrowed() as buffer:
-        at = 0
-        for part in parts:
-            buffer[at : at + len(part)] = part
-            at += len(part)
-        write_aligned(ops, fd, buffer[:at])
+    buffer, at = borrow(), 0
+    for part in parts:
+        buffer[at : at + len(part)] = part
+        at += len(part)
+    write_aligned(ops, fd, buffer[:at])
 
 
-def write_aligned(ops: FileOps, fd: int, data: memoryview) -> None:
-    """Write the start of a borrowed buffer into an empty file. Only the last, partial block goes through the cache.
+def write_aligned(ops: FileOps, fd: int, data: memoryview, at: int = 0) -> int:
+    """Write the start of an aligned buffer at an aligned offset. Only the last, partial block goes through the cache.
+
+    Returns how many bytes bypassed it.
 
     Raises:
         OSError
@@ -64,26 +74,24 @@ def write_aligned(ops: FileOps, fd: int, data: memoryview) -> None:
     whole, written = len(data) - len(data) % ALIGNMENT_BYTES, 0
     with _uncached(ops, fd) as is_direct:
         if is_direct:
-            ops.write(fd, [data[:whole]], 0)
+            ops.write(fd, [data[:whole]], at)
             written = whole
-    ops.write(fd, [data[written:]], written)
+    ops.write(fd, [data[written:]], at + written)
+    return written
 
 
-@contextmanager
-def read_uncached(ops: FileOps, fd: int, size_bytes: int) -> Iterator[memoryview | None]:
-    """The first `size_bytes` of a file, valid within the block. None: read it through the cache, also if it is shorter.
+def read_uncached(ops: FileOps, fd: int, size_bytes: int) -> memoryview | None:
+    """The first `size_bytes` of a file, in a borrowed buffer. None: read it through the cache, also if it is shorter.
 
     Raises:
         OSError
     """
-    with _borrowed() as buffer:
-        found = None
-        if size_bytes <= DIRECT_BYTES_MAX:
-            with _uncached(ops, fd) as is_direct:
-                if is_direct:
-                    count = ops.read_into(fd, buffer[: size_bytes + -size_bytes % ALIGNMENT_BYTES], 0)
-                    found = buffer[:size_bytes] if count >= size_bytes else None
-        yield found
+    buffer, count = borrow(), -1
+    if size_bytes <= DIRECT_BYTES_MAX:
+        with _uncached(ops, fd) as is_direct:
+            if is_direct:
+                count = ops.read_into(fd, buffer[: size_bytes + -size_bytes % ALIGNMENT_BYTES], 0)
+    return buffer[:size_bytes] if count >= size_bytes else None
 
 
 @contextmanager
@@ -98,12 +106,3 @@ def _uncached(ops: FileOps, fd: int) -> Iterator[bool]:
     finally:
         if is_direct:
             ops.set_direct(fd, False)
-
-
-@contextmanager
-def _borrowed() -> Iterator[memoryview]:
-    buffer = borrow()
-    try:
-        yield buffer
-    finally:
-        give_back(buffer)

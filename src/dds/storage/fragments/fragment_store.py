@@ -246,7 +246,8 @@ class FragmentStore(FragmentReader):
             return False
         try:
             self.check(image.root)  # its leaf hashes too, which no read touches
-            return self._read_at(image.root, place, 0, place.size, fresh=False) == bytes(image.data).ljust(place.size, b"\0")
+            held = bytes(self._read_at(image.root, place, 0, place.size, fresh=False))
+            return held == bytes(image.data).ljust(place.size, b"\0")
         except (CorruptError, OSError):
             return False
 

@@ -16,7 +16,7 @@ fragment. A CRC finds what a disk did by accident; against an adversary stands t
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -28,7 +28,7 @@ from dds.primitives.merkle import Tree, leaf_level
 from dds.primitives.units import KIB, LEAF_BYTES
 from dds.proofs.sealing import seal_key, seal_leaves, unseal_leaves
 from dds.storage.disk.checksum import crc32
-from dds.storage.disk.direct import DIRECT_BYTES_MAX, borrow, give_back
+from dds.storage.disk.direct import DIRECT_BYTES_MAX, borrow
 
 MAGIC = b"DDSFRAG1"
 SEALED_MAGIC = b"DDSSEAL1"
@@ -40,6 +40,7 @@ _HEAD_UNSUMMED = _HEAD.size - 4
 HEAD_BYTES = _HEAD.size
 
 ReadAt = Callable[[int, int], bytes]  # (length, offset within the image) -> bytes
+ViewAt = Callable[[int, int], bytes | memoryview]  # the same, but need not copy
 
 
 class Layout(NamedTuple):
@@ -75,7 +76,7 @@ class Image:
 class ImageBuffer:
     """Room for one fragment. A large one lies where its image needs it, so that it goes to the disk without a copy.
 
-    Fill all of `data`, leave it unchanged while the store has it, and then call `release_all`.
+    Fill all of `data`, and leave it unchanged while the store has it.
     """
 
     def __init__(self, size: int) -> None:
@@ -85,13 +86,6 @@ class ImageBuffer:
 
     def __len__(self) -> int:
         return len(self.data)
-
-
-def release_all(fragments: Iterable[Buffer | ImageBuffer]) -> None:
-    for each in fragments:
-        if isinstance(each, ImageBuffer) and each.borrowed is not None:
-            give_back(each.borrowed)
-            each.borrowed, each.data = None, memoryview(b"")
 
 
 def build_image(fragment: Buffer | ImageBuffer) -> Image:
@@ -140,13 +134,13 @@ class _Head(NamedTuple):
     holder: bytes  # empty: not sealed
 
 
-def _read_head(read: ReadAt, root: FragmentRoot, size: int) -> _Head:
+def _read_head(read: ViewAt, root: FragmentRoot, size: int) -> _Head:
     """The checked head and block table of the fragment that should be there."""
     where, table_at = layout_of(size), HEAD_BYTES
-    raw = read(where.leaves_at, 0)
+    raw = bytes(read(where.leaves_at, 0))
     if raw.startswith(SEALED_MAGIC):
         where, table_at = layout_of(size, sealed=True), HEAD_BYTES + ID_BYTES
-        raw = read(where.leaves_at, 0)
+        raw = bytes(read(where.leaves_at, 0))
     if len(raw) != where.leaves_at:
         raise corrupt(root, "its image is truncated")
     magic, found, found_size, leaves_crc, summed = _HEAD.unpack_from(raw)
@@ -163,7 +157,7 @@ def corrupt(root: bytes, why: str) -> CorruptError:
     return CorruptError(f"fragment {root.hex()[:16]} is damaged at rest: {why}", root=root)
 
 
-def read_range(read: ReadAt, root: FragmentRoot, size: int, offset: int, length: int) -> bytes:
+def read_range(read: ViewAt, root: FragmentRoot, size: int, offset: int, length: int) -> bytes | memoryview:
     """Bytes [offset, offset + length) of a fragment, every touched block checked.
 
     Raises:
@@ -172,12 +166,12 @@ def read_range(read: ReadAt, root: FragmentRoot, size: int, offset: int, length:
     return _read_plain(read, root, _read_head(read, root, size), offset, length)
 
 
-def _read_plain(read: ReadAt, root: FragmentRoot, head: _Head, offset: int, length: int) -> bytes:
+def _read_plain(read: ViewAt, root: FragmentRoot, head: _Head, offset: int, length: int) -> bytes | memoryview:
     if not head.holder:
         return _read_stored(read, root, head, offset, length)
     first, last = offset // LEAF_BYTES, -(-(offset + length) // LEAF_BYTES)
     sealed = _read_stored(read, root, head, first * LEAF_BYTES, (last - first) * LEAF_BYTES)
-    return unseal_leaves(seal_key(head.holder, root), sealed, first)[offset % LEAF_BYTES :][:length]
+    return unseal_leaves(seal_key(head.holder, root), bytes(sealed), first)[offset % LEAF_BYTES :][:length]
 
 
 def read_sealed(read: ReadAt, root: FragmentRoot, size: int, holder: bytes, first: int, count: int) -> bytes:
@@ -188,13 +182,13 @@ def read_sealed(read: ReadAt, root: FragmentRoot, size: int, holder: bytes, firs
     """
     head, start = _read_head(read, root, size), first * LEAF_BYTES
     if head.holder == holder:
-        return _read_stored(read, root, head, start, count * LEAF_BYTES)
+        return bytes(_read_stored(read, root, head, start, count * LEAF_BYTES))
     return seal_leaves(
-        seal_key(holder, root), read_range(read, root, size, start, min(size - start, count * LEAF_BYTES)), first
+        seal_key(holder, root), bytes(read_range(read, root, size, start, min(size - start, count * LEAF_BYTES))), first
     )
 
 
-def _read_stored(read: ReadAt, root: FragmentRoot, head: _Head, offset: int, length: int) -> bytes:
+def _read_stored(read: ViewAt, root: FragmentRoot, head: _Head, offset: int, length: int) -> bytes | memoryview:
     first, last = offset // BLOCK_BYTES, -(-(offset + length) // BLOCK_BYTES)
     start, stop = first * BLOCK_BYTES, min(head.where.length - head.where.data_at, last * BLOCK_BYTES)
     raw = read(stop - start, head.where.data_at + start)
@@ -233,7 +227,7 @@ def read_leaves(read: ReadAt, root: FragmentRoot, size: int, first: int, count: 
     if tree.root != root:
         raise corrupt(root, "its leaf hashes do not match its root")
     start, stop = first * LEAF_BYTES, min(size, (first + count) * LEAF_BYTES)
-    raw = _read_plain(read, root, head, start, stop - start)
+    raw = bytes(_read_plain(read, root, head, start, stop - start))
     leaves = [raw[at : at + LEAF_BYTES] for at in range(0, len(raw), LEAF_BYTES)]
     return leaves, [tree.path(index) for index in range(first, first + count)]
 

@@ -67,8 +67,14 @@ class FragmentReader:
             InputError: the range is not within the fragment.
             CorruptError: the disk gave other bytes than were written; names the fragment.
         """
+        return bytes(self.read_view(root, offset, length, fresh=fresh))
 
-        def take(place: FragmentPlace) -> bytes:
+    def read_view(
+        self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False
+    ) -> bytes | memoryview:
+        """`read` without a copy, for a caller that soon drops the result: it may occupy a buffer of 1 MiB."""
+
+        def take(place: FragmentPlace) -> bytes | memoryview:
             span = place.size - offset if length is None else length
             if offset < 0 or span < 0 or offset + span > place.size:
                 raise InputError(f"range {offset}+{span} is not within a fragment of {place.size} bytes")
@@ -82,7 +88,7 @@ class FragmentReader:
         def take(place: FragmentPlace) -> tuple[int, bytes]:
             start, stop = choose(place.size) or (0, 0)
             assert 0 <= start <= stop <= place.size
-            return place.size, self._read_at(root, place, start, stop - start, fresh=False) if start < stop else b""
+            return place.size, bytes(self._read_at(root, place, start, stop - start, fresh=False)) if start < stop else b""
 
         return self._at_its_place(root, take)
 
@@ -317,18 +323,18 @@ class FragmentReader:
             except FileNotFoundError:
                 raise images.corrupt(root, "its file is missing") from None
 
-    def _read_at(self, root: FragmentRoot, place: FragmentPlace, offset: int, length: int, *, fresh: bool) -> bytes:
+    def _read_at(
+        self, root: FragmentRoot, place: FragmentPlace, offset: int, length: int, *, fresh: bool
+    ) -> bytes | memoryview:
         is_bulk = place.home == OWN_FILE and length >= max(place.size // 2, UNCACHED_BYTES_MIN)
         if is_bulk and self._is_first_read(place.place):
             fd = self.ops.open(self.files.path(place.place))
             try:
-                with read_uncached(self.ops, fd, place.length) as image:
-                    if image is not None:
-                        return images.read_range(
-                            lambda size, at: bytes(image[at : at + size]), root, place.size, offset, length
-                        )
+                image = read_uncached(self.ops, fd, place.length)
             finally:
                 self.ops.close(fd)
+            if image is not None:
+                return images.read_range(lambda size, at: image[at : at + size], root, place.size, offset, length)
         with self._reading(place, fresh=fresh) as read:
             return images.read_range(read, root, place.size, offset, length)
 

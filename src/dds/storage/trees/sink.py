@@ -15,8 +15,6 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import sys
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import TracebackType
@@ -27,17 +25,15 @@ from dds.content.events import CLOSE, Close, Data, Event, OpenDirectory, OpenFil
 from dds.content.names import check_name, name_text
 from dds.primitives.cid import CID
 from dds.primitives.errors import DiskFullError, FormatError, InputError, StorageError
+from dds.storage.disk.fileops import FileOps
 from dds.storage.disk.parts import hold, new_part, old_of, sweep
 from dds.storage.disk.removal import remove
 from dds.storage.trees.named_path import followed, takes_stream
+from dds.storage.trees.output_file import OutputFile
 from dds.storage.trees.overlay import FORCE_HINT, OPEN_DIRECTORY, Ground, Overlay, appear, check_place, mode_at, path_text
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-HOLE_BYTES: Final = 64 << 10  # so many zeros in a row are left out of the file, where the file system can
-_ZEROS: Final = bytes(HOLE_BYTES)
-CACHED_FILE_BYTES_MAX: Final = 64 << 20  # a longer file is streamed to the disk, and does not stay in the page cache
-UNCACHE_EVERY_BYTES: Final = 4 << 20
 _WRAPPING: Final = OpenDirectory(b"", Ref(CID(b"")))
 
 
@@ -80,9 +76,7 @@ class TreeWriter:
         self._is_old_needed = False
         self._base_fd = self._cwd = -1
         self._held = -1  # shows others that what is under the temporary name is no leftover
-        self._file: int | None = None
-        self._hole = 0  # zeros at the end of the file so far that are not written
-        self._cached_bytes_left = 0  # until the file's pages are released
+        self._file: OutputFile | None = None
         self._ground: Ground | None = None
         self._links: list[list[tuple[bytes, bytes]]] = []  # of each open directory: symbolic links still to be made
         if self._is_new_directory and os.path.lexists(self._target):
@@ -128,12 +122,12 @@ class TreeWriter:
         try:
             match event:
                 case Data():
-                    self._data(event.data)
+                    assert self._file is not None
+                    self._file.write(event.data)
                 case OpenFile():
                     self._look(event.name, stat.S_IFREG)
-                    self._file = os.open(name, _CREATE, 0o666, dir_fd=self._cwd)
-                    self._cached_bytes_left = CACHED_FILE_BYTES_MAX
-                    self._hold(self._file)
+                    self._file = OutputFile(FileOps(), os.open(name, _CREATE, 0o666, dir_fd=self._cwd), event.size)
+                    self._hold(self._file.fd)
                 case OpenDirectory():
                     self._look(event.name, stat.S_IFDIR)
                     self._enter(name)
@@ -141,7 +135,7 @@ class TreeWriter:
                     self._look(event.name, stat.S_IFLNK)
                     self._symlink(name, event.target)
                 case Close():
-                    self._leave() if self._file is None else self._finish_file()
+                    self._leave() if self._file is None else self._finish_file(self._file)
                 case TreeEntry():
                     raise AssertionError("a listing is not written")
         except OSError as error:
@@ -174,36 +168,10 @@ class TreeWriter:
         check_name(event.name)
         return event.name
 
-    def _data(self, data: bytes) -> None:
-        assert self._file is not None
-        at = 0
-        while at < len(data):
-            start = at
-            while data.startswith(_ZEROS, at):
-                at += HOLE_BYTES
-            if at > start:
-                os.lseek(self._file, at - start, os.SEEK_CUR)
-                self._hole += at - start
-                continue
-            at = min(at + HOLE_BYTES, len(data))
-            while at < len(data) and not data.startswith(_ZEROS, at):
-                at = min(at + HOLE_BYTES, len(data))
-            view = memoryview(data)[start:at]
-            while view:
-                view = view[os.write(self._file, view) :]
-            self._hole = 0
-            self._cached_bytes_left -= at - start
-        if self._cached_bytes_left < 0:
-            _release_pages(self._file)
-            self._cached_bytes_left = UNCACHE_EVERY_BYTES
-
-    def _finish_file(self) -> None:
-        if self._file is not None and self._hole:  # at the end: only what is written makes the file so long
-            os.lseek(self._file, -1, os.SEEK_CUR)
-            os.write(self._file, b"\0")
-            self._hole = 0
-        if self._fsync and self._file is not None:
-            os.fsync(self._file)
+    def _finish_file(self, file: OutputFile) -> None:
+        file.finish()
+        if self._fsync:
+            os.fsync(file.fd)
         self._close_file()
 
     def _hold(self, descriptor: int) -> None:
@@ -211,9 +179,9 @@ class TreeWriter:
             self._held = hold(descriptor)
 
     def _close_file(self) -> None:
-        fd, self._file = self._file, None
-        if fd is not None:
-            os.close(fd)
+        file, self._file = self._file, None
+        if file is not None:
+            os.close(file.fd)
 
     def _enter(self, name: bytes) -> None:
         os.mkdir(name, dir_fd=self._cwd)
@@ -354,11 +322,3 @@ class StreamWriter:
 
 def _disk_error(what: str, error: OSError) -> StorageError:
     return (DiskFullError if error.errno in _FULL else StorageError)(f"{what}: {error.strerror}")
-
-
-def _release_pages(file: int) -> None:
-    """Start writing back without waiting, and free what is on the disk. The same few pages then carry the whole file, which
-    costs a third of the CPU of new ones and evicts nothing of other programs."""
-    if sys.platform == "linux":
-        with suppress(OSError):  # only advice
-            os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
