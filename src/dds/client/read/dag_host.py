@@ -39,6 +39,21 @@ async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | N
     def start(batch: list[Request]) -> None:
         running[asyncio.ensure_future(fetch([bounded(request) for request in batch]))] = batch
 
+    async def receive_next() -> None:
+        """A function of its own, so that no variable keeps a batch's blocks while the next ones are fetched."""
+        done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            batch = running.pop(task)
+            if isinstance(error := task.exception(), LongBlockError):
+                if others := _without_long(reader, batch, error):
+                    start(others)
+                continue
+            for request, block in zip(batch, task.result(), strict=True):
+                if len(block) > request.bytes_max:
+                    reader.put_off(request)
+                else:
+                    reader.receive(request, block)
+
     try:
         while not reader.done:
             in_bulk = is_bulk is not None and is_bulk()
@@ -51,18 +66,7 @@ async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | N
             for event in reader.events():
                 yield event
             if running and not reader.done:
-                done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
-                    batch = running.pop(task)
-                    if isinstance(error := task.exception(), LongBlockError):
-                        if others := _without_long(reader, batch, error):
-                            start(others)
-                        continue
-                    for request, block in zip(batch, task.result(), strict=True):
-                        if len(block) > request.bytes_max:
-                            reader.put_off(request)
-                        else:
-                            reader.receive(request, block)
+                await receive_next()
     finally:
         for task in running:
             task.cancel()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 from weakref import WeakValueDictionary
@@ -99,6 +99,7 @@ class Fetcher:
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
     downloader: Downloader = field(init=False)
+    _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # a batch may take twice its memory meanwhile
 
     def __post_init__(self) -> None:
         self.downloader = Downloader(self.network, Operation(waiting=self.patience.tell))
@@ -126,10 +127,13 @@ class Fetcher:
 
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
         for _ in range(REREADS_MAX):
-            stripes, stored = await self._stored(segment, [(entry.offset, entry.stored_bytes) for entry in entries])
+            stripes, parts = await self._stored(segment, [(entry.offset, entry.stored_bytes) for entry in entries])
             if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:
-                blocks = await asyncio.to_thread(unpack_all, entries, stored)
+                async with self._unpacking:
+                    stored = list(parts)
+                    blocks = await asyncio.to_thread(unpack_all, entries, stored)
             else:
+                stored = list(parts)
                 blocks = unpack_all(entries, stored)
             wrong = [entry for entry, block in zip(entries, blocks, strict=True) if block is None]
             if not wrong:
@@ -155,8 +159,8 @@ class Fetcher:
 
     async def _stored(
         self, segment: Segment, spans: Sequence[tuple[int, int]]
-    ) -> tuple[dict[int, StripeBytes], list[bytes | memoryview]]:
-        """Stored bytes of each (offset, length) of the data space, and the stripes they came from."""
+    ) -> tuple[dict[int, StripeBytes], Iterator[bytes | memoryview]]:
+        """The stripes that hold these (offset, length) of the data space, and the bytes of each, joined when they are taken."""
         layout = Layout.of(segment.record)
         plans = [layout.locate(offset, offset + length) for offset, length in spans]
         wanted: dict[int, dict[int, tuple[int, int]]] = {}
@@ -171,7 +175,7 @@ class Fetcher:
         if self.downloader.is_bulk():  # such a read never comes back to a stripe that it has passed
             for number in sorted(wants)[:-1]:
                 self.pieces.drop(segment.encoding, number)
-        return stripes, [_assemble(stripes, plan) for plan in plans]
+        return stripes, (_assemble(stripes, plan) for plan in plans)
 
     async def _ahead(self, segment: Segment, wants: dict[int, list[Wanted]]) -> dict[int, list[Piece]]:
         """Pieces of several stripes, with one request to each node. Not of a part of a stripe that must be decoded: reads
