@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.erasure.compression import StoredBlock, store_block
 from dds.erasure.geometry import Geometry, full_stripe, last_stripe
-from dds.erasure.stripes import EncodedStripe, Rereadable, encode_stripe
+from dds.erasure.stripes import EncodedStripe, Rereadable, cut_slots, encode_stripe
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import LimitError
 from dds.primitives.hashing import Buffer, tagged_hash
@@ -142,8 +142,9 @@ class SegmentBuilder:
         while self._pending_bytes + len(piece) >= full.data_bytes:
             taken = full.data_bytes - self._pending_bytes
             head, piece = _split(piece, taken)
-            stripes.append(self._encode(full, [*self._pending, head]))
-            self._pending, self._pending_bytes = [], 0
+            slots = cut_slots(full, [*self._pending, head])
+            self._pending, self._pending_bytes = [], 0  # what was copied is freed before the parity is made
+            stripes.append(self._encode(full, slots))
         if len(piece):
             self._pending.append(piece)
             self._pending_bytes += len(piece)

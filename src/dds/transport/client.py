@@ -48,10 +48,10 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
-# Nearby, a handshake costs as much CPU time as moving 2 MB, so the first large reads from a node share one connection.
+# Nearby, a handshake costs as much CPU time as moving 2 MB, so a node's first large transfers share one connection.
 NEARBY_ROUND_TRIP_S: Final = 0.005
 ONE_CONNECTION_BYTES: Final = 12 * MIB
-LARGE_READ_BYTES: Final = 128 * KIB
+LARGE_TRANSFER_BYTES: Final = 128 * KIB
 PROBE_PATH: Final = "/v1/node"  # any reply will do
 _NO_ROUTE: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, socket.EAI_AGAIN)
 _NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
@@ -165,11 +165,15 @@ class PeerClient:
 
     def download(self, node_id: NodeID, size_bytes: int, operation: Operation | None = None) -> Transfer:
         """A download for `link.run`."""
-        transfer, is_early = (
-            Transfer(node_id, size_bytes, operation),
-            self._peer(node_id).traffic.received_bytes < ONE_CONNECTION_BYTES,
-        )
-        if is_early and size_bytes > LARGE_READ_BYTES and self.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
+        return self._sharing(Transfer(node_id, size_bytes, operation), self._peer(node_id).traffic.received_bytes)
+
+    def upload(self, node_id: NodeID, size_bytes: int, operation: Operation | None = None) -> Transfer:
+        """An upload for `link.run`."""
+        return self._sharing(Transfer(node_id, size_bytes, operation, is_upload=True), self._peer(node_id).traffic.sent_bytes)
+
+    def _sharing(self, transfer: Transfer, moved_bytes: int) -> Transfer:
+        is_early, is_large = moved_bytes < ONE_CONNECTION_BYTES, transfer.request.size_bytes > LARGE_TRANSFER_BYTES
+        if is_early and is_large and self.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
             transfer.request.per_node_max = 1
         return transfer
 

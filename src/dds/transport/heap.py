@@ -1,4 +1,4 @@
-"""One setting of the C heap for processes that move bodies.
+"""Settings of the C heap for processes that move bodies.
 
 glibc gives memory back to the kernel as soon as 128 KiB at the top of the heap are free, and takes allocations above 128 KiB
 from the kernel directly. A process that allocates and frees a body per request then pays page faults for every one of them, or
@@ -23,7 +23,7 @@ _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 KEPT_BYTES: Final = 16 * MIB  # free memory that a process keeps at the top of its heap
 MAPPED_BYTES_MIN: Final = 5 * MIB  # larger allocations come from the kernel and go back to it; a batch of fragments is smaller
-ARENAS: Final = 2  # heaps; each keeps its own freed memory, and by default every thread that allocates may get one
+ARENAS: Final = 1  # heaps; by default every thread may get one, and cannot use what is free in another
 CLIENT_KEPT_BYTES: Final = 48 * MIB  # a client holds whole stripes: the same, at their size
 CLIENT_MAPPED_BYTES_MIN: Final = 32 * MIB
 
@@ -56,6 +56,12 @@ def keeping_freed(kept_bytes: int) -> Iterator[None]:
     finally:
         del _wanted_bytes[_wanted_bytes.index(kept_bytes, 1)]
         _set(_M_TRIM_THRESHOLD, max(_wanted_bytes))
+
+
+def return_freed() -> None:
+    """Give the kernel every free page, also those between blocks in use. Does nothing unless `keep_freed_memory` was called."""
+    if _wanted_bytes:
+        ctypes.CDLL(None).malloc_trim(0)
 
 
 def _set(name: int, value: int) -> bool:

@@ -19,7 +19,7 @@ from dds.transport.connections import Connection, Phase
 from dds.transport.limits import HEAD_END, TLS_RECORD_BYTES
 from dds.transport.request_head import RequestHead
 from dds.transport.tcp_info import tcp_info
-from dds.transport.tls import peer_of
+from dds.transport.tls import limit_buffers, peer_of
 
 READ_AHEAD_BYTES: Final = 64 * KIB  # of a body that has no room yet; also the longest head
 WAKE_BYTES: Final = 512 * KIB  # of a large body, gathered by the kernel before it wakes the process
@@ -136,8 +136,7 @@ class Incoming(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport, self.is_open = cast("asyncio.Transport", transport), True
-        # TLS would read 256 KiB further ahead while reading is paused.
-        transport.set_read_buffer_limits(READ_AHEAD_BYTES)  # type: ignore[attr-defined]  # of both loops' TLS transports
+        limit_buffers(self._transport)
         self._socket = own_socket = transport.get_extra_info("socket")
         self.connection.wire_bytes = lambda: tcp_info(own_socket).moved_bytes
         self.connection.abort = self._transport.abort

@@ -11,14 +11,17 @@ from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
 from dds.primitives.ids import NodeID
-from dds.primitives.units import KIB
+from dds.primitives.units import KIB, MIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.payload import Parts, Payload, pieces
 from dds.transport.tcp_info import TcpInfo, discard_unsent, tcp_info
+from dds.transport.tls import limit_buffers
 
 SCRATCH_BYTES: Final = 320 * KIB  # more than one read from the socket: TLS drops what is left over when the peer closes
+LARGE_EXCHANGE_BYTES: Final = 128 * KIB  # after it, TLS keeps about 1 MB of buffers until the connection is closed
+PASSED_OVER_BYTES_MAX: Final = 256 * MIB  # that other connections move while such a one is idle; several batches of a put
 
 _threads = threading.local()  # an event loop fills a scratch buffer and hands it over in one step
 
@@ -35,6 +38,8 @@ class Line(asyncio.BufferedProtocol):
     def __init__(self) -> None:
         self.is_open = self.has_ended = False  # neither, during the handshake
         self.idle_since_s = 0.0
+        self.exchanged_bytes = 0  # of the latest request and its reply
+        self.has_large_buffers = False
         self.paced_bytes: int | None = None  # of the reply, that have passed our own rate limit; None without a limit
         self._answer: Answer | None = None
         self._news = asyncio.Event()
@@ -50,7 +55,8 @@ class Line(asyncio.BufferedProtocol):
                 await self._receive(answer, caps.down)
                 is_clean = is_sent and answer.may_go_on and (answer.is_success or len(body) <= JOIN_BYTES_MAX)
         finally:
-            self._answer = None
+            self._answer, self.exchanged_bytes = None, len(body) + answer.size
+            self.has_large_buffers |= self.exchanged_bytes >= LARGE_EXCHANGE_BYTES
             if not is_clean:
                 answer.end()
                 is_cut = self.is_open and len(body) > JOIN_BYTES_MAX
@@ -110,6 +116,7 @@ class Line(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport, self.is_open = cast("asyncio.Transport", transport), True
         self._socket = transport.get_extra_info("socket")
+        limit_buffers(self._transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         room = None if self._answer is None else self._answer.room()
@@ -156,6 +163,8 @@ class Lines:
         self._dial, self._limits = dial, limits
         self._idle: dict[NodeID, list[Line]] = {}  # the latest last
         self._taken: set[Line] = set()
+        self._moved_bytes = 0
+        self._large_idle: dict[Line, int] = {}  # and `_moved_bytes` when each was given back; the latest last
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_closed = False
 
@@ -171,21 +180,36 @@ class Lines:
                 line.close()
             raise ConnectionError("this client is closed")
         self._taken.add(line)
+        self._large_idle.pop(line, None)
         return line
 
     def give_back(self, node: NodeID, line: Line) -> None:
         self._taken.discard(line)
+        self._moved_bytes += line.exchanged_bytes
+        self._close_passed_over()
         if line.is_open:
             loop = asyncio.get_running_loop()
             line.idle_since_s = loop.time()
             self._idle.setdefault(node, []).append(line)
             self._sweeping = self._sweeping or loop.call_later(self._limits.idle_timeout_s, self._sweep)
+            if line.has_large_buffers:
+                self._large_idle[line] = self._moved_bytes
+
+    def _close_passed_over(self) -> None:
+        """Each segment has other nodes, so a fast transfer would leave hundreds of connections behind within one idle time."""
+        while self._large_idle:
+            line, since_bytes = next(iter(self._large_idle.items()))
+            if self._moved_bytes - since_bytes <= PASSED_OVER_BYTES_MAX:
+                return
+            del self._large_idle[line]
+            line.close(at_once=True)
 
     def close_idle(self) -> None:
         for lines in self._idle.values():
             for line in lines:
                 line.close(at_once=True)
         self._idle.clear()
+        self._large_idle.clear()
 
     def _sweep(self) -> None:
         """A line is closed between one and two idle times after its last use."""
@@ -195,6 +219,7 @@ class Lines:
                 if loop.time() - line.idle_since_s >= self._limits.idle_timeout_s:
                     line.close()
         self._idle = {node: left for node, lines in self._idle.items() if (left := [each for each in lines if each.is_open])}
+        self._large_idle = {line: since_bytes for line, since_bytes in self._large_idle.items() if line.is_open}
         self._sweeping = loop.call_later(self._limits.idle_timeout_s, self._sweep) if self._idle else None
 
     async def close(self) -> None:

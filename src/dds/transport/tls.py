@@ -18,16 +18,18 @@ Source: docs/spec/identity.md; RFC 8446; Python's ssl module documentation.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
+from dds.primitives.units import KIB
 from dds.transport.certificate import (
     certified_node,
     issuer_certificate,
@@ -38,11 +40,14 @@ from dds.transport.certificate import (
 )
 from dds.transport.tls_groups import choose_group
 
+QUEUED_BYTES_MAX: Final = 64 * KIB  # in each direction; one more piece may be added to it
+
 
 class _Direct(ssl.SSLObject):
     """The event loop calls these for every record. In `ssl` they only pass the call on, at the cost of a Python frame."""
 
     read = property(attrgetter("_sslobj.read"))
+    write = property(attrgetter("_sslobj.write"))
     pending = property(attrgetter("_sslobj.pending"))
 
 
@@ -91,6 +96,12 @@ def server_context(key: SigningKey) -> ssl.SSLContext:
     context.sslobject_class = _KnownClient
     context.num_tickets = 0
     return context
+
+
+def limit_buffers(transport: asyncio.Transport) -> None:
+    """By default TLS queues 512 KiB for the socket and reads 256 KiB ahead, in buffers that never shrink."""
+    transport.set_write_buffer_limits(QUEUED_BYTES_MAX)
+    transport.set_read_buffer_limits(QUEUED_BYTES_MAX)  # type: ignore[attr-defined]  # of both loops' TLS transports
 
 
 def peer_of(ssl_object: Any) -> NodeID | None:

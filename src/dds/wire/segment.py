@@ -13,7 +13,7 @@ k x slot bytes. Because the index lies in the data space, whoever can read a seg
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from dds.primitives.cid import CID, cid_from_bytes
@@ -143,6 +143,7 @@ class EncodingRecord:
     index_bytes: int
     stripes: tuple[StripeShape, ...]
     records: tuple[tuple[FragmentRecord, ...], ...]  # [stripe][index]
+    _root: SegmentRoot | None = field(default=None, init=False, repr=False, compare=False)
 
     @property
     def data_bytes(self) -> int:
@@ -164,7 +165,9 @@ class EncodingRecord:
         return [(at, row[index]) for at, row in enumerate(self.records) if index < len(row)]
 
     def root(self) -> SegmentRoot:
-        return SegmentRoot(self.tree().root)
+        root = self._root or SegmentRoot(self.tree().root)
+        object.__setattr__(self, "_root", root)  # a commit asks for it three times
+        return root
 
     def tree(self) -> Tree:
         """Over all fragment records."""
@@ -232,9 +235,10 @@ def _unpack_records(p: _EncodingPayload) -> tuple[tuple[FragmentRecord, ...], ..
     records = _FRAGMENT.iter_unpack(p.records)
     for shape in p.stripes:
         row: list[FragmentRecord] = []
+        slot = shape.slot_bytes, leaf_count_of(shape.slot_bytes)
         for index in range(shape.k + shape.m):
             root, size, at, leaves = next(records)
-            if at != index or size != shape.slot_bytes or leaves != leaf_count_of(size):
+            if at != index or (size, leaves) != slot:
                 raise FormatError(f"fragment record {index} does not fit its stripe")
             row.append(FragmentRecord(FragmentRoot(root), size, at, leaves))
         rows.append(tuple(row))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import io
 from collections import Counter
 from functools import partial
@@ -15,6 +16,7 @@ from dds.client.read.get import Reading
 from dds.client.repair.rebuilder import run_length
 from dds.client.repair.segment import repair_segment
 from dds.client.transfer import fragment
+from dds.client.transfer.stripe import Piece
 from dds.content.reader import Window
 from dds.primitives.units import MIB
 from dds.transport.routes import Request, Response, Route, refusal
@@ -83,18 +85,29 @@ async def test_whatever_a_node_makes_of_a_request_for_several_fragments_the_read
         assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes >= 6
 
 
-async def test_a_bulk_read_does_not_keep_the_decoded_stripes_that_it_has_passed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("batch_bytes", [2 * BYTES, 4 * MIB])
+async def test_a_bulk_read_past_a_hung_node_does_not_keep_the_stripes_that_it_has_passed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, batch_bytes: int
 ) -> None:
-    monkeypatch.setattr(dag_host, "BULK_BATCH_BYTES", 2 * BYTES)
-    monkeypatch.setattr(dag_host, "BULK_WINDOW", Window(2 * BYTES))
+    async def hang(request: Request) -> Response:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(dag_host, "BULK_BATCH_BYTES", batch_bytes)
+    monkeypatch.setattr(dag_host, "BULK_WINDOW", Window(2 * batch_bytes))
     async with sites(tmp_path, 6) as nodes:
         async with reader(nodes) as network:
             content, segment = await stored(network, nodes, tmp_path, BYTES)
-        async with reader(await lose(nodes, segment, 0)) as network:
-            reading = Reading(network, content)
-            assert (await reading.to_stream(io.BytesIO(), "", None)).decoded_stripes >= 6
-            assert reading.fetcher.pieces._bytes < BYTES // 2
+        (hung,) = holders(nodes, segment)[1]
+        hung.lies[READ] = hung.lies["GET", "/v1/fragments/{root}"] = hang
+        gc.collect()
+        gc.disable()  # a command collects rarely, so what only a reference cycle holds counts too
+        try:
+            async with reader(nodes) as network:
+                reading = Reading(network, content)
+                assert (await reading.to_stream(io.BytesIO(), "", None)).decoded_stripes >= 6
+                assert sum(len(each.data) for each in gc.get_objects() if isinstance(each, Piece)) < BYTES // 2
+        finally:
+            gc.enable()
 
 
 @pytest.mark.parametrize(

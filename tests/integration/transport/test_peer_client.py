@@ -6,6 +6,7 @@ import asyncio
 import socket
 import time
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,10 @@ import pytest
 from dds.primitives.errors import InputError, PeerProtocolError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
+from dds.protocol.scheduling import FLOWS_PER_NODE_MAX
+from dds.transport import lines
 from dds.transport.bandwidth import Bandwidth
-from dds.transport.client import PeerClient
+from dds.transport.client import ONE_CONNECTION_BYTES, PeerClient
 from dds.transport.limits import ClientLimits
 from dds.wire.api import ErrorReply, HoldingReply, HoldingRequest
 from dds.wire.codec import encode
@@ -96,6 +99,43 @@ async def test_an_idle_connection_is_closed_after_its_time() -> None:
     async with serving() as served, client_of(served.port, limits=limits) as client:
         await client.get(SERVER, "/who", max_bytes=32, timeout_s=HANG_S)
         await settled(lambda: served.server.counters.connections_now == 0)
+
+
+@pytest.mark.parametrize(("first", "left_open"), [("/data", 1), ("/who", 3)])
+async def test_idle_connections_with_large_buffers_are_closed_when_others_have_moved_much(
+    monkeypatch: pytest.MonkeyPatch, first: str, left_open: int
+) -> None:
+    monkeypatch.setattr(lines, "PASSED_OVER_BYTES_MAX", 4 * len(DATA))
+    async with serving() as served, client_of(served.port) as client:
+        get = partial(client.get, SERVER, max_bytes=len(DATA), timeout_s=HANG_S)
+        await asyncio.gather(*(get(first) for _ in range(3)))
+        idle = list(client._lines._idle[SERVER])
+        for count in range(1, 6):
+            assert sum(line.is_open for line in idle) == 3 or count > 3
+            await get("/data")
+        assert sum(line.is_open for line in idle) == left_open
+        await settled(lambda: served.server.counters.connections_now == left_open)
+        assert served.server.counters.connections_accepted == 3
+
+
+async def test_a_reply_in_parts_is_cut_at_the_given_sizes() -> None:
+    sizes = [8, 300_000, 1, 200_000]
+    script = answering(f"{OK}Content-Length: 400000\nConnection: close\n", DATA[:400_000], lambda reader, _: reader.read())
+    async with scripted_server(script) as port, client_of(port) as client:
+        parts = await client.post_for_parts(SERVER, "/", b"", sizes=sizes, timeout_s=HANG_S)
+        assert (list(map(len, parts)), b"".join(parts)) == ([8, 300_000, 1, 99_991], DATA[:400_000])
+        with pytest.raises(PeerProtocolError, match="larger than"):
+            await client.post_for_parts(SERVER, "/", b"", sizes=sizes[:3], timeout_s=HANG_S)
+
+
+@pytest.mark.parametrize(("round_trip_s", "early"), [(0.001, 1), (0.04, FLOWS_PER_NODE_MAX)])
+async def test_only_the_first_large_transfers_with_a_nearby_node_share_a_connection(round_trip_s: float, early: int) -> None:
+    client = PeerClient(None, network=NETWORK)
+    client.link.measured(round_trip_s, round_trip_s)
+    for transfer, counter in ((client.upload, "sent_bytes"), (client.download, "received_bytes")):
+        assert [transfer(SERVER, size).request.per_node_max for size in (MIB, KIB)] == [early, FLOWS_PER_NODE_MAX]
+        setattr(client.counters[SERVER], counter, ONE_CONNECTION_BYTES)
+        assert transfer(SERVER, MIB).request.per_node_max == FLOWS_PER_NODE_MAX
 
 
 async def test_a_newly_learned_address_counts_at_once() -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 from weakref import WeakValueDictionary
@@ -19,14 +19,14 @@ from dds.client.find.network import Network
 from dds.client.find.patience import NONE, Patience, may_pass
 from dds.client.find.questions import are_proven, leaves_of
 from dds.client.find.segments import Segment
+from dds.client.read.unpacking import StripeBytes, joined, take_blocks, unpack_all
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
 from dds.client.transfer.ranges import read_together
 from dds.client.transfer.stripe import Piece, StripeDownload
-from dds.erasure.compression import decompress
 from dds.erasure.layout import Layout, SlotRange
 from dds.erasure.reed_solomon import decode
-from dds.primitives.cid import cid_text, cids_of, digest_of
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import LEAF_BYTES
@@ -39,20 +39,12 @@ log = logging.getLogger(__name__)
 
 LEAVES_TIMEOUT_S: Final = 5.0
 PIECE_CACHE_BYTES_MAX: Final = 64 << 20
+BATCH_ENDS_KEPT: Final = 2  # stripes; two batches run at once, and may end in either order
 REREADS_MAX: Final = 8  # a read is tried again after each conviction; a segment has at most n liars worth trying
 INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
 VERIFY_IN_THREAD_BYTES: Final = 2 << 20
-
-
-@dataclass(slots=True)
-class StripeBytes:
-    """Columns of a stripe's data slots, and which pieces they were made from."""
-
-    slots: dict[int, tuple[int, bytes | memoryview]] = field(default_factory=dict)  # slot -> (lo, bytes)
-    pieces: list[Piece] = field(default_factory=list)
-    decoded: bool = False
 
 
 class PieceCache:
@@ -99,7 +91,8 @@ class Fetcher:
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
     downloader: Downloader = field(init=False)
-    _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # a batch may take twice its memory meanwhile
+    _batch_ends: list[tuple[bytes, int]] = field(init=False, default_factory=list)
+    _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # it takes memory beyond the read's window
 
     def __post_init__(self) -> None:
         self.downloader = Downloader(self.network, Operation(waiting=self.patience.tell))
@@ -126,19 +119,19 @@ class Fetcher:
         return [found[at] for at in range(len(entries))]
 
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
+        """`entries` are in the order of their offsets."""
+        layout = Layout.of(segment.record)
+        plans = [layout.locate(entry.offset, entry.offset + entry.stored_bytes) for entry in entries]
         for _ in range(REREADS_MAX):
-            stripes, parts = await self._stored(segment, [(entry.offset, entry.stored_bytes) for entry in entries])
+            stripes = await self._stripes(segment, plans)
             if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:
                 async with self._unpacking:
-                    stored = list(parts)
-                    blocks = await asyncio.to_thread(unpack_all, entries, stored)
+                    found = await asyncio.to_thread(take_blocks, stripes, entries, plans)
             else:
-                stored = list(parts)
-                blocks = unpack_all(entries, stored)
-            wrong = [entry for entry, block in zip(entries, blocks, strict=True) if block is None]
-            if not wrong:
-                return [(block, raw) for block, raw in zip(blocks, stored, strict=True) if block is not None]
-            await self._convict(segment, stripes, f"block {cid_text(wrong[0].cid)}")
+                found = take_blocks(stripes, entries, plans)
+            if len(found) == len(entries):
+                return found
+            await self._convict(segment, stripes, f"block {cid_text(entries[len(found)].cid)}")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {REREADS_MAX} times")
 
     async def index(self, segment: Segment) -> bytes:
@@ -146,8 +139,10 @@ class Fetcher:
         record, lead = segment.record, 0
         if self.network.connections.is_distant:  # within the same slot, so that no other node is asked
             lead = min(INDEX_LEAD_BYTES, Layout.of(record).locate(record.index_offset, record.data_bytes)[0].lo)
+        plan = Layout.of(record).locate(record.index_offset - lead, record.data_bytes)
         for _ in range(REREADS_MAX):
-            stripes, (raw,) = await self._stored(segment, [(record.index_offset - lead, lead + record.index_bytes)])
+            stripes = await self._stripes(segment, [plan])
+            raw = joined(stripes, plan)
             if segment.accepts_index(raw[lead:]):
                 if lead:
                     self.pieces.keep(segment.encoding, min(stripes), stripes[min(stripes)].pieces)
@@ -157,12 +152,8 @@ class Fetcher:
 
     # -- stripes ----------------------------------------------------------------------------------------------------------
 
-    async def _stored(
-        self, segment: Segment, spans: Sequence[tuple[int, int]]
-    ) -> tuple[dict[int, StripeBytes], Iterator[bytes | memoryview]]:
-        """The stripes that hold these (offset, length) of the data space, and the bytes of each, joined when they are taken."""
-        layout = Layout.of(segment.record)
-        plans = [layout.locate(offset, offset + length) for offset, length in spans]
+    async def _stripes(self, segment: Segment, plans: Sequence[Sequence[SlotRange]]) -> dict[int, StripeBytes]:
+        """The columns that these ranges lie in, by stripe."""
         wanted: dict[int, dict[int, tuple[int, int]]] = {}
         for plan in plans:
             for part in plan:
@@ -172,10 +163,16 @@ class Fetcher:
         ahead = await self._ahead(segment, wants) if len(wants) > 1 and self.downloader.is_bulk() else {}
         reads = [self._stripe(segment, number, slots, ahead.get(number, ())) for number, slots in wants.items()]
         stripes = dict(zip(wants, await gather_all(reads), strict=True))
-        if self.downloader.is_bulk():  # such a read never comes back to a stripe that it has passed
-            for number in sorted(wants)[:-1]:
-                self.pieces.drop(segment.encoding, number)
-        return stripes, (_assemble(stripes, plan) for plan in plans)
+        if wants and self.downloader.is_bulk():
+            self._drop_passed([(segment.encoding, number) for number in sorted(wants)])
+        return stripes
+
+    def _drop_passed(self, stripes: list[tuple[bytes, int]]) -> None:
+        """A bulk read never comes back to a stripe. Only the last of a batch is kept a while, for the next batch."""
+        self._batch_ends.append(stripes.pop())
+        passed, self._batch_ends = self._batch_ends[:-BATCH_ENDS_KEPT], self._batch_ends[-BATCH_ENDS_KEPT:]
+        for stripe in {*stripes, *passed} - {*self._batch_ends[-1:]}:
+            self.pieces.drop(*stripe)
 
     async def _ahead(self, segment: Segment, wants: dict[int, list[Wanted]]) -> dict[int, list[Piece]]:
         """Pieces of several stripes, with one request to each node. Not of a part of a stripe that must be decoded: reads
@@ -235,10 +232,11 @@ class Fetcher:
         at_hand = self._at_hand(segment, number, ahead)
         download = StripeDownload(self.downloader, segment.record.records[number], machine, at_hand)
         outcome = await download.run()
+        pieces, download.pieces = download.pieces, {}  # the traceback of a failure refers to the download: a reference cycle
         if isinstance(outcome, Stuck):
             silent = {index for (index, _), error in download.failures.items() if may_pass(error)}
             raise self._stuck(segment, number, outcome, len(silent))
-        return await self._decode(segment, number, outcome, download.pieces)
+        return await self._decode(segment, number, outcome, pieces)
 
     async def _decode(self, segment: Segment, number: int, ready: Ready, pieces: dict[int, Piece]) -> StripeBytes:
         out = StripeBytes(pieces=[pieces[ticket] for ticket in {*ready.direct.values(), *ready.sources.values()}])
@@ -369,29 +367,3 @@ def neighbours(entries: Sequence[IndexEntry], slot_bytes: int) -> list[list[int]
 def unpack(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
     """The block, or None where the stored bytes do not give the block that the CID names."""
     return unpack_all([entry], [stored])[0]
-
-
-def unpack_all(entries: Sequence[IndexEntry], stored: Sequence[bytes | memoryview]) -> list[bytes | None]:
-    """`unpack` of each. Blocks of equal length are hashed side by side, without the GIL."""
-    blocks = [_decompressed(entry, data) for entry, data in zip(entries, stored, strict=True)]
-    cids = cids_of([block or b"" for block in blocks])
-    return [
-        block if digest_of(cid) == digest_of(entry.cid) else None
-        for entry, block, cid in zip(entries, blocks, cids, strict=True)
-    ]
-
-
-def _decompressed(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
-    try:
-        return bytes(decompress(entry.codec, stored, entry.raw_bytes))
-    except FormatError:
-        return None
-
-
-def _assemble(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> bytes | memoryview:
-    parts: list[bytes | memoryview] = []
-    for part in plan:
-        lo, data = stripes[part.stripe].slots[part.slot]
-        whole = part.lo == lo and part.hi - part.lo == len(data)
-        parts.append(data if whole else memoryview(data)[part.lo - lo : part.hi - lo])
-    return parts[0] if len(parts) == 1 else b"".join(parts)

@@ -127,7 +127,7 @@ class ShareUpload:
         )
 
     async def _run(self, size_bytes: int, attempt: Callable[[Flow], Awaitable[T]]) -> T:
-        transfer = Transfer(self.node, size_bytes, self.operation, is_upload=True)
+        transfer = self.network.client.upload(self.node, size_bytes, self.operation)
         self._transfers.add(transfer)
         try:
             return await self.network.client.link.run(transfer, attempt)

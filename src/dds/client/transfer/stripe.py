@@ -53,7 +53,9 @@ class StripeDownload:
             timer.cancel()
             if self._ticker is not None:
                 self._ticker.cancel()
-            await cancel_all(task for task in self._tasks.values() if not task.done())  # each journals what it has received
+            # A cancelled task's traceback refers to this object, and such a cycle would keep the pieces until it is collected.
+            running, self._tasks, self._ticker = [task for task in self._tasks.values() if not task.done()], {}, None
+            await cancel_all(running)  # each journals what it has received
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

@@ -37,10 +37,10 @@ class LookAhead:
     wait: Await  # runs on the loop, blocks this thread
     reused_bytes: int = 0
     from_others_bytes: int = 0
-    _filling: list[tuple[Block, int]] = field(default_factory=list)
+    _filling: deque[tuple[Block, int]] = field(default_factory=deque)
     _filled_bytes: int = 0
     _lookups: Lookups = field(default_factory=Lookups)
-    _waiting: deque[tuple[Batch, list[tuple[Block, int]]]] = field(default_factory=deque)
+    _waiting: deque[tuple[Batch, deque[tuple[Block, int]]]] = field(default_factory=deque)
     _sizes: dict[CID, int] = field(default_factory=dict)  # of the batch that is being packed
     _places: dict[CID, BlockPlace] = field(default_factory=dict)
 
@@ -79,7 +79,7 @@ class LookAhead:
         return place
 
     def _begin(self, *, is_last: bool) -> None:
-        blocks, self._filling, self._filled_bytes = self._filling, [], 0
+        blocks, self._filling, self._filled_bytes = self._filling, deque(), 0
         sizes = {block.cid: len(block.data) for block, _ in blocks}
         batch = Batch(sizes, self.catalog.lookup(list(sizes)), self._lookups.of(sizes, is_last=is_last))
         if self.reuse.mode == NETWORK:
@@ -90,5 +90,5 @@ class LookAhead:
         batch, blocks = self._waiting.popleft()
         self._sizes = batch.sizes
         self._places = self.wait(self.reuse.decide(batch)) if batch.home or self.reuse.mode == NETWORK else {}
-        for block, position in blocks:
-            packer.block(block, position)
+        while blocks:  # a block that the packer has copied is freed at once
+            packer.block(*blocks.popleft())

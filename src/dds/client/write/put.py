@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Protocol, TypeVar
+from typing import Any, BinaryIO, Final, Protocol, TypeVar
 
 from dds.client.find.hooks import Hooks
 from dds.client.find.network import Network
@@ -50,16 +50,20 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
+from dds.primitives.units import MIB
 from dds.runtime.dates import date_text
 from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.transport.heap import return_freed
 from dds.transport.link import Operation
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest, SegmentRow
 from dds.wire.segment import EncodingRecord
 
 T = TypeVar("T")
+
+BULK_BYTES_MIN: Final = 256 * MIB  # of fragments; after such a put, the pages of its stripes are given back
 
 
 class Blocks(Protocol):
@@ -198,6 +202,8 @@ class Put:
             if isinstance(source, Path) and (previous := await asyncio.to_thread(self._unknown_version, source)):
                 await reuse.learn_version(previous)
             built = await self._in_thread(lambda: self._read(source, packer, ahead, total_bytes))
+            if self._segments.queued_bytes >= BULK_BYTES_MIN:
+                return_freed()
             await reuse.remember()
             return await finish(built)
         except BaseException as error:

@@ -252,6 +252,7 @@ class SegmentSender:
         tasks = [task for group in self._tasks.values() for task in group] + list(self._already.values())
         if self._ticker is not None:
             tasks.append(self._ticker)
+            self._ticker = None  # once cancelled, its traceback refers to this object: a reference cycle
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -302,7 +303,7 @@ class SegmentSender:
         task.add_done_callback(self._fail_on_fault)
 
     def _start_ticker(self) -> None:
-        if self._ticker is None:
+        if self._ticker is None and not self._outcome.done():
             self._ticker = asyncio.create_task(self._tick())
             self._ticker.add_done_callback(self._fail_on_fault)
 

@@ -42,6 +42,7 @@ class StoreHome:
             OSError: the disk refused.
         """
         self.path, self._ops = path, ops
+        self._index_files = [path / name for name in INDEX_FILES]
         if create:
             _make_directories(path, ops)
         _check_owner(path)
@@ -70,7 +71,7 @@ class StoreHome:
         return self.path / INDEX_FILES[0]
 
     def index_bytes(self) -> int:
-        return sum(_size(self.path / name) for name in INDEX_FILES)
+        return sum(map(_size, self._index_files))
 
     def other_bytes(self) -> int:
         """FORMAT, LOCK and the quarantine."""
@@ -91,8 +92,8 @@ class StoreHome:
             return False
 
     def remove_index(self) -> None:
-        for name in INDEX_FILES:
-            (self.path / name).unlink(missing_ok=True)
+        for file in self._index_files:
+            file.unlink(missing_ok=True)
 
     def close(self) -> None:
         os.close(self._lock)
