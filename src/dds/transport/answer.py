@@ -20,6 +20,9 @@ from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEAD_END, HEADER_LINE_BYT
 HEAD_BYTES_MAX: Final = 16 * KIB  # with the interim answers before it
 CHUNKED_FACTOR_MAX: Final = 6  # bytes that come for each of a body, where every one is a chunk
 IN_PLACE_BYTES_MIN: Final = 128 * KIB  # of a declared body
+# A shorter end shares a buffer with the part before it. uvloop fills one buffer for each read from the socket, which has up to
+# 256 KiB, and drops what is left when the peer closes.
+TAIL_BYTES_MIN: Final = 320 * KIB
 NOT_HTTP: Final = "malformed HTTP response"
 
 
@@ -39,7 +42,7 @@ class Answer:
         self._declared: int | None = None
         self._cuts = cuts
         self._pieces: list[bytes] = []
-        self._buffers: list[BytesIO] = []  # instead of the pieces, one for each part begun; a value is taken without a copy
+        self._buffers: list[BytesIO] = []  # instead of the pieces, mostly one for each part; a value is taken without a copy
         self._buffer_span = range(0)  # of the last one, within the body
 
     @property
@@ -55,11 +58,10 @@ class Answer:
 
     def parts(self) -> list[bytes]:
         """The body so far. Each part has its own memory, so one can be kept without the others."""
-        if not self._buffers:
-            body, starts = b"".join(self._pieces), [0, *(cut for cut in self._cuts if cut < self.size)]
-            return [body[start:stop] for start, stop in pairwise([*starts, self.size])]
-        *whole, last = (buffer.getvalue() for buffer in self._buffers)
-        return [*whole, last[: self.size - self._buffer_span.start]]
+        *whole, last = [buffer.getvalue() for buffer in self._buffers] or [b"".join(self._pieces)]
+        start = self._buffer_span.start
+        ends = [*(cut - start for cut in self._cuts if start < cut < self.size), self.size - start]
+        return [*whole, *(last[lo:hi] for lo, hi in pairwise([0, *ends]))]
 
     def room(self) -> memoryview | None:
         """Where the next bytes of a large body belong. Write them there and call `filled`, not `feed`; then drop the view."""
@@ -71,7 +73,8 @@ class Answer:
 
     def _begin_part(self, start: int, declared: int) -> None:
         at = bisect_right(self._cuts, start)
-        self._buffer_span = range(start, min([*self._cuts[at : at + 1], declared]))
+        is_last = at == len(self._cuts) or declared - self._cuts[at] < TAIL_BYTES_MIN
+        self._buffer_span = range(start, declared if is_last else self._cuts[at])
         early, size_bytes = b"".join(self._pieces), len(self._buffer_span)
         self._buffers.append(BytesIO(bytes(size_bytes)))
         self._buffers[-1].write(early[:size_bytes])

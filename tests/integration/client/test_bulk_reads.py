@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from dds.client.read import dag_host
+from dds.client.read.fetcher import BATCH_ENDS_KEPT
 from dds.client.read.get import Reading
 from dds.client.repair.rebuilder import run_length
 from dds.client.repair.segment import repair_segment
@@ -42,6 +43,10 @@ def in_bulk(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def lengths(request: Request) -> list[int]:
     return [item.length for item in decode(request.body, ReadRequest).items]
+
+
+def pieces_in_memory() -> dict[int, Piece]:
+    return {id(each): each for each in gc.get_objects() if type(each) is Piece}
 
 
 def served_together(nodes: list[Site]) -> int:
@@ -100,12 +105,15 @@ async def test_a_bulk_read_past_a_hung_node_does_not_keep_the_stripes_that_it_ha
         (hung,) = holders(nodes, segment)[1]
         hung.lies[READ] = hung.lies["GET", "/v1/fragments/{root}"] = hang
         gc.collect()
+        earlier = pieces_in_memory()
         gc.disable()  # a command collects rarely, so what only a reference cycle holds counts too
         try:
             async with reader(nodes) as network:
                 reading = Reading(network, content)
                 assert (await reading.to_stream(io.BytesIO(), "", None)).decoded_stripes >= 6
-                assert sum(len(each.data) for each in gc.get_objects() if isinstance(each, Piece)) < BYTES // 2
+                cached = reading.fetcher.pieces._stripes.values()
+                assert len(cached) <= BATCH_ENDS_KEPT
+                assert pieces_in_memory().keys() - earlier.keys() <= {id(each) for stripe in cached for each in stripe.values()}
         finally:
             gc.enable()
 

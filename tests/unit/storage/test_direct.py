@@ -117,7 +117,9 @@ def test_a_buffer_is_lent_again_only_when_its_last_view_is_gone() -> None:
 def test_views_of_many_fragments_stay_intact_while_others_are_read(tmp_path: Path) -> None:
     fragments = [DATA[at : at + MIB] for at in range(IDLE_BUFFERS_MAX + 2)]
     with open_store(tmp_path / "store", ops=Counting()) as store:
-        views = [store.read_view(root, 3) for root in store.stage_many(UPLOAD, OWNER, fragments)]
+        halved, *roots = store.stage_many(UPLOAD, OWNER, [DATA[-MIB:], *fragments])
+        assert isinstance(store.read_view(halved, MIB // 2), bytes)  # a view would hold twice its size
+        views = [store.read_view(root, 3) for root in roots]
     assert all(isinstance(view, memoryview) for view in views)
     assert list(map(bytes, views)) == [fragment[3:] for fragment in fragments]
 

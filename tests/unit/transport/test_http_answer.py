@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.transport.answer import IN_PLACE_BYTES_MIN, Answer
+from dds.transport.answer import IN_PLACE_BYTES_MIN, TAIL_BYTES_MIN, Answer
 
 OK = b"HTTP/1.1 200 OK\r\n"
 SIZED = OK + b"Content-Length: 5\r\n\r\nhello"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\nLate: x\r\n\r\n"
 INTERIM = b"HTTP/1.1 100 Continue\r\nLate: x\r\n\r\n"
-LARGE = random.Random(1).randbytes(2 * IN_PLACE_BYTES_MIN)
+LARGE = random.Random(1).randbytes(3 * TAIL_BYTES_MIN)
 OFFSETS = st.integers(1, len(LARGE)) | st.sampled_from([1, 16, IN_PLACE_BYTES_MIN, len(LARGE)])
 
 
@@ -71,3 +71,13 @@ def test_a_body_is_cut_at_the_same_places_however_it_arrives(cuts, size, early, 
     starts = [0, *(cut for cut in cuts if cut < len(body))]
     assert answer.parts() == [body[start:stop] for start, stop in zip(starts, [*starts[1:], None], strict=True)]
     assert answer.is_whole == (arrived >= size)
+
+
+def test_the_last_read_from_the_socket_fits_one_buffer_however_small_the_last_parts_are():
+    answer = Answer(len(LARGE), [16, TAIL_BYTES_MIN, len(LARGE) - 23_000, len(LARGE) - 3000])
+    answer.feed(OK + b"Content-Length: %d\r\n\r\n" % len(LARGE))
+    sizes = []
+    while (room := answer.room()) is not None:
+        sizes.append(len(room))
+        answer.filled(len(room))
+    assert sizes == [16, TAIL_BYTES_MIN - 16, 2 * TAIL_BYTES_MIN]

@@ -32,6 +32,7 @@ T = TypeVar("T")
 MANIFESTS_READ_MAX = 1024  # of one content, of which a reply's are drawn
 USES_READ_MAX = 4  # shares that have one fragment in common
 UNCACHED_BYTES_MIN = 256 * KIB  # a smaller read goes through the page cache
+VIEW_BYTES_MIN = 896 * KIB  # a view holds a whole borrowed buffer, and a server counts only the bytes that it sends
 READ_FILES_MAX = 4096  # remembered as read
 _ATTEMPTS = 3  # to read what compaction or a replacement moves at the same time
 
@@ -72,7 +73,7 @@ class FragmentReader:
     def read_view(
         self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False
     ) -> bytes | memoryview:
-        """`read` without a copy, for a caller that soon drops the result: it may occupy a buffer of 1 MiB."""
+        """`read` without a copy of a large range, for a caller that soon drops the result: its buffer is then reused."""
 
         def take(place: FragmentPlace) -> bytes | memoryview:
             span = place.size - offset if length is None else length
@@ -334,7 +335,8 @@ class FragmentReader:
             finally:
                 self.ops.close(fd)
             if image is not None:
-                return images.read_range(lambda size, at: image[at : at + size], root, place.size, offset, length)
+                found = images.read_range(lambda size, at: image[at : at + size], root, place.size, offset, length)
+                return found if length >= VIEW_BYTES_MIN else bytes(found)
         with self._reading(place, fresh=fresh) as read:
             return images.read_range(read, root, place.size, offset, length)
 
