@@ -101,7 +101,7 @@ def server_context(key: SigningKey) -> ssl.SSLContext:
 def limit_buffers(transport: asyncio.Transport) -> None:
     """By default TLS queues 512 KiB for the socket and reads 256 KiB ahead, in buffers that never shrink."""
     transport.set_write_buffer_limits(QUEUED_BYTES_MAX)
-    transport.set_read_buffer_limits(QUEUED_BYTES_MAX)  # type: ignore[attr-defined]  # of both loops' TLS transports
+    transport.set_read_buffer_limits(QUEUED_BYTES_MAX)  # type: ignore[attr-defined]  # only TLS transports have it
 
 
 def peer_of(ssl_object: Any) -> NodeID | None:

@@ -120,8 +120,7 @@ class Fetcher:
 
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
         """`entries` are in the order of their offsets."""
-        layout = Layout.of(segment.record)
-        plans = [layout.locate(entry.offset, entry.offset + entry.stored_bytes) for entry in entries]
+        plans = list(map(Layout.of(segment.record).locate_entry, entries))
         for _ in range(REREADS_MAX):
             stripes = await self._stripes(segment, plans)
             if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:

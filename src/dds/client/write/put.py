@@ -63,7 +63,7 @@ from dds.wire.segment import EncodingRecord
 
 T = TypeVar("T")
 
-BULK_BYTES_MIN: Final = 256 * MIB  # of fragments; after such a put, the pages of its stripes are given back
+HEAP_TRIM_BYTES_MIN: Final = 256 * MIB  # of fragments; after such a put, the pages of its stripes are given back
 
 
 class Blocks(Protocol):
@@ -202,7 +202,7 @@ class Put:
             if isinstance(source, Path) and (previous := await asyncio.to_thread(self._unknown_version, source)):
                 await reuse.learn_version(previous)
             built = await self._in_thread(lambda: self._read(source, packer, ahead, total_bytes))
-            if self._segments.queued_bytes >= BULK_BYTES_MIN:
+            if self._segments.queued_bytes >= HEAP_TRIM_BYTES_MIN:
                 return_freed()
             await reuse.remember()
             return await finish(built)
