@@ -20,9 +20,6 @@ from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEAD_END, HEADER_LINE_BYT
 HEAD_BYTES_MAX: Final = 16 * KIB  # with the interim answers before it
 CHUNKED_FACTOR_MAX: Final = 6  # bytes that come for each of a body, where every one is a chunk
 IN_PLACE_BYTES_MIN: Final = 128 * KIB  # of a declared body
-# A shorter end shares a buffer with the part before it. uvloop fills one buffer for each read from the socket, which has up to
-# 256 KiB, and drops what is left when the peer closes.
-TAIL_BYTES_MIN: Final = 320 * KIB
 NOT_HTTP: Final = "malformed HTTP response"
 
 
@@ -42,7 +39,7 @@ class Answer:
         self._declared: int | None = None
         self._cuts = cuts
         self._pieces: list[bytes] = []
-        self._buffers: list[BytesIO] = []  # instead of the pieces, mostly one for each part; a value is taken without a copy
+        self._buffers: list[BytesIO] = []  # instead of the pieces, one for each part; a value is taken without a copy
         self._buffer_span = range(0)  # of the last one, within the body
 
     @property
@@ -73,8 +70,7 @@ class Answer:
 
     def _begin_part(self, start: int, declared: int) -> None:
         at = bisect_right(self._cuts, start)
-        is_last = at == len(self._cuts) or declared - self._cuts[at] < TAIL_BYTES_MIN
-        self._buffer_span = range(start, declared if is_last else self._cuts[at])
+        self._buffer_span = range(start, min([declared, *self._cuts[at : at + 1]]))
         early, size_bytes = b"".join(self._pieces), len(self._buffer_span)
         self._buffers.append(BytesIO(bytes(size_bytes)))
         self._buffers[-1].write(early[:size_bytes])

@@ -36,7 +36,6 @@ from dds.transport.flow import Flow, stall_timeout
 from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.lines import Lines
 from dds.transport.link import Link, Operation, Transfer
-from dds.transport.loop_faults import ignore_closed_connections
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
 from dds.transport.payload import Payload
 from dds.transport.presence import Presence
@@ -117,7 +116,6 @@ class PeerClient:
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
 
     async def __aenter__(self) -> Self:
-        ignore_closed_connections(asyncio.get_running_loop())
         self._lines = Lines(Dialler(client_context(self._key), self._book, self._limits, self._distance).dial, self._limits)
         self._turns = asyncio.Semaphore(self._limits.connections_max)
         return self

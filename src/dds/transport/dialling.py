@@ -17,9 +17,10 @@ from typing import Final
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
 from dds.transport.certificate import host_name
-from dds.transport.limits import TLS_CLOSE_TIMEOUT_S, ClientLimits
+from dds.transport.limits import ClientLimits
 from dds.transport.lines import Line
 from dds.transport.race import first_of
+from dds.transport.tls_socket import connect, start_tls
 
 Address = tuple[str, int]
 WayTo = Callable[[NodeID], Awaitable["Address | None"]]  # another address for a node, behind which a tunnel lies
@@ -107,20 +108,12 @@ class Dialler:
         """The node itself at an address: an IP address, or a host name that may stand for several."""
         host, port = address
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        hosts = list(dict.fromkeys(str(each[4][0]) for each in found))
-        attempts = [partial(self._shake_hands, name, each, port, accepted) for each in hosts]
-        return await first_of(attempts, [NEXT_ADDRESS_S] * len(hosts), Line.close)
+        targets = dict.fromkeys((each[0], each[4]) for each in found)
+        attempts = [partial(self._shake_hands, name, family, target, accepted) for family, target in targets]
+        return await first_of(attempts, [NEXT_ADDRESS_S] * len(attempts), Line.close)
 
-    async def _shake_hands(self, name: str, host: str, port: int, accepted: asyncio.Event) -> Line:
-        loop, line = asyncio.get_running_loop(), Line()
-        plain, _ = await loop.create_connection(asyncio.Protocol, host, port)
+    async def _shake_hands(self, name: str, family: int, target: object, accepted: asyncio.Event) -> Line:
+        line, plain = Line(), await connect(family, target)
         accepted.set()
-        if not plain.is_closing():
-            secure = await loop.start_tls(
-                plain, line, self._context, server_hostname=name, ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S
-            )
-            if secure is not None and not line.has_ended:
-                line.connection_made(secure)
-                return line
-        plain.abort()
-        raise ConnectionResetError("closed during the handshake")
+        await start_tls(plain, self._context, line, server_name=name)
+        return line

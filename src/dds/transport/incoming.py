@@ -10,7 +10,7 @@ import socket
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, cast
+from typing import Final
 
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import Buffer
@@ -19,13 +19,14 @@ from dds.transport.connections import Connection, Phase
 from dds.transport.limits import HEAD_END, TLS_RECORD_BYTES
 from dds.transport.request_head import RequestHead
 from dds.transport.tcp_info import tcp_info
-from dds.transport.tls import limit_buffers, peer_of
+from dds.transport.tls import peer_of
+from dds.transport.tls_socket import TlsSocket
 
 READ_AHEAD_BYTES: Final = 64 * KIB  # of a body that has no room yet; also the longest head
 WAKE_BYTES: Final = 512 * KIB  # of a large body, gathered by the kernel before it wakes the process
 
 
-class Incoming(asyncio.BufferedProtocol):
+class Incoming:
     """Calls `on_request` when a head has arrived, and again only after `next`. Reads and writes raise ConnectionError."""
 
     def __init__(
@@ -38,14 +39,18 @@ class Incoming(asyncio.BufferedProtocol):
         on_close: Callable[[Incoming], None],
     ) -> None:
         """`scratch` may be shared by all connections of one event loop."""
-        self.connection, self.is_open = connection, False
+        self.connection = connection
         self._scratch, self._idle_timeout_s = scratch, idle_timeout_s
         self._on_request, self._on_open, self._on_close = on_request, on_open, on_close
         self._ahead = b""  # received, and not asked for yet
         self._targets: deque[memoryview] = deque()
         self._missing_bytes, self._wake_bytes = 0, 1
-        self._is_serving = self._is_paused = self._is_full = False
+        self._is_serving = False
         self._news = asyncio.Event()
+
+    @property
+    def is_open(self) -> bool:
+        return self._tls.is_open
 
     def head(self) -> RequestHead:
         """
@@ -84,22 +89,20 @@ class Incoming(asyncio.BufferedProtocol):
             self._set_wake_bytes()
 
     async def write(self, data: Buffer) -> None:
-        """Returns when the connection can take more."""
+        """Returns when the kernel has taken it."""
         self._check_open()
-        self._transport.write(data)
-        while self._is_full:
+        self._tls.write(data)
+        while self._tls.is_full:
             await self._wait()
+        self._check_open()
 
     def close(self) -> None:
-        if self.is_open:
-            self.is_open = False
-            self._transport.close()
+        self._tls.close()
 
     def _take(self, bytes_max: int) -> bytes:
         taken, self._ahead = self._ahead[:bytes_max], self._ahead[bytes_max:]
-        if self._is_paused and len(self._ahead) < READ_AHEAD_BYTES and self.is_open:
-            self._is_paused = False
-            self._transport.resume_reading()
+        if len(self._ahead) < READ_AHEAD_BYTES:
+            self._tls.resume_reading()
         return taken
 
     async def _wait(self) -> None:
@@ -108,7 +111,7 @@ class Incoming(asyncio.BufferedProtocol):
         await self._news.wait()
 
     def _check_open(self) -> None:
-        if not self.is_open or self._transport.is_closing():
+        if not self.is_open:
             raise ConnectionResetError("the client has left")
 
     def _look_for_request(self) -> None:
@@ -122,7 +125,7 @@ class Incoming(asyncio.BufferedProtocol):
         if wanted != self._wake_bytes and self.is_open:
             self._wake_bytes = wanted
             with suppress(OSError):
-                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wanted)
+                self._tls.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wanted)
 
     def _close_if_idle(self) -> None:
         loop, is_idle = asyncio.get_running_loop(), self.connection.phase is Phase.IDLE and not self._is_serving
@@ -132,54 +135,41 @@ class Incoming(asyncio.BufferedProtocol):
         else:
             self.close()
 
-    # -- called by the event loop, and only once the handshake has succeeded ----------------------------------------------
+    # -- called by the connection, and only once the handshake has succeeded ------------------------------------------------
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport, self.is_open = cast("asyncio.Transport", transport), True
-        limit_buffers(self._transport)
-        self._socket = own_socket = transport.get_extra_info("socket")
-        self.connection.wire_bytes = lambda: tcp_info(own_socket).moved_bytes
-        self.connection.abort = self._transport.abort
-        self.connection.peer = peer_of(transport.get_extra_info("ssl_object"))
+    def connection_made(self, connection: TlsSocket) -> None:
+        self._tls = connection
+        self.connection.wire_bytes = lambda: tcp_info(connection.socket).moved_bytes
+        self.connection.abort = connection.abort
+        self.connection.peer = peer_of(connection.socket)
         self.connection.enter(Phase.FRESH, asyncio.get_running_loop().time())
         self._close_if_idle()
         self._on_open(self)
 
-    def get_buffer(self, sizehint: int) -> memoryview:
+    def get_buffer(self) -> memoryview:
         return self._targets[0] if self._targets else self._scratch
 
-    def buffer_updated(self, nbytes: int) -> None:
+    def buffer_updated(self, count: int) -> None:
         if self._targets:
-            self._missing_bytes -= nbytes
-            if rest := self._targets.popleft()[nbytes:]:
+            self._missing_bytes -= count
+            if rest := self._targets.popleft()[count:]:
                 self._targets.appendleft(rest)
             self._set_wake_bytes()
             if not self._targets:
                 self._news.set()
             return
-        self._ahead += self._scratch[:nbytes]
-        if len(self._ahead) >= READ_AHEAD_BYTES and not self._is_paused:
-            self._is_paused = True
-            self._transport.pause_reading()
+        self._ahead += self._scratch[:count]
+        if len(self._ahead) >= READ_AHEAD_BYTES:
+            self._tls.pause_reading()
         if self._is_serving:
             self._news.set()
         else:
             self._look_for_request()
 
-    def eof_received(self) -> None:
-        self.is_open = False  # the transport closes itself
+    def writing_resumed(self) -> None:
         self._news.set()
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.eof_received()
+    def connection_lost(self) -> None:
+        self._news.set()
         self._idle_timer.cancel()
-        # TLS keeps this object's methods, and a reference cycle would hold its buffers until a full collection.
-        self._transport, self.connection.abort = asyncio.Transport(), lambda: None
         self._on_close(self)
-
-    def pause_writing(self) -> None:
-        self._is_full = True
-
-    def resume_writing(self) -> None:
-        self._is_full = False
-        self._news.set()

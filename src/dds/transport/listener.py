@@ -16,7 +16,8 @@ from typing import Final
 
 from dds.primitives.errors import ConfigError
 from dds.transport.connections import Connection, ConnectionTable, Phase
-from dds.transport.limits import TLS_CLOSE_TIMEOUT_S, ServerCounters, ServerLimits
+from dds.transport.limits import ServerCounters, ServerLimits
+from dds.transport.tls_socket import Receiver, start_tls
 
 BACKLOG: Final = 256
 SWEEP_S: Final = 0.5
@@ -34,7 +35,7 @@ class Listener:
         context: ssl.SSLContext,
         limits: ServerLimits,
         counters: ServerCounters,
-        protocol_factory: Callable[[Connection], asyncio.BaseProtocol],
+        protocol_factory: Callable[[Connection], Receiver],
         is_pressed: Callable[[], bool],
     ) -> None:
         self.table = ConnectionTable(limits, counters)
@@ -94,19 +95,12 @@ class Listener:
 
     async def _handshake(self, accepted: socket.socket, connection: Connection) -> None:
         """Up to the end of the handshake; from then on the connection's life is its protocol's, which ends it in the table."""
-        loop = asyncio.get_running_loop()
         try:
-            await loop.connect_accepted_socket(
-                lambda: self._protocol_factory(connection),
-                accepted,
-                ssl=self._context,
-                ssl_handshake_timeout=self._limits.handshake_timeout_s,
-                ssl_shutdown_timeout=TLS_CLOSE_TIMEOUT_S,
-            )
+            async with asyncio.timeout(self._limits.handshake_timeout_s):
+                await start_tls(accepted, self._context, self._protocol_factory(connection), server_name=None)
         except (OSError, asyncio.CancelledError) as error:  # ssl.SSLError and timeouts are OSErrors
             self._counters.handshakes_failed += 1
             self.table.remove(connection)
-            accepted.close()
             _log.debug("no handshake with %s: %s", connection.address, error)
 
     async def _sweep(self) -> None:

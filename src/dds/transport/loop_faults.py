@@ -3,6 +3,8 @@
 uvloop's TLS layer reports "Fatal error on SSL protocol" with a RuntimeError "the handler is closed" when bytes that arrive
 after a request was cancelled find their connection closed. Nothing is lost: whoever waited was told, and the connection is
 gone, as it should be. Every other report goes where it went before.
+
+A released name, for programs that use the loop's TLS. DDS's own connections do not (tls_socket.py).
 """
 
 from __future__ import annotations

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from dds.primitives.hashing import Buffer
-from dds.primitives.units import KIB
+from dds.primitives.units import MIB
 from dds.transport.bandwidth import Gate
 
-PIECE_BYTES: Final = 256 * KIB  # encrypted at a time: TLS copies it three times, which is cheap only in the processor's cache
+PIECE_BYTES: Final = MIB  # written to one connection at a time
 
 
 class Parts:

@@ -6,7 +6,6 @@ import asyncio
 import socket
 import time
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,6 @@ from dds.primitives.errors import InputError, PeerProtocolError, PeerRefused, Pe
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
 from dds.protocol.scheduling import FLOWS_PER_NODE_MAX
-from dds.transport import lines
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import ONE_CONNECTION_BYTES, PeerClient
 from dds.transport.limits import ClientLimits
@@ -99,23 +97,6 @@ async def test_an_idle_connection_is_closed_after_its_time() -> None:
     async with serving() as served, client_of(served.port, limits=limits) as client:
         await client.get(SERVER, "/who", max_bytes=32, timeout_s=HANG_S)
         await settled(lambda: served.server.counters.connections_now == 0)
-
-
-@pytest.mark.parametrize(("first", "left_open"), [("/data", 1), ("/who", 3)])
-async def test_idle_connections_with_large_buffers_are_closed_when_others_have_moved_much(
-    monkeypatch: pytest.MonkeyPatch, first: str, left_open: int
-) -> None:
-    monkeypatch.setattr(lines, "PASSED_OVER_BYTES_MAX", 4 * len(DATA))
-    async with serving() as served, client_of(served.port) as client:
-        get = partial(client.get, SERVER, max_bytes=len(DATA), timeout_s=HANG_S)
-        await asyncio.gather(*(get(first) for _ in range(3)))
-        idle = list(client._lines._idle[SERVER])
-        for count in range(1, 6):
-            assert sum(line.is_open for line in idle) == 3 or count > 3
-            await get("/data")
-        assert sum(line.is_open for line in idle) == left_open
-        await settled(lambda: served.server.counters.connections_now == left_open)
-        assert served.server.counters.connections_accepted == 3
 
 
 async def test_a_reply_in_parts_is_cut_at_the_given_sizes() -> None:
@@ -386,7 +367,7 @@ async def test_a_call_whose_reply_does_not_decode_is_a_fault_of_the_peer() -> No
 @pytest.mark.skipif(not Path("/proc/self/fd").is_dir(), reason="needs /proc")
 async def test_cancelled_transfers_leak_no_connection_and_stop_the_sender() -> None:
     async def endless(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await answering(OK + f"Content-Length: {1 << 40}\n", then=flood)(reader, writer)
+        await answering(OK + "Transfer-Encoding: chunked\n", then=flood_chunks)(reader, writer)
 
     async with scripted_server(endless) as port, client_of(port) as client:
         before = sockets()

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.transport.answer import IN_PLACE_BYTES_MIN, TAIL_BYTES_MIN, Answer
+from dds.transport.answer import IN_PLACE_BYTES_MIN, Answer
 
 OK = b"HTTP/1.1 200 OK\r\n"
 SIZED = OK + b"Content-Length: 5\r\n\r\nhello"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\nLate: x\r\n\r\n"
 INTERIM = b"HTTP/1.1 100 Continue\r\nLate: x\r\n\r\n"
-LARGE = random.Random(1).randbytes(3 * TAIL_BYTES_MIN)
+LARGE = random.Random(1).randbytes(960 * 1024)
 OFFSETS = st.integers(1, len(LARGE)) | st.sampled_from([1, 16, IN_PLACE_BYTES_MIN, len(LARGE)])
 
 
@@ -73,11 +73,11 @@ def test_a_body_is_cut_at_the_same_places_however_it_arrives(cuts, size, early, 
     assert answer.is_whole == (arrived >= size)
 
 
-def test_the_last_read_from_the_socket_fits_one_buffer_however_small_the_last_parts_are():
-    answer = Answer(len(LARGE), [16, TAIL_BYTES_MIN, len(LARGE) - 23_000, len(LARGE) - 3000])
+def test_each_part_is_received_into_its_own_buffer():
+    answer = Answer(len(LARGE), [16, len(LARGE) - 3000])
     answer.feed(OK + b"Content-Length: %d\r\n\r\n" % len(LARGE))
     sizes = []
     while (room := answer.room()) is not None:
         sizes.append(len(room))
         answer.filled(len(room))
-    assert sizes == [16, TAIL_BYTES_MIN - 16, 2 * TAIL_BYTES_MIN]
+    assert sizes == [16, len(LARGE) - 3016, 3000]

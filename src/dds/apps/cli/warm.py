@@ -79,7 +79,9 @@ def load(commands: Sequence[str]) -> None:
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
     from dds.transport.tls import client_context
+    from dds.transport.tls_records import compiled
 
+    compiled()
     client_context(None)  # the first one makes OpenSSL load its algorithms
     gc.freeze()  # so that a command's collector does not copy what all share
 

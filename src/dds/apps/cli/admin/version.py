@@ -29,7 +29,14 @@ def version(session: Session) -> None:
     if session.verbose:
         lines += [f"python {data['python']} on {data['platform']}", *(f"{name} {text}" for name, text in libraries.items())]
         lines.append(f"fragment hashing: {KERNEL.name}")
-    session.result(data | {"hashing": KERNEL.name}, "\n".join(lines))
+    extra = {"hashing": KERNEL.name}
+    if session.json or session.verbose:
+        from dds.transport.tls_records import describe
+
+        extra["tls"] = describe()
+    if session.verbose:
+        lines.append(f"TLS: {extra['tls']}")
+    session.result(data | extra, "\n".join(lines))
 
 
 def _installed(name: str) -> str:

@@ -1,0 +1,309 @@
+/* Moves data between a buffer and the socket of an established TLS connection, many records at a time and without the GIL.
+ * tls_records.py is its only caller, and works without it.
+ *
+ * All of TLS stays in OpenSSL, in the connection that Python's ssl module made. This file only gives that connection a BIO
+ * (OpenSSL's interface to a byte stream) that makes one system call for many records and holds no memory while it is idle.
+ * It calls the library that the ssl module has loaded, so it needs no OpenSSL to build. The declarations are those of
+ * OpenSSL 3's stable ABI.
+ */
+#define Py_LIMITED_API 0x030B0000
+#include <Python.h>
+#include <dlfcn.h>
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#ifndef MSG_NOSIGNAL
+#define MSG_NOSIGNAL 0 /* Python ignores SIGPIPE anyway */
+#endif
+
+enum { STAGE_BYTES = 257 << 10 }; /* sixteen full records; copying is cheap only within the processor's cache */
+enum { RECORD_BYTES = 17 << 10 };
+enum { MORE, BLOCKED, ENDED, FAILED }; /* Outcome in tls_records.py */
+
+typedef struct ssl_st SSL;
+typedef struct bio_st BIO;
+typedef struct bio_method_st BIO_METHOD;
+enum { SSL_ERROR_WANT_READ = 2, SSL_ERROR_WANT_WRITE = 3, SSL_ERROR_ZERO_RETURN = 6 };
+enum { BIO_FLAGS_READ = 1, BIO_FLAGS_WRITE = 2, BIO_FLAGS_SHOULD_RETRY = 8, BIO_RETRY_FLAGS = 15 };
+enum { BIO_CTRL_FLUSH = 11, BIO_TYPE_SOURCE_SINK = 0x400 };
+
+#define OPENSSL_FUNCTIONS(F) \
+    F(void *, SSL_get_ex_data, (const SSL *, int)) \
+    F(int, SSL_get_fd, (const SSL *)) \
+    F(BIO *, SSL_get_rbio, (const SSL *)) \
+    F(void, SSL_set_bio, (SSL *, BIO *, BIO *)) \
+    F(int, SSL_read_ex, (SSL *, void *, size_t, size_t *)) \
+    F(int, SSL_write_ex, (SSL *, const void *, size_t, size_t *)) \
+    F(int, SSL_get_error, (const SSL *, int)) \
+    F(void, ERR_clear_error, (void)) \
+    F(int, BIO_get_new_index, (void)) \
+    F(BIO_METHOD *, BIO_meth_new, (int, const char *)) \
+    F(int, BIO_meth_set_read, (BIO_METHOD *, int (*)(BIO *, char *, int))) \
+    F(int, BIO_meth_set_write, (BIO_METHOD *, int (*)(BIO *, const char *, int))) \
+    F(int, BIO_meth_set_ctrl, (BIO_METHOD *, long (*)(BIO *, int, long, void *))) \
+    F(int, BIO_meth_set_destroy, (BIO_METHOD *, int (*)(BIO *))) \
+    F(BIO *, BIO_new, (const BIO_METHOD *)) \
+    F(int, BIO_method_type, (const BIO *)) \
+    F(void, BIO_set_init, (BIO *, int)) \
+    F(void, BIO_set_data, (BIO *, void *)) \
+    F(void *, BIO_get_data, (BIO *)) \
+    F(void, BIO_set_flags, (BIO *, int)) \
+    F(void, BIO_clear_flags, (BIO *, int))
+
+#define DECLARE(result, name, parameters) static result(*name) parameters;
+OPENSSL_FUNCTIONS(DECLARE)
+
+/* The first fields of _ssl._SSLSocket in CPython. `is_as_declared` checks them before `ssl` is followed. */
+typedef struct {
+    PyObject_HEAD
+    PyObject *socket;
+    SSL *ssl;
+    PyObject *context;
+} PythonTls;
+
+static PyObject *python_tls_type;
+static BIO_METHOD *method;
+static int method_type;
+
+/* Encrypted bytes between OpenSSL and the socket. */
+typedef struct {
+    char *bytes; /* STAGE_BYTES of them, or NULL */
+    size_t start, end;
+} Stage;
+
+typedef struct {
+    int descriptor;
+    size_t wanted_bytes; /* by the current reader: more would have to be kept for the next */
+    Stage in, out;
+} Wire;
+
+static int reserve(Stage *stage)
+{
+    return stage->bytes || (stage->bytes = malloc(STAGE_BYTES));
+}
+
+static void release_if_empty(Stage *stage)
+{
+    if (stage->start == stage->end) {
+        free(stage->bytes);
+        *stage = (Stage){0};
+    }
+}
+
+static int failure(void)
+{
+    return errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR ? BLOCKED : FAILED;
+}
+
+static int flush(Wire *wire)
+{
+    Stage *out = &wire->out;
+    while (out->start < out->end) {
+        const ssize_t sent = send(wire->descriptor, out->bytes + out->start, out->end - out->start, MSG_NOSIGNAL);
+        if (sent < 0)
+            return failure();
+        out->start += sent;
+    }
+    out->start = out->end = 0;
+    return MORE;
+}
+
+static int refuse(BIO *bio, int outcome, int direction)
+{
+    if (outcome == BLOCKED)
+        BIO_set_flags(bio, direction | BIO_FLAGS_SHOULD_RETRY);
+    return -1;
+}
+
+static int wire_write(BIO *bio, const char *bytes, int count)
+{
+    Wire *wire = BIO_get_data(bio);
+    Stage *out = &wire->out;
+    const size_t taken = count < STAGE_BYTES ? count : STAGE_BYTES;
+    BIO_clear_flags(bio, BIO_RETRY_FLAGS);
+    const int outcome = !reserve(out) ? FAILED : taken > STAGE_BYTES - out->end ? flush(wire) : MORE;
+    if (outcome != MORE)
+        return refuse(bio, outcome, BIO_FLAGS_WRITE);
+    memcpy(out->bytes + out->end, bytes, taken);
+    out->end += taken;
+    return taken;
+}
+
+static int wire_read(BIO *bio, char *bytes, int count)
+{
+    Wire *wire = BIO_get_data(bio);
+    Stage *in = &wire->in;
+    BIO_clear_flags(bio, BIO_RETRY_FLAGS);
+    if (in->start == in->end) {
+        if (!reserve(in))
+            return -1;
+        const size_t wanted = wire->wanted_bytes < RECORD_BYTES ? RECORD_BYTES : wire->wanted_bytes;
+        const ssize_t received = recv(wire->descriptor, in->bytes, wanted < STAGE_BYTES ? wanted : STAGE_BYTES, 0);
+        if (received <= 0)
+            return received ? refuse(bio, failure(), BIO_FLAGS_READ) : 0;
+        in->start = 0, in->end = received;
+    }
+    const size_t given = (size_t)count < in->end - in->start ? (size_t)count : in->end - in->start;
+    memcpy(bytes, in->bytes + in->start, given);
+    in->start += given;
+    return given;
+}
+
+/* OpenSSL flushes after alerts and key updates. What the socket does not take then goes out with the next `write`. */
+static long wire_control(BIO *bio, int command, long Py_UNUSED(number), void *Py_UNUSED(pointer))
+{
+    return command == BIO_CTRL_FLUSH && flush(BIO_get_data(bio)) != FAILED;
+}
+
+static int wire_destroy(BIO *bio)
+{
+    Wire *wire = BIO_get_data(bio);
+    free(wire->in.bytes);
+    free(wire->out.bytes);
+    free(wire);
+    return 1;
+}
+
+static int outcome_of(const SSL *ssl)
+{
+    const int error = SSL_get_error(ssl, 0);
+    ERR_clear_error();
+    if (error == SSL_ERROR_WANT_READ || error == SSL_ERROR_WANT_WRITE)
+        return BLOCKED;
+    return error == SSL_ERROR_ZERO_RETURN ? ENDED : FAILED;
+}
+
+static int read_records(SSL *ssl, Wire *wire, const Py_buffer *buffer, size_t *done)
+{
+    int outcome = MORE;
+    for (size_t count; outcome == MORE && (wire->wanted_bytes = buffer->len - *done);) {
+        if (SSL_read_ex(ssl, (char *)buffer->buf + *done, wire->wanted_bytes, &count))
+            *done += count;
+        else
+            outcome = outcome_of(ssl);
+    }
+    return outcome;
+}
+
+static int write_records(SSL *ssl, Wire *wire, const Py_buffer *buffer, size_t *done)
+{
+    for (size_t count; *done < (size_t)buffer->len; *done += count)
+        if (!SSL_write_ex(ssl, (const char *)buffer->buf + *done, buffer->len - *done, &count))
+            return outcome_of(ssl);
+    return flush(wire);
+}
+
+/* (_SSLSocket, buffer) -> (bytes moved, outcome) */
+static PyObject *move(PyObject *arguments, const char *format, int (*records)(SSL *, Wire *, const Py_buffer *, size_t *))
+{
+    PythonTls *tls;
+    Py_buffer buffer;
+    if (!method)
+        return PyErr_Format(PyExc_ValueError, "OpenSSL is not loaded");
+    if (!PyArg_ParseTuple(arguments, format, python_tls_type, &tls, &buffer))
+        return NULL;
+    BIO *bio = SSL_get_rbio(tls->ssl);
+    if (!bio || BIO_method_type(bio) != method_type) {
+        PyBuffer_Release(&buffer);
+        return PyErr_Format(PyExc_ValueError, "the connection is not attached");
+    }
+    Wire *wire = BIO_get_data(bio);
+    size_t done = 0;
+    PyThreadState *thread = PyEval_SaveThread();
+    ERR_clear_error();
+    const int outcome = records(tls->ssl, wire, &buffer, &done);
+    release_if_empty(&wire->in);
+    release_if_empty(&wire->out);
+    PyEval_RestoreThread(thread);
+    PyBuffer_Release(&buffer);
+    return Py_BuildValue("ni", (Py_ssize_t)done, outcome);
+}
+
+static PyObject *read_into(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    return move(arguments, "O!w*", read_records);
+}
+
+static PyObject *write_from(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    return move(arguments, "O!y*", write_records);
+}
+
+static int is_as_declared(const PythonTls *tls, const PyObject *context)
+{
+    return tls->context == context && tls->socket && PyWeakref_CheckRef(tls->socket) && SSL_get_ex_data(tls->ssl, 0) == tls;
+}
+
+/* (_SSLSocket, its SSLContext) -> whether `read_into` and `write` can be used with it */
+static PyObject *attach(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PythonTls *tls;
+    PyObject *context;
+    if (!method)
+        Py_RETURN_FALSE;
+    if (!PyArg_ParseTuple(arguments, "O!O", python_tls_type, &tls, &context))
+        return NULL;
+    if (!is_as_declared(tls, context))
+        Py_RETURN_FALSE;
+    const int descriptor = SSL_get_fd(tls->ssl);
+    Wire *wire = descriptor < 0 ? NULL : calloc(1, sizeof *wire);
+    BIO *bio = wire ? BIO_new(method) : NULL;
+    if (!bio) {
+        free(wire);
+        Py_RETURN_FALSE;
+    }
+    wire->descriptor = descriptor;
+    BIO_set_data(bio, wire);
+    BIO_set_init(bio, 1);
+    SSL_set_bio(tls->ssl, bio, bio); /* which owns it from now on */
+    Py_RETURN_TRUE;
+}
+
+/* NULL also if another OpenSSL is visible to the whole process, since the ssl module may then be bound to either. */
+static void *find(void *library, const char *name)
+{
+    void *own = dlsym(library, name), *global = dlsym(RTLD_DEFAULT, name);
+    return global && global != own ? NULL : own;
+}
+
+/* (path of the _ssl module or None if it is built in, its _SSLSocket type) -> whether its OpenSSL was found */
+static PyObject *load(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    const char *path;
+    PyObject *type;
+    if (!PyArg_ParseTuple(arguments, "zO!", &path, &PyType_Type, &type))
+        return NULL;
+    if (method)
+        Py_RETURN_TRUE;
+    void *library = dlopen(path, RTLD_LAZY | RTLD_NOLOAD);
+    int is_whole = library != NULL;
+#define FIND(result, name, parameters) is_whole = is_whole && (name = (result(*) parameters)find(library, #name));
+    OPENSSL_FUNCTIONS(FIND)
+    BIO_METHOD *made = is_whole ? BIO_meth_new(method_type = BIO_get_new_index() | BIO_TYPE_SOURCE_SINK, "dds") : NULL;
+    if (!made)
+        Py_RETURN_FALSE;
+    BIO_meth_set_read(made, wire_read);
+    BIO_meth_set_write(made, wire_write);
+    BIO_meth_set_ctrl(made, wire_control);
+    BIO_meth_set_destroy(made, wire_destroy);
+    python_tls_type = Py_NewRef(type);
+    method = made;
+    Py_RETURN_TRUE;
+}
+
+static PyMethodDef methods[] = {
+    {"load", load, METH_VARARGS, NULL},
+    {"attach", attach, METH_VARARGS, NULL},
+    {"read_into", read_into, METH_VARARGS, NULL},
+    {"write", write_from, METH_VARARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_bulk_tls", .m_size = -1, .m_methods = methods};
+
+PyMODINIT_FUNC PyInit__bulk_tls(void)
+{
+    return PyModule_Create(&definition);
+}

@@ -1,0 +1,239 @@
+"""A TLS connection directly on its socket, driven by the event loop's readiness callbacks.
+
+It replaces the loop's own TLS transport, which copies every byte twice more and keeps about 1 MB for each connection.
+Decides when the socket is read, written and closed. tls.py decides who the peer may be, and tls_records.py moves the bytes.
+
+Source: docs/why/identity.md, "The TLS transport"; RFC 8446, section 6.1.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import ssl
+from collections import deque
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+from dds.primitives.hashing import Buffer
+from dds.primitives.units import KIB, MIB
+from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
+from dds.transport.tls_records import BLOCKED, ENDED, MORE, records_of
+
+TURN_BYTES: Final = MIB  # read from one connection before the loop serves the others
+DISCARD_BYTES: Final = 64 * KIB  # at a time, of what a peer sends after we have closed
+
+
+class Receiver(Protocol):
+    """What a connection calls, all on the event loop."""
+
+    def connection_made(self, connection: TlsSocket) -> None: ...
+
+    def get_buffer(self) -> memoryview:
+        """Where the next bytes belong; not empty. It is released before `buffer_updated`."""
+        ...
+
+    def buffer_updated(self, count: int) -> None: ...
+
+    def writing_resumed(self) -> None:
+        """`is_full` has become false."""
+        ...
+
+    def connection_lost(self) -> None:
+        """Once, and last."""
+        ...
+
+
+async def connect(family: int, address: Any) -> socket.socket:
+    """`address`: as getaddrinfo gave it for this family.
+
+    Raises:
+        OSError
+    """
+    plain = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        plain.setblocking(False)
+        if (code := plain.connect_ex(address)) == errno.EINPROGRESS:
+            await _ready(plain, to_write=True)
+            code = plain.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code:
+            raise OSError(code, os.strerror(code))
+    except BaseException:
+        plain.close()
+        raise
+    return plain
+
+
+async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Receiver, *, server_name: str | None) -> None:
+    """Shake hands, as the server if `server_name` is None, and hand the connection to `receiver`. A failure closes the socket.
+
+    Raises:
+        OSError: an SSLError if the peer is not accepted or does not speak TLS 1.3; a ConnectionError if it went away.
+    """
+    secure = plain
+    try:
+        plain.setblocking(False)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        secure = context.wrap_socket(plain, server_name is None, do_handshake_on_connect=False, server_hostname=server_name)
+        await _shake_hands(secure)
+    except BaseException as error:
+        secure.close()
+        is_gone = isinstance(error, OSError) and error.errno == errno.ENOTCONN
+        if is_gone or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError):
+            raise ConnectionResetError("closed during the handshake") from None
+        raise
+    receiver.connection_made(TlsSocket(secure, receiver))
+
+
+async def _shake_hands(secure: ssl.SSLSocket) -> None:
+    while True:
+        try:
+            return secure.do_handshake()
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as wanted:
+            to_write = isinstance(wanted, ssl.SSLWantWriteError)
+        await _ready(secure, to_write=to_write)
+
+
+async def _ready(connection: socket.socket, *, to_write: bool) -> None:
+    loop, descriptor, is_ready = asyncio.get_running_loop(), connection.fileno(), asyncio.Event()
+    (loop.add_writer if to_write else loop.add_reader)(descriptor, is_ready.set)
+    try:
+        await is_ready.wait()
+    finally:
+        (loop.remove_writer if to_write else loop.remove_reader)(descriptor)
+
+
+class TlsSocket:
+    """After `close` or `abort`, and after the peer has closed, the receiver gets no more data and writes are dropped."""
+
+    def __init__(self, secure: ssl.SSLSocket, receiver: Receiver) -> None:
+        self.socket, self.is_open = secure, True
+        self._loop, self._descriptor = asyncio.get_running_loop(), secure.fileno()
+        self._receiver: Receiver | None = receiver  # until the socket is closed
+        self._records = records_of(secure)
+        self._unsent: deque[memoryview] = deque()
+        self._is_reading = self._awaits_room = False
+        self._next_turn: asyncio.Handle | None = None
+        self._deadline: asyncio.TimerHandle | None = None
+        self.resume_reading()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the kernel has not yet taken all that was written."""
+        return bool(self._unsent)
+
+    def write(self, data: Buffer) -> None:
+        """`data` is not copied: it must not change while `is_full`."""
+        if self.is_open:
+            self._unsent.append(memoryview(data))
+            if not self._awaits_room:
+                self._send()
+
+    def pause_reading(self) -> None:
+        if self._is_reading:
+            self._is_reading = False
+            self._loop.remove_reader(self._descriptor)
+
+    def resume_reading(self) -> None:
+        if not self._is_reading and self.is_open:
+            self._is_reading = True
+            self._loop.add_reader(self._descriptor, self._receive)
+            self._receive_soon()  # TLS may hold bytes of which the socket knows nothing
+
+    def close(self) -> None:
+        """Send the rest and TLS's closure alert, then wait a moment for the peer to close: closing over unread bytes resets the
+        connection, and the peer could lose ours."""
+        if self.is_open:
+            self.is_open = False
+            self._deadline = self._loop.call_later(TLS_CLOSE_TIMEOUT_S, self.abort)
+            self.pause_reading()
+            if not self._unsent:
+                self._linger()
+
+    def abort(self) -> None:
+        if (receiver := self._receiver) is None:
+            return
+        self._receiver, self.is_open, self._is_reading = None, False, False
+        del self._records
+        self._unsent.clear()
+        if self._deadline is not None:
+            self._deadline.cancel()
+        if not self._loop.is_closed():
+            self._loop.remove_reader(self._descriptor)
+            self._loop.remove_writer(self._descriptor)
+            self._loop.call_soon(receiver.connection_lost)
+        self.socket.close()
+
+    def _send(self) -> None:
+        while self._unsent:
+            count, outcome = self._records.write(self._unsent[0])
+            if outcome == BLOCKED:
+                self._unsent[0] = self._unsent[0][count:]
+                if not self._awaits_room:
+                    self._awaits_room = True
+                    self._loop.add_writer(self._descriptor, self._on_room)
+                return
+            if outcome != MORE:
+                self.abort()
+                return
+            self._unsent.popleft()
+
+    def _on_room(self) -> None:
+        self._send()
+        if not self._unsent and self._receiver is not None:
+            self._awaits_room = False
+            self._loop.remove_writer(self._descriptor)
+            if self.is_open:
+                self._receiver.writing_resumed()
+            else:
+                self._linger()
+
+    def _receive_soon(self) -> None:
+        self._next_turn = self._next_turn or self._loop.call_soon(self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._next_turn = None
+        self._receive()
+
+    def _receive(self) -> None:
+        """Always goes on until the socket blocks, because uvloop reports a reset only once."""
+        turn_bytes, outcome = 0, MORE
+        try:
+            while outcome == MORE and self._is_reading and (receiver := self._receiver) is not None:
+                if turn_bytes >= TURN_BYTES:
+                    self._receive_soon()
+                    return
+                count, outcome = self._records.read_into(receiver.get_buffer())
+                turn_bytes += count
+                if count:
+                    receiver.buffer_updated(count)
+        except BaseException:  # a bug in the receiver, which the loop logs; it would recur while the socket is readable
+            self.abort()
+            raise
+        if outcome == ENDED and self.is_open and not self._unsent:
+            self._send_alert()
+        if outcome not in (MORE, BLOCKED):
+            self.abort()
+
+    def _send_alert(self) -> None:
+        with suppress(OSError):  # mostly, that the peer's own has not come yet
+            self.socket.unwrap()
+
+    def _linger(self) -> None:
+        self._send_alert()
+        with suppress(OSError):  # the peer is gone, which `_discard` finds
+            self.socket.shutdown(socket.SHUT_WR)
+        self._loop.add_reader(self._descriptor, self._discard)
+
+    def _discard(self) -> None:
+        try:
+            for _ in range(TURN_BYTES // DISCARD_BYTES):
+                if not os.read(self._descriptor, DISCARD_BYTES):
+                    self.abort()
+                    return
+        except BlockingIOError:
+            return
+        except OSError:
+            self.abort()

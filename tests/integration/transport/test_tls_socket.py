@@ -1,0 +1,253 @@
+"""A TLS connection delivers every byte and ends cleanly, in bulk and record by record. The peer is a blocking socket."""
+
+import asyncio
+import errno
+import os
+import random
+import select
+import socket
+import ssl
+import sys
+from contextlib import asynccontextmanager, suppress
+from importlib import import_module
+from importlib.util import find_spec
+
+import pytest
+
+from dds.primitives.units import KIB, MIB
+from dds.transport import tls_records, tls_socket
+from dds.transport.certificate import host_name
+from dds.transport.tcp_info import discard_unsent
+from dds.transport.tls import client_context, server_context
+from dds.transport.tls_socket import connect, start_tls
+from tests.integration.transport.kit import CLIENT_KEY, SERVER, SERVER_KEY
+from tests.support.patience import HANG_S
+
+BOTH_LOOPS = True
+DATA = random.Random(1).randbytes(3 * MIB + 7)
+SOCKET_BUFFER_BYTES = 128 * KIB
+
+
+@pytest.fixture(autouse=True, params=["bulk", "single"])
+def records(request, monkeypatch):
+    if request.param == "single":
+        monkeypatch.setattr(tls_records, "compiled", lambda: None)
+    elif tls_records.compiled() is None:
+        pytest.skip("the extension is not compiled, or this Python's OpenSSL is linked statically")
+    return request.param
+
+
+class Collector:
+    def __init__(self, sizes=(MIB,)):
+        self.sizes, self.data, self.losses = sizes, bytearray(), 0
+        self.on_data, self.news = lambda: None, asyncio.Event()
+
+    def connection_made(self, connection):
+        self.tls = connection
+
+    def get_buffer(self):
+        self.buffer = memoryview(bytearray(self.sizes[len(self.data) % len(self.sizes)]))
+        return self.buffer
+
+    def buffer_updated(self, count):
+        self.data += self.buffer[:count]
+        self.news.set()
+        self.on_data()
+
+    def writing_resumed(self):
+        self.news.set()
+
+    def connection_lost(self):
+        self.losses += 1
+        self.news.set()
+
+    async def until(self, holds):
+        async with asyncio.timeout(HANG_S):
+            while not holds():
+                self.news.clear()
+                await self.news.wait()
+
+
+@asynccontextmanager
+async def connected(ours):
+    """Yields the peer: a blocking socket that takes a missing closure alert for an error."""
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
+        plain = await connect(socket.AF_INET, listening.getsockname())
+        accepted, _ = listening.accept()
+    plain.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
+    accepted.settimeout(HANG_S)
+    context = server_context(SERVER_KEY)
+    context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
+    peer, _ = await asyncio.gather(
+        asyncio.to_thread(context.wrap_socket, accepted, server_side=True, suppress_ragged_eofs=False),
+        start_tls(plain, client_context(CLIENT_KEY), ours, server_name=host_name(SERVER)),
+    )
+    try:
+        yield peer
+    finally:
+        ours.tls.abort()
+        peer.close()
+
+
+def read_all(peer):
+    return b"".join(iter(lambda: peer.recv(MIB), b""))
+
+
+def wait_for_reset(connection):
+    poll = select.poll()
+    poll.register(connection, select.POLLERR)
+    assert poll.poll(HANG_S * 1000)
+
+
+async def test_the_extension_is_used_wherever_it_was_built_for_a_shared_openssl(records):
+    if not find_spec("dds.transport._bulk_tls") or sys.platform != "linux":
+        pytest.skip("the extension is not compiled")
+    async with connected(ours := Collector()):
+        assert (ours.tls._records.write.func.__module__ == "dds.transport._bulk_tls") == (records == "bulk")
+        assert tls_records.describe().endswith("in bulk" if records == "bulk" else "record by record")
+
+
+@pytest.mark.parametrize("sizes", [(4 * MIB,), (1, 5000, 16 * KIB, 300_001, 77)])
+async def test_everything_before_the_closure_alert_arrives_in_buffers_of_any_size(sizes):
+    async with connected(ours := Collector(sizes)) as peer:
+        await asyncio.to_thread(lambda: (peer.sendall(DATA), peer.unwrap()))  # which waits for our alert
+        await ours.until(lambda: ours.losses)
+    assert (ours.data == DATA, ours.losses) == (True, 1)
+
+
+async def test_bytes_that_tls_holds_during_a_pause_arrive_without_more_traffic():
+    async with connected(ours := Collector((1000,))) as peer:
+        ours.on_data = ours.tls.pause_reading
+        peer.sendall(DATA[:20_000])
+        while (before := len(ours.data)) < 20_000:
+            await ours.until(lambda: len(ours.data) > before)
+            assert len(ours.data) <= before + 1000
+            ours.tls.resume_reading()
+    assert ours.data == DATA[:20_000]
+
+
+async def test_writes_to_a_slow_reader_keep_their_order_and_are_all_sent_before_closing(monkeypatch):
+    monkeypatch.setattr(tls_socket, "TLS_CLOSE_TIMEOUT_S", 2 * HANG_S)
+    async with connected(ours := Collector()) as peer:
+        for part in (b"", DATA[:9], memoryview(DATA)[9 : 2 * MIB], b"", bytearray(DATA[2 * MIB :])):
+            ours.tls.write(part)
+        assert ours.tls.is_full
+        ours.tls.close()
+        ours.tls.write(b"too late")
+        assert await asyncio.to_thread(read_all, peer) == DATA
+        peer.close()
+        await ours.until(lambda: ours.losses)
+
+
+async def test_the_writer_hears_when_the_kernel_has_taken_all():
+    async with connected(ours := Collector()) as peer:
+        ours.tls.write(DATA)
+        with peer.makefile("rb") as stream:
+            reading = asyncio.create_task(asyncio.to_thread(stream.read, len(DATA)))
+            await ours.until(lambda: not ours.tls.is_full)
+            ours.tls.abort()
+            assert await reading == DATA
+
+
+async def test_a_reply_reaches_a_peer_that_is_still_sending_when_we_close(monkeypatch):
+    monkeypatch.setattr(tls_socket, "TLS_CLOSE_TIMEOUT_S", 2 * HANG_S)
+    async with connected(ours := Collector()) as peer:
+        peer.sendall(b"unread")
+        ours.tls.write(b"refused")
+        ours.tls.close()
+        assert await asyncio.to_thread(lambda: (peer.sendall(5 * DATA), read_all(peer))[1]) == b"refused"
+    assert not ours.data
+
+
+@pytest.mark.parametrize("written", [b"", DATA], ids=["nothing", "unread"])
+async def test_a_peer_that_never_closes_is_given_up(monkeypatch, written):
+    monkeypatch.setattr(tls_socket, "TLS_CLOSE_TIMEOUT_S", 0.01)
+    async with connected(ours := Collector()):
+        ours.tls.write(written)
+        ours.tls.close()
+        await ours.until(lambda: ours.losses)
+        assert ours.tls.socket.fileno() == -1
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_a_reset_behind_data_delivers_the_data_and_ends_the_connection(is_paused):
+    async with connected(ours := Collector((100,) if is_paused else (MIB,))) as peer:
+        ours.tls.write(b"hello")
+        assert await asyncio.to_thread(peer.recv) == b"hello"
+        if is_paused:
+            ours.on_data = lambda: (ours.tls.pause_reading(), asyncio.get_running_loop().call_soon(ours.tls.resume_reading))
+        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        peer.sendall(DATA[:1000])
+        discard_unsent(peer)
+        peer.close()
+        wait_for_reset(ours.tls.socket)
+        await ours.until(lambda: ours.losses)
+    assert ours.data == DATA[:1000]
+
+
+async def test_a_reset_ends_a_blocked_write_even_while_reading_is_paused():
+    async with connected(ours := Collector()) as peer:
+        ours.tls.pause_reading()
+        ours.tls.write(DATA)
+        peer.close()
+        await ours.until(lambda: ours.losses)
+        assert not (ours.tls.is_full or ours.tls.is_open)
+
+
+async def test_a_forged_record_delivers_nothing_and_ends_the_connection():
+    async with connected(ours := Collector()) as peer:
+        peer.sendall(b"genuine")
+        os.write(peer.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
+        with suppress(OSError):
+            peer.sendall(b"behind it")
+        await ours.until(lambda: ours.losses)
+    assert ours.data == b"genuine"
+
+
+async def test_a_bug_in_the_receiver_is_reported_once_and_ends_the_connection():
+    reports = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: reports.append(type(context["exception"])))
+    async with connected(ours := Collector((1,))) as peer:
+        ours.on_data = lambda: 1 / 0
+        peer.sendall(b"abc")
+        await ours.until(lambda: ours.losses)
+    assert reports == [ZeroDivisionError]
+
+
+async def test_failed_and_cancelled_attempts_leave_no_socket_open():
+    def attempt(plain):
+        return start_tls(plain, client_context(None), Collector(), server_name=host_name(SERVER))
+
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        address = listening.getsockname()
+        plain = await connect(socket.AF_INET, address)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(attempt(plain), 0.01)
+        with listening.accept()[0] as accepted:
+            accepted.settimeout(HANG_S)
+            assert read_all(accepted).startswith(b"\x16")  # a ClientHello, and the end
+        for is_reset in (False, True):
+            plain = await connect(socket.AF_INET, address)
+            with listening.accept()[0] as accepted:
+                discard_unsent(accepted if is_reset else None)
+            with pytest.raises(ConnectionError):
+                await attempt(plain)
+    with socket.socket() as bound, pytest.raises(OSError, match="refused") as raised:  # noqa: PT012  # the port stays ours
+        bound.bind(("127.0.0.1", 0))
+        await connect(socket.AF_INET, bound.getsockname())
+    assert raised.value.errno == errno.ECONNREFUSED
+
+
+def test_the_extension_refuses_what_is_not_an_attached_connection(records):
+    if records == "single":
+        pytest.skip("of the extension alone")
+    module, context = import_module("dds.transport._bulk_tls"), client_context(None)
+    in_memory = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="dds.invalid")._sslobj
+    assert not module.attach(in_memory, context)
+    with pytest.raises(ValueError, match="not attached"):
+        module.write(in_memory, b"x")
+    with pytest.raises(TypeError):
+        module.read_into(in_memory, b"read-only")
+    with pytest.raises(TypeError):
+        module.attach(object(), context)
