@@ -16,7 +16,7 @@ from dds.erasure.reed_solomon import decode, encode_and_hash
 from dds.primitives.errors import FormatError, IntegrityError
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import FragmentRoot
-from dds.primitives.merkle import Tree
+from dds.primitives.merkle import level_root
 from dds.wire.segment import FragmentRecord, StripeShape, leaf_count_of
 
 
@@ -53,7 +53,7 @@ def encode_stripe(shape: StripeShape, data: Buffer | Sequence[Buffer], number: i
         raise FormatError(f"{total} bytes for a stripe of {shape.data_bytes}", actual=total, expected=shape.data_bytes)
     slots = cut_slots(shape, pieces)
     parity, levels = encode_and_hash(shape.k, shape.m, slots)
-    roots = {level: FragmentRoot(Tree(level).root) for level in set(levels)}  # copies are hashed once
+    roots = {level: FragmentRoot(level_root(level)) for level in set(levels)}  # copies are hashed once
     size, leaves = shape.slot_bytes, leaf_count_of(shape.slot_bytes)
     records = tuple(FragmentRecord(roots[level], size, index, leaves) for index, level in enumerate(levels))
     return EncodedStripe(number, shape, (*slots, *parity), records)

@@ -454,6 +454,32 @@ release:
     return digests;
 }
 
+/* (kernel, digests, prefix) -> the root of their Merkle tree: pairs are hashed, level by level, and an odd last one is promoted */
+static PyObject *tree_root(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *leaves, *prefix;
+    Py_ssize_t kernel;
+    if (!PyArg_ParseTuple(arguments, "nSS", &kernel, &leaves, &prefix))
+        return NULL;
+    Py_ssize_t size = PyBytes_Size(leaves);
+    if (kernel < 0 || kernel >= kernel_count || !size || size % DIGEST_BYTES || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
+        return PyErr_Format(PyExc_ValueError, "no such kernel, digests or prefix");
+    const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), 2 * DIGEST_BYTES};
+    uint8_t *level = PyMem_Malloc(size);
+    if (!level)
+        return PyErr_NoMemory();
+    memcpy(level, PyBytes_AsString(leaves), size);
+    while (size > DIGEST_BYTES) { /* in place: a digest is written only over rows that have been read */
+        const Py_ssize_t odd = size % shape.width, paired = (size - odd) / 2;
+        hash_buffers(kernels[kernel], shape, &(Py_buffer){.buf = level, .len = size}, 1, level);
+        memmove(level + paired, level + size - odd, odd);
+        size = paired + odd;
+    }
+    PyObject *root = PyBytes_FromStringAndSize((const char *)level, DIGEST_BYTES);
+    PyMem_Free(level);
+    return root;
+}
+
 /* (kernel, slots, tables, width, prefix) -> (the parity fragments, the digests of all fragments' whole rows) */
 static PyObject *code_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
@@ -531,6 +557,7 @@ static PyObject *list_kernels(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(n
 
 static PyMethodDef methods[] = {
     {"hash_rows", hash_rows, METH_VARARGS, NULL},
+    {"tree_root", tree_root, METH_VARARGS, NULL},
     {"code_rows", code_rows, METH_VARARGS, NULL},
     {"has_coder", has_coder, METH_NOARGS, NULL},
     {"kernels", list_kernels, METH_NOARGS, NULL},

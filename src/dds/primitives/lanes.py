@@ -27,6 +27,7 @@ class Kernel(NamedTuple):
     lanes: int  # rows that it hashes at once
     run: Callable[[tuple[Buffer, ...], int, bytes], bytes]
     code: Coder | None = None
+    root: Callable[[bytes, bytes], bytes] | None = None  # (digests, prefix) -> the root of their Merkle tree
 
 
 def one_by_one(buffers: tuple[Buffer, ...], width: int, prefix: bytes) -> bytes:
@@ -43,7 +44,13 @@ def kernels() -> list[Kernel]:
         return [plain]
     can_code = hasattr(compiled, "has_coder") and compiled.has_coder()  # a checkout may have an earlier build
     found = [
-        Kernel(name, lanes, partial(compiled.hash_rows, at), partial(compiled.code_rows, at) if can_code else None)
+        Kernel(
+            name,
+            lanes,
+            partial(compiled.hash_rows, at),
+            partial(compiled.code_rows, at) if can_code else None,
+            partial(compiled.tree_root, at) if hasattr(compiled, "tree_root") else None,
+        )
         for at, (name, lanes) in enumerate(compiled.kernels())
     ]
     return [*found, plain]

@@ -11,10 +11,11 @@ import hashlib
 from collections.abc import Sequence
 
 from dds.primitives.hashing import Buffer
-from dds.primitives.lanes import DIGEST_BYTES, hash_rows, split_digests
+from dds.primitives.lanes import DIGEST_BYTES, KERNEL, hash_rows, split_digests
 
 _sha256 = hashlib.sha256
 LEAF_PREFIX = b"\x00"
+NODE_PREFIX = b"\x01"
 EMPTY_ROOT = _sha256(b"").digest()  # RFC 9162: the root of no leaves
 
 
@@ -48,7 +49,7 @@ class Tree:
         self._levels: list[bytes] = []  # below the root, the leaves first
         while len(level) > DIGEST_BYTES:
             self._levels.append(level)
-            paired = hash_rows((level,), 2 * DIGEST_BYTES, b"\x01")
+            paired = hash_rows((level,), 2 * DIGEST_BYTES, NODE_PREFIX)
             level = paired + level[2 * len(paired) :]
         self.root = level or EMPTY_ROOT
 
@@ -56,6 +57,15 @@ class Tree:
         """Siblings from leaf `index` up to the root (levels where the node is promoted contribute none)."""
         starts = [(index >> height ^ 1) * DIGEST_BYTES for height in range(len(self._levels))]
         return [level[at : at + DIGEST_BYTES] for level, at in zip(self._levels, starts, strict=True) if at < len(level)]
+
+
+_PROBE = bytes(range(251)) * DIGEST_BYTES  # as in lanes.py, compiled code is used only if it agrees on this machine
+_compiled_root = KERNEL.root if KERNEL.root and KERNEL.root(_PROBE, NODE_PREFIX) == Tree(_PROBE).root else None
+
+
+def level_root(level: bytes) -> bytes:
+    """`Tree(level).root`, for a fragment's leaves in a third of the time."""
+    return _compiled_root(level, NODE_PREFIX) if _compiled_root and level else Tree(level).root
 
 
 def root_of(hashes: Sequence[bytes]) -> bytes:

@@ -17,6 +17,7 @@ import errno
 import re
 import socket
 import ssl
+from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -47,9 +48,10 @@ from dds.wire.codec import Message, decode, encode
 Reply = TypeVar("Reply", bound=Message)
 
 PAYMENT_REQUIRED: Final = 402
-# Nearby, a handshake costs as much CPU time as moving 2 MB, so a node's first large transfers share one connection.
+# Nearby, a handshake costs as much CPU time as moving 2 MB, so large transfers get another connection only as bytes add up.
 NEARBY_ROUND_TRIP_S: Final = 0.005
 ONE_CONNECTION_BYTES: Final = 12 * MIB
+NEXT_CONNECTION_BYTES: Final = (ONE_CONNECTION_BYTES, 64 * MIB, 128 * MIB)  # moved with one node
 LARGE_TRANSFER_BYTES: Final = 128 * KIB
 PROBE_PATH: Final = "/v1/node"  # any reply will do
 _NO_ROUTE: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, socket.EAI_AGAIN)
@@ -170,9 +172,8 @@ class PeerClient:
         return self._sharing(Transfer(node_id, size_bytes, operation, is_upload=True), self._peer(node_id).traffic.sent_bytes)
 
     def _sharing(self, transfer: Transfer, moved_bytes: int) -> Transfer:
-        is_early, is_large = moved_bytes < ONE_CONNECTION_BYTES, transfer.request.size_bytes > LARGE_TRANSFER_BYTES
-        if is_early and is_large and self.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
-            transfer.request.per_node_max = 1
+        if transfer.request.size_bytes > LARGE_TRANSFER_BYTES and self.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
+            transfer.request.per_node_max = 1 + bisect_right(NEXT_CONNECTION_BYTES, moved_bytes)
         return transfer
 
     def limit_rate(self, bytes_per_s: int) -> None:

@@ -22,7 +22,7 @@ from dds.primitives.units import KIB, MIB
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
 from dds.transport.tls_records import BLOCKED, ENDED, MORE, records_of
 
-TURN_BYTES: Final = MIB  # read from one connection before the loop serves the others
+TURN_BYTES: Final = 4 * MIB  # read from one connection before the loop serves the others; about 4 ms
 DISCARD_BYTES: Final = 64 * KIB  # at a time, of what a peer sends after we have closed
 
 

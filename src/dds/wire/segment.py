@@ -144,6 +144,7 @@ class EncodingRecord:
     stripes: tuple[StripeShape, ...]
     records: tuple[tuple[FragmentRecord, ...], ...]  # [stripe][index]
     _root: SegmentRoot | None = field(default=None, init=False, repr=False, compare=False)
+    _records_raw: bytes = field(default=b"", init=False, repr=False, compare=False)  # as they were decoded
 
     @property
     def data_bytes(self) -> int:
@@ -174,7 +175,7 @@ class EncodingRecord:
         return Tree(hash_rows((self._packed(),), FRAGMENT_RECORD_BYTES, b"\x00"))
 
     def _packed(self) -> bytes:
-        return b"".join([record.pack() for row in self.records for record in row])
+        return self._records_raw or b"".join([record.pack() for row in self.records for record in row])
 
     def encode(self) -> bytes:
         return encode(
@@ -214,9 +215,11 @@ def decode_encoding(raw: bytes) -> EncodingRecord:
         or p.index_offset + p.index_bytes != total
     ):
         raise FormatError("an encoding record's index is not at the end of its data")
-    return EncodingRecord(
+    record = EncodingRecord(
         SegmentID(p.segment_id), p.class_name, p.index_offset, p.index_bytes, tuple(p.stripes), _unpack_records(p)
     )
+    object.__setattr__(record, "_records_raw", p.records)
+    return record
 
 
 def _check_shape(shape: StripeShape) -> None:

@@ -15,7 +15,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
 from dds.protocol.scheduling import FLOWS_PER_NODE_MAX
 from dds.transport.bandwidth import Bandwidth
-from dds.transport.client import ONE_CONNECTION_BYTES, PeerClient
+from dds.transport.client import NEXT_CONNECTION_BYTES, ONE_CONNECTION_BYTES, PeerClient
 from dds.transport.limits import ClientLimits
 from dds.wire.api import ErrorReply, HoldingReply, HoldingRequest
 from dds.wire.codec import encode
@@ -110,12 +110,14 @@ async def test_a_reply_in_parts_is_cut_at_the_given_sizes() -> None:
 
 
 @pytest.mark.parametrize(("round_trip_s", "early"), [(0.001, 1), (0.04, FLOWS_PER_NODE_MAX)])
-async def test_only_the_first_large_transfers_with_a_nearby_node_share_a_connection(round_trip_s: float, early: int) -> None:
+async def test_large_transfers_with_a_nearby_node_get_more_connections_as_bytes_add_up(round_trip_s: float, early: int) -> None:
     client = PeerClient(None, network=NETWORK)
     client.link.measured(round_trip_s, round_trip_s)
     for transfer, counter in ((client.upload, "sent_bytes"), (client.download, "received_bytes")):
         assert [transfer(SERVER, size).request.per_node_max for size in (MIB, KIB)] == [early, FLOWS_PER_NODE_MAX]
         setattr(client.counters[SERVER], counter, ONE_CONNECTION_BYTES)
+        assert transfer(SERVER, MIB).request.per_node_max == max(early, 2)
+        setattr(client.counters[SERVER], counter, NEXT_CONNECTION_BYTES[-1])
         assert transfer(SERVER, MIB).request.per_node_max == FLOWS_PER_NODE_MAX
 
 

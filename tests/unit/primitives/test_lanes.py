@@ -12,7 +12,7 @@ import pytest
 from dds.erasure.reed_solomon import in_one_pass, in_two_passes
 from dds.primitives.cid import DAG_PB, cid_of, cids_of
 from dds.primitives.lanes import KERNEL, Kernel, first_sound, kernels
-from dds.primitives.merkle import Tree, leaf_hash, node_hash, path_length, verify_path
+from dds.primitives.merkle import Tree, leaf_hash, level_root, node_hash, path_length, verify_path
 from dds.primitives.units import LEAF_BYTES
 
 CAN_BUILD = platform.machine() == "x86_64" and shutil.which("cc") and Path(sysconfig.get_path("include"), "Python.h").exists()
@@ -91,3 +91,14 @@ def test_trees_of_every_small_size_and_only_paths_of_the_right_length():
             assert verify_path(leaf, index, count, path, tree.root)
             assert not verify_path(leaf, index, count, [*path, leaf], node_hash(tree.root, leaf))
             assert verify_path(tree.root, index, count, [], tree.root) == (count == 1)
+
+
+@pytest.mark.parametrize("kernel", [kernel for kernel in kernels() if kernel.root], ids=lambda kernel: kernel.name)
+def test_a_compiled_root_is_that_of_the_tree(kernel):
+    for count in (*range(1, 70), 265, 4097):
+        level = DATA[: 32 * count]
+        assert kernel.root(level, b"\x01") == Tree(level).root == level_root(level)
+    assert level_root(b"") == Tree(b"").root
+    for arguments in [(b"", b""), (bytes(33), b""), (bytes(64), bytes(64))]:
+        with pytest.raises(ValueError):
+            kernel.root(*arguments)

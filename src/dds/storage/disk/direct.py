@@ -10,8 +10,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import mmap
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dds.primitives.hashing import Buffer
@@ -71,13 +70,26 @@ def write_aligned(ops: FileOps, fd: int, data: memoryview, at: int = 0) -> int:
     Raises:
         OSError
     """
-    whole, written = len(data) - len(data) % ALIGNMENT_BYTES, 0
-    with _uncached(ops, fd) as is_direct:
-        if is_direct:
-            ops.write(fd, [data[:whole]], at)
-            written = whole
-    ops.write(fd, [data[written:]], at + written)
-    return written
+    return write_each_aligned(ops, {fd: data}, at)[0]
+
+
+def write_each_aligned(ops: FileOps, by_fd: Mapping[int, memoryview], at: int = 0) -> list[int]:
+    """`write_aligned` for several files, step by step for all: a direct write sleeps, and code runs slowly after each sleep."""
+    written = dict.fromkeys(by_fd, 0)
+    direct = {fd: data[: len(data) - len(data) % ALIGNMENT_BYTES] for fd, data in by_fd.items() if ops.set_direct(fd, True)}
+    try:
+        for fd, blocks in direct.items():
+            try:
+                ops.write(fd, [blocks], at)
+                written[fd] = len(blocks)
+            except OSError as error:
+                _raise_unless_misaligned(error)
+    finally:
+        for fd in direct:
+            ops.set_direct(fd, False)
+    for fd, data in by_fd.items():
+        ops.write(fd, [data[written[fd] :]], at + written[fd])
+    return list(written.values())
 
 
 def read_uncached(ops: FileOps, fd: int, size_bytes: int) -> memoryview | None:
@@ -87,22 +99,16 @@ def read_uncached(ops: FileOps, fd: int, size_bytes: int) -> memoryview | None:
         OSError
     """
     buffer, count = borrow(), -1
-    if size_bytes <= DIRECT_BYTES_MAX:
-        with _uncached(ops, fd) as is_direct:
-            if is_direct:
-                count = ops.read_into(fd, buffer[: size_bytes + -size_bytes % ALIGNMENT_BYTES], 0)
+    if size_bytes <= DIRECT_BYTES_MAX and ops.set_direct(fd, True):
+        try:
+            count = ops.read_into(fd, buffer[: size_bytes + -size_bytes % ALIGNMENT_BYTES], 0)
+        except OSError as error:
+            _raise_unless_misaligned(error)
+        finally:
+            ops.set_direct(fd, False)
     return buffer[:size_bytes] if count >= size_bytes else None
 
 
-@contextmanager
-def _uncached(ops: FileOps, fd: int) -> Iterator[bool]:
-    """Whether the file is in direct mode within the block. A transfer that is refused for its alignment ends the block."""
-    is_direct = ops.set_direct(fd, True)
-    try:
-        yield is_direct
-    except OSError as error:
-        if error.errno != errno.EINVAL:
-            raise
-    finally:
-        if is_direct:
-            ops.set_direct(fd, False)
+def _raise_unless_misaligned(error: OSError) -> None:
+    if error.errno != errno.EINVAL:
+        raise error

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from dds.storage.disk.direct import write_aligned, write_uncached
+from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments.image import Image
 
@@ -57,6 +57,7 @@ class FragmentFiles:
         numbers: list[int] = []
         fds: list[int] = []
         try:
+            aligned: dict[int, memoryview] = {}
             for image in images:
                 number = self._take_number()
                 fds.append(self._ops.create(self.path(number)))
@@ -64,7 +65,8 @@ class FragmentFiles:
                 if image.aligned is None:
                     write_uncached(self._ops, fds[-1], [image.tables, image.data])
                 else:
-                    write_aligned(self._ops, fds[-1], image.aligned)
+                    aligned[fds[-1]] = image.aligned
+            write_each_aligned(self._ops, aligned)
             for fd in fds:
                 self._ops.sync(fd)
         except OSError:

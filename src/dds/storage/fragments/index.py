@@ -107,6 +107,14 @@ _TOTALS = (
 _TOTALS_ROW = struct.Struct(f">{len(_TOTALS)}q")
 _BYTES_OF = {State.COMMITTED: "committed_bytes", State.STAGED: "staged_bytes", State.TRASH: "trash_bytes"}
 _COUNT_OF = {State.COMMITTED: "committed_count", State.STAGED: "staged_count", State.TRASH: "trash_count"}
+_STATES = tuple(State)
+_RAISE_NEXT_FILE = "INSERT INTO meta VALUES ('next_file', ?1) ON CONFLICT(key) DO UPDATE SET value = ?1 WHERE value < ?1"
+_PLACE_AND_NAMES = """
+SELECT size, home, place, length, state,
+       (SELECT max(released_ms IS NULL) FROM refs JOIN holds USING(hid) WHERE root = ?1),
+       EXISTS(SELECT 1 FROM staged WHERE root = ?1)
+FROM fragments WHERE root = ?1
+"""
 
 
 def connect(path: Path, *, read_only: bool = False) -> sqlite3.Connection:
@@ -255,7 +263,7 @@ class Index:
             self._count(old, -1)
             self._leave(old, place)
             place = place._replace(state=old.state)
-        row = (root, place.size, place.home, place.place, place.length, place.state)
+        row = (root, place.size, place.home, place.place, place.length, int(place.state))
         self.db.execute("INSERT OR REPLACE INTO fragments VALUES (?, ?, ?, ?, ?, ?, 0)", row)
         self._count(place, 1)
         touched[root] = None
@@ -267,8 +275,7 @@ class Index:
         elif known[0]:
             self.totals["doomed_bytes"] -= op.length
         self.db.execute("INSERT OR REPLACE INTO files VALUES (?, ?, 0)", (op.file, op.length))
-        if op.file >= self.get("next_file"):
-            self.set("next_file", op.file + 1)
+        self.db.execute(_RAISE_NEXT_FILE, (op.file + 1,))
 
     def _leave(self, old: FragmentPlace, new: FragmentPlace | None) -> None:
         if old.home == OWN_FILE and (new is None or (new.home, new.place) != (old.home, old.place)):
@@ -287,25 +294,27 @@ class Index:
 
     def _settle(self, root: bytes) -> None:
         """Give a fragment the state that follows from what names it now."""
-        place = self.place_of(root)
-        if place is None:
+        row = self.db.execute(_PLACE_AND_NAMES, (root,)).fetchone()
+        if row is None:
             return
-        state = self._state_of(root)
+        size, home, at, length, before, held, is_staged = row
+        state = self._state_of(held, is_staged)
+        if state == before:
+            return
+        place = FragmentPlace(size, home, at, length, _STATES[before])
+        self._count(place, -1)
         if state is None:
-            self._count(place, -1)
             self._leave(place, None)
             self.db.execute("DELETE FROM fragments WHERE root = ?", (root,))
-        elif state != place.state:
-            self._count(place, -1)
-            self._count(place._replace(state=state), 1)
-            self.db.execute("UPDATE fragments SET state = ? WHERE root = ?", (state, root))
+        else:
+            self._count(FragmentPlace(size, home, at, length, state), 1)
+            self.db.execute("UPDATE fragments SET state = ? WHERE root = ?", (int(state), root))
 
-    def _state_of(self, root: bytes) -> State | None:
-        query = "SELECT max(released_ms IS NULL) FROM refs JOIN holds USING(hid) WHERE root = ?"
-        held = self.db.execute(query, (root,)).fetchone()[0]
+    def _state_of(self, held: int | None, is_staged: int) -> State | None:
+        """`held`: None without a hold, 0 if all are released."""
         if held:
             return State.COMMITTED
-        if self.db.execute("SELECT 1 FROM staged WHERE root = ? LIMIT 1", (root,)).fetchone():
+        if is_staged:
             return State.STAGED
         if held is not None:
             return State.TRASH
