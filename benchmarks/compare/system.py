@@ -14,7 +14,7 @@ import psutil
 from benchmarks.compare.programs import Programs
 
 CLIENT, NODES_ROLE, LEDGER = "client", "nodes", "ledger"
-INHERITED: Final = ("PATH", "PYTHONPATH", "LANG")  # no proxies, no addresses of exporters
+INHERITED: Final = ("PATH", "PYTHONPATH", "LANG", "LD_LIBRARY_PATH")  # no proxies, no addresses of exporters
 IDLE_WINDOW_S: Final = 15.0
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -76,7 +77,8 @@ class Dds(Spread):
             self.programs.delegates = [daemon.pid for daemon in self._home_daemons()]
 
     def version(self) -> str:
-        return f"{self.programs.run(self.program, 'version').splitlines()[0]}, epochs of {self._epoch_s:,} s"
+        said = json.loads(self.programs.run(self.program, "version", "--json"))
+        return f"dds {said['dds']} (TLS: {said['tls']}), epochs of {self._epoch_s:,} s"
 
     def put(self, source: Path) -> str:
         return self._dds(self._writer, "put", "--quiet", source)
