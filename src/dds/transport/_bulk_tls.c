@@ -18,20 +18,20 @@
 #define MSG_NOSIGNAL 0 /* Python ignores SIGPIPE anyway */
 #endif
 
-enum { STAGE_BYTES = 257 << 10 }; /* sixteen full records; copying is cheap only within the processor's cache */
-enum { RECORD_BYTES = 17 << 10 };
-enum { MORE, BLOCKED, ENDED, FAILED }; /* Outcome in tls_records.py */
+enum { PLAIN_RECORD_BYTES = 16 << 10, RECORD_BYTES = 17 << 10 }; /* the latter: encrypted, with a key update before it */
+enum { STAGE_BYTES = 16 * RECORD_BYTES }; /* copying is cheap only within the processor's cache */
+enum { READS_PER_CALL_MAX = 256 }; /* two for each record, however little it holds */
+enum { MORE, BLOCKED, YIELDED, ENDED, FAILED }; /* as in tls_records.py */
 
 typedef struct ssl_st SSL;
 typedef struct bio_st BIO;
 typedef struct bio_method_st BIO_METHOD;
-enum { SSL_ERROR_WANT_READ = 2, SSL_ERROR_WANT_WRITE = 3, SSL_ERROR_ZERO_RETURN = 6 };
-enum { BIO_FLAGS_READ = 1, BIO_FLAGS_WRITE = 2, BIO_FLAGS_SHOULD_RETRY = 8, BIO_RETRY_FLAGS = 15 };
+enum { SSL_ERROR_WANT_READ = 2, SSL_ERROR_ZERO_RETURN = 6 };
+enum { BIO_FLAGS_READ = 1, BIO_FLAGS_SHOULD_RETRY = 8, BIO_RETRY_FLAGS = 15 };
 enum { BIO_CTRL_FLUSH = 11, BIO_TYPE_SOURCE_SINK = 0x400 };
 
 #define OPENSSL_FUNCTIONS(F) \
     F(void *, SSL_get_ex_data, (const SSL *, int)) \
-    F(int, SSL_get_fd, (const SSL *)) \
     F(BIO *, SSL_get_rbio, (const SSL *)) \
     F(void, SSL_set_bio, (SSL *, BIO *, BIO *)) \
     F(int, SSL_read_ex, (SSL *, void *, size_t, size_t *)) \
@@ -76,6 +76,7 @@ typedef struct {
 typedef struct {
     int descriptor;
     size_t wanted_bytes; /* by the current reader: more would have to be kept for the next */
+    int reads_left; /* to it */
     Stage in, out;
 } Wire;
 
@@ -110,25 +111,22 @@ static int flush(Wire *wire)
     return MORE;
 }
 
-static int refuse(BIO *bio, int outcome, int direction)
-{
-    if (outcome == BLOCKED)
-        BIO_set_flags(bio, direction | BIO_FLAGS_SHOULD_RETRY);
-    return -1;
-}
-
+/* Never asks for a retry, which OpenSSL cannot always make after a read in between: `write_records` sees to the room. */
 static int wire_write(BIO *bio, const char *bytes, int count)
 {
-    Wire *wire = BIO_get_data(bio);
-    Stage *out = &wire->out;
-    const size_t taken = count < STAGE_BYTES ? count : STAGE_BYTES;
+    Stage *out = &((Wire *)BIO_get_data(bio))->out;
     BIO_clear_flags(bio, BIO_RETRY_FLAGS);
-    const int outcome = !reserve(out) ? FAILED : taken > STAGE_BYTES - out->end ? flush(wire) : MORE;
-    if (outcome != MORE)
-        return refuse(bio, outcome, BIO_FLAGS_WRITE);
-    memcpy(out->bytes + out->end, bytes, taken);
-    out->end += taken;
-    return taken;
+    if ((size_t)count > STAGE_BYTES - out->end || !reserve(out))
+        return -1;
+    memcpy(out->bytes + out->end, bytes, count);
+    out->end += count;
+    return count;
+}
+
+static int ask_for_retry(BIO *bio)
+{
+    BIO_set_flags(bio, BIO_FLAGS_READ | BIO_FLAGS_SHOULD_RETRY);
+    return -1;
 }
 
 static int wire_read(BIO *bio, char *bytes, int count)
@@ -136,13 +134,16 @@ static int wire_read(BIO *bio, char *bytes, int count)
     Wire *wire = BIO_get_data(bio);
     Stage *in = &wire->in;
     BIO_clear_flags(bio, BIO_RETRY_FLAGS);
+    if (!wire->reads_left)
+        return ask_for_retry(bio);
+    wire->reads_left--;
     if (in->start == in->end) {
         if (!reserve(in))
             return -1;
         const size_t wanted = wire->wanted_bytes < RECORD_BYTES ? RECORD_BYTES : wire->wanted_bytes;
         const ssize_t received = recv(wire->descriptor, in->bytes, wanted < STAGE_BYTES ? wanted : STAGE_BYTES, 0);
         if (received <= 0)
-            return received ? refuse(bio, failure(), BIO_FLAGS_READ) : 0;
+            return received && failure() == BLOCKED ? ask_for_retry(bio) : received;
         in->start = 0, in->end = received;
     }
     const size_t given = (size_t)count < in->end - in->start ? (size_t)count : in->end - in->start;
@@ -166,32 +167,31 @@ static int wire_destroy(BIO *bio)
     return 1;
 }
 
-static int outcome_of(const SSL *ssl)
-{
-    const int error = SSL_get_error(ssl, 0);
-    ERR_clear_error();
-    if (error == SSL_ERROR_WANT_READ || error == SSL_ERROR_WANT_WRITE)
-        return BLOCKED;
-    return error == SSL_ERROR_ZERO_RETURN ? ENDED : FAILED;
-}
-
 static int read_records(SSL *ssl, Wire *wire, const Py_buffer *buffer, size_t *done)
 {
     int outcome = MORE;
+    wire->reads_left = READS_PER_CALL_MAX;
     for (size_t count; outcome == MORE && (wire->wanted_bytes = buffer->len - *done);) {
-        if (SSL_read_ex(ssl, (char *)buffer->buf + *done, wire->wanted_bytes, &count))
+        if (SSL_read_ex(ssl, (char *)buffer->buf + *done, wire->wanted_bytes, &count)) {
             *done += count;
-        else
-            outcome = outcome_of(ssl);
+        } else {
+            const int error = SSL_get_error(ssl, 0), waiting = wire->reads_left ? BLOCKED : YIELDED;
+            outcome = error == SSL_ERROR_WANT_READ ? waiting : error == SSL_ERROR_ZERO_RETURN ? ENDED : FAILED;
+        }
     }
+    wire->reads_left = 0;
     return outcome;
 }
 
 static int write_records(SSL *ssl, Wire *wire, const Py_buffer *buffer, size_t *done)
 {
-    for (size_t count; *done < (size_t)buffer->len; *done += count)
-        if (!SSL_write_ex(ssl, (const char *)buffer->buf + *done, buffer->len - *done, &count))
-            return outcome_of(ssl);
+    for (size_t left, count; (left = buffer->len - *done); *done += count) {
+        const int outcome = wire->out.end + RECORD_BYTES > STAGE_BYTES ? flush(wire) : MORE;
+        if (outcome != MORE)
+            return outcome;
+        if (!SSL_write_ex(ssl, (const char *)buffer->buf + *done, left < PLAIN_RECORD_BYTES ? left : PLAIN_RECORD_BYTES, &count))
+            return FAILED;
+    }
     return flush(wire);
 }
 
@@ -214,6 +214,7 @@ static PyObject *move(PyObject *arguments, const char *format, int (*records)(SS
     PyThreadState *thread = PyEval_SaveThread();
     ERR_clear_error();
     const int outcome = records(tls->ssl, wire, &buffer, &done);
+    ERR_clear_error();
     release_if_empty(&wire->in);
     release_if_empty(&wire->out);
     PyEval_RestoreThread(thread);
@@ -233,28 +234,32 @@ static PyObject *write_from(PyObject *Py_UNUSED(module), PyObject *arguments)
 
 static int is_as_declared(const PythonTls *tls, const PyObject *context)
 {
-    return tls->context == context && tls->socket && PyWeakref_CheckRef(tls->socket) && SSL_get_ex_data(tls->ssl, 0) == tls;
+    return tls->context == context && !tls->socket && SSL_get_ex_data(tls->ssl, 0) == tls;
 }
 
-/* (_SSLSocket, its SSLContext) -> whether `read_into` and `write` can be used with it */
+/* (_SSLSocket, its SSLContext, socket's descriptor, bytes received and not yet read by TLS) -> whether it can now be used here */
 static PyObject *attach(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     PythonTls *tls;
-    PyObject *context;
+    PyObject *context, *early;
+    int descriptor;
     if (!method)
         Py_RETURN_FALSE;
-    if (!PyArg_ParseTuple(arguments, "O!O", python_tls_type, &tls, &context))
+    if (!PyArg_ParseTuple(arguments, "O!OiS", python_tls_type, &tls, &context, &descriptor, &early))
         return NULL;
-    if (!is_as_declared(tls, context))
+    const size_t early_bytes = PyBytes_Size(early);
+    if (!is_as_declared(tls, context) || early_bytes > STAGE_BYTES)
         Py_RETURN_FALSE;
-    const int descriptor = SSL_get_fd(tls->ssl);
-    Wire *wire = descriptor < 0 ? NULL : calloc(1, sizeof *wire);
-    BIO *bio = wire ? BIO_new(method) : NULL;
+    Wire *wire = calloc(1, sizeof *wire);
+    BIO *bio = wire && reserve(&wire->in) ? BIO_new(method) : NULL;
     if (!bio) {
+        free(wire ? wire->in.bytes : NULL);
         free(wire);
-        Py_RETURN_FALSE;
+        return PyErr_NoMemory();
     }
     wire->descriptor = descriptor;
+    memcpy(wire->in.bytes, PyBytes_AsString(early), wire->in.end = early_bytes);
+    release_if_empty(&wire->in);
     BIO_set_data(bio, wire);
     BIO_set_init(bio, 1);
     SSL_set_bio(tls->ssl, bio, bio); /* which owns it from now on */

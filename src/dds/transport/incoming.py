@@ -141,7 +141,7 @@ class Incoming:
         self._tls = connection
         self.connection.wire_bytes = lambda: tcp_info(connection.socket).moved_bytes
         self.connection.abort = connection.abort
-        self.connection.peer = peer_of(connection.socket)
+        self.connection.peer = peer_of(connection.ssl_object)
         self.connection.enter(Phase.FRESH, asyncio.get_running_loop().time())
         self._close_if_idle()
         self._on_open(self)

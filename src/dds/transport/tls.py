@@ -3,8 +3,8 @@
 Decides: protocol version, what a server asks of a client, what either side accepts of the other. Does not decide what the
 certificate looks like (certificate.py) nor what an authenticated or anonymous peer may do (the handlers).
 
-The check hangs on `SSLContext.sslsocket_class` and `sslobject_class`, the documented way to have a subclass used for
-every connection: the handshake isn't over until the peer's certificate has been compared. There is no moment at which an
+The check hangs on `SSLContext.sslobject_class`, the documented way to have every connection use a subclass of
+`ssl.SSLObject`: the handshake isn't over until the peer's certificate has been compared. There is no moment at which an
 application sees a connection whose peer was not checked.
 
 - A client dials a NodeID: the server's certificate must be that NodeID's one certificate.
@@ -22,6 +22,7 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
@@ -37,55 +38,32 @@ from dds.transport.certificate import (
 from dds.transport.tls_groups import choose_group
 
 
-class _PinnedServer(ssl.SSLSocket):
+class _PinnedServer(ssl.SSLObject):
     """The client's end: completes a handshake only with the NodeID that was dialled."""
-
-    def do_handshake(self, block: bool = False) -> None:
-        super().do_handshake(block)
-        _check_server(self)
-
-
-class _PinnedServerInMemory(ssl.SSLObject):
-    """The same for programs that give the context to asyncio or aiohttp."""
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        _check_server(self)
+        try:
+            expected = leaf_certificate(parse_host_name(self.server_hostname or ""))
+        except InputError as error:
+            raise ssl.SSLCertVerificationError(1, error.message) from None
+        if self.getpeercert(binary_form=True) != expected:
+            raise ssl.SSLCertVerificationError(1, "the server's certificate does not belong to the expected node")
 
 
-class _KnownClient(ssl.SSLSocket):
+class _KnownClient(ssl.SSLObject):
     """The server's end: `node_id` is the client's proven identity once the handshake is over, or None."""
 
     node_id: NodeID | None = None
 
-    def do_handshake(self, block: bool = False) -> None:
-        super().do_handshake(block)
-        self.node_id = _check_client(self)
-
-
-class _KnownClientInMemory(ssl.SSLObject):
-    node_id: NodeID | None = None
-
     def do_handshake(self) -> None:
         super().do_handshake()
-        self.node_id = _check_client(self)
-
-
-def _check_server(connection: ssl.SSLSocket | ssl.SSLObject) -> None:
-    try:
-        expected = leaf_certificate(parse_host_name(connection.server_hostname or ""))
-    except InputError as error:
-        raise ssl.SSLCertVerificationError(1, error.message) from None
-    if connection.getpeercert(binary_form=True) != expected:
-        raise ssl.SSLCertVerificationError(1, "the server's certificate does not belong to the expected node")
-
-
-def _check_client(connection: ssl.SSLSocket | ssl.SSLObject) -> NodeID | None:
-    if (presented := connection.getpeercert(binary_form=True)) is None:
-        return None
-    if (node_id := certified_node(presented)) is None:
-        raise ssl.SSLCertVerificationError(1, "the client's certificate is not a valid node certificate")
-    return node_id
+        presented = self.getpeercert(binary_form=True)
+        if presented is None:
+            return
+        self.node_id = certified_node(presented)
+        if self.node_id is None:
+            raise ssl.SSLCertVerificationError(1, "the client's certificate is not a valid node certificate")
 
 
 def client_context(key: SigningKey | None) -> ssl.SSLContext:
@@ -93,7 +71,7 @@ def client_context(key: SigningKey | None) -> ssl.SSLContext:
     context = _context(ssl.PROTOCOL_TLS_CLIENT, key)
     context.check_hostname = True
     context.verify_mode = ssl.CERT_REQUIRED
-    context.sslsocket_class, context.sslobject_class = _PinnedServer, _PinnedServerInMemory
+    context.sslobject_class = _PinnedServer
     choose_group(context)
     return context
 
@@ -102,14 +80,14 @@ def server_context(key: SigningKey) -> ssl.SSLContext:
     """A context for serving as the node `key.public`."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, key)
     context.verify_mode = ssl.CERT_OPTIONAL
-    context.sslsocket_class, context.sslobject_class = _KnownClient, _KnownClientInMemory
+    context.sslobject_class = _KnownClient
     context.num_tickets = 0
     return context
 
 
-def peer_of(connection: ssl.SSLSocket | ssl.SSLObject | None) -> NodeID | None:
-    """The authenticated client of a server's connection; None for an anonymous one."""
-    return connection.node_id if isinstance(connection, _KnownClient | _KnownClientInMemory) else None
+def peer_of(ssl_object: Any) -> NodeID | None:
+    """The authenticated client behind a transport's `ssl_object`; None for an anonymous one."""
+    return ssl_object.node_id if isinstance(ssl_object, _KnownClient) else None
 
 
 def _context(protocol: int, key: SigningKey | None) -> ssl.SSLContext:

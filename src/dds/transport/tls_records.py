@@ -1,11 +1,12 @@
-"""Reads and writes on an established TLS socket without blocking: many records at a time where _bulk_tls.c was compiled and
-finds the OpenSSL that `ssl` uses, else record by record. The bytes on the wire are the same.
+"""Moves a TLS connection's records through its socket without blocking: many at a time where _bulk_tls.c was compiled and
+finds the OpenSSL that `ssl` uses, else one by one. The bytes on the wire are the same, and every call does bounded work.
 
 Source: docs/why/identity.md, "The TLS transport".
 """
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Callable
 from functools import cache, partial
@@ -13,10 +14,16 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final, NamedTuple
 
+from dds.primitives.units import KIB
+
 MORE: Final = 0  # the whole buffer was moved
 BLOCKED: Final = 1  # until the socket is ready; a write must then be repeated with the rest, even if that is empty
-ENDED: Final = 2  # by the peer
-FAILED: Final = 3
+YIELDED: Final = 2  # a read has taken long enough, and is to be continued later
+ENDED: Final = 3  # by the peer
+FAILED: Final = 4
+
+PIECE_BYTES: Final = 128 * KIB  # memory buffers never shrink
+PIECES_PER_CALL_MAX: Final = 4
 OPENSSL_MAJOR_VERSIONS: Final = (3, 4)  # whose interface the compiled module declares
 
 Move = Callable[[memoryview], tuple[int, int]]  # -> (bytes moved, one of the outcomes above)
@@ -41,25 +48,61 @@ def describe() -> str:
     return f"{ssl.OPENSSL_VERSION}, {'record by record' if compiled() is None else 'in bulk'}"
 
 
-def records_of(connection: ssl.SSLSocket) -> Records:
-    """Once, after the handshake. The result must not be used after the socket is closed."""
-    inner = connection._sslobj  # type: ignore[attr-defined]  # the public methods only pass their calls on to it
-    if (module := compiled()) is not None and module.attach(inner, connection.context):
-        return Records(partial(module.read_into, inner), partial(module.write, inner))
-    return Records(partial(_one_by_one, lambda rest: inner.read(len(rest), rest)), partial(_one_by_one, inner.write))
+class OneByOne:
+    """Through memory buffers, as every handshake goes. With the socket itself, one call of OpenSSL would last for as long as a
+    peer sends records without data."""
 
+    def __init__(self, connection: socket.socket, context: ssl.SSLContext, server_name: str | None) -> None:
+        self._socket, self._in, self._out = connection, ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.ssl_object = context.wrap_bio(self._in, self._out, server_name is None, server_name)
+        self._inner = self.ssl_object._sslobj  # type: ignore[attr-defined]  # the public methods only pass their calls on to it
+        self._unsent = memoryview(b"")
 
-def _one_by_one(move: Callable[[memoryview], int], buffer: memoryview) -> tuple[int, int]:
-    done, size_bytes = 0, len(buffer)
-    try:
-        while done < size_bytes:
-            if not (count := move(buffer[done:])):
-                return done, ENDED
-            done += count
-    except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
-        return done, BLOCKED
-    except ssl.SSLZeroReturnError:
-        return done, ENDED
-    except OSError:
-        return done, FAILED
-    return done, MORE
+    def fastest(self) -> Records:
+        """Once, after the handshake and with nothing unsent. The result must not be used after the socket is closed."""
+        inner, early = self._inner, self._in.read()
+        if (module := compiled()) is not None and module.attach(inner, self.ssl_object.context, self._socket.fileno(), early):
+            return Records(partial(module.read_into, inner), partial(module.write, inner))
+        self._in.write(early)
+        return Records(self._read_into, self._write)
+
+    def fill(self) -> int:
+        """Give TLS one piece from the socket."""
+        try:
+            return MORE if self._in.write(self._socket.recv(PIECE_BYTES)) else ENDED
+        except BlockingIOError:
+            return BLOCKED
+        except OSError:
+            return FAILED
+
+    def flush(self) -> int:
+        try:
+            while self._unsent or self._out.pending:
+                self._unsent = self._unsent or memoryview(self._out.read())
+                self._unsent = self._unsent[self._socket.send(self._unsent) :] or memoryview(b"")
+        except BlockingIOError:
+            return BLOCKED
+        except OSError:
+            return FAILED
+        return MORE
+
+    def _read_into(self, buffer: memoryview) -> tuple[int, int]:
+        read, size_bytes, done, outcome, pieces = self._inner.read, len(buffer), 0, MORE, 0
+        while done < size_bytes and outcome == MORE:
+            try:
+                count = read(size_bytes - done, buffer[done:])
+                done, outcome = done + count, MORE if count else ENDED
+            except ssl.SSLWantReadError:
+                outcome, pieces = self.fill() if pieces < PIECES_PER_CALL_MAX else YIELDED, pieces + 1
+            except ssl.SSLError as error:
+                outcome = ENDED if isinstance(error, ssl.SSLZeroReturnError) else FAILED
+        return done, outcome
+
+    def _write(self, data: memoryview) -> tuple[int, int]:
+        done = 0
+        try:
+            while (outcome := self.flush()) == MORE and done < len(data):
+                done += self.ssl_object.write(data[done : done + PIECE_BYTES])
+        except ssl.SSLError:  # also if it wants to read: the peer has stopped within a message of TLS itself
+            outcome = FAILED
+        return done, outcome

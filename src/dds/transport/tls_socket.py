@@ -18,12 +18,12 @@ from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from dds.primitives.hashing import Buffer
-from dds.primitives.units import KIB, MIB
+from dds.primitives.units import KIB
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
-from dds.transport.tls_records import BLOCKED, ENDED, MORE, records_of
+from dds.transport.tls_records import BLOCKED, ENDED, FAILED, MORE, YIELDED, OneByOne, Records
 
-TURN_BYTES: Final = 4 * MIB  # read from one connection before the loop serves the others; about 4 ms
-DISCARD_BYTES: Final = 64 * KIB  # at a time, of what a peer sends after we have closed
+TURN_READS_MAX: Final = 6  # of one connection before the loop serves the others; each takes a few milliseconds at most
+DISCARD_BYTES: Final = 256 * KIB  # at a time, of what a peer sends after we have closed
 
 
 class Receiver(Protocol):
@@ -72,28 +72,38 @@ async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Rec
     Raises:
         OSError: an SSLError if the peer is not accepted or does not speak TLS 1.3; a ConnectionError if it went away.
     """
-    secure = plain
     try:
         plain.setblocking(False)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        secure = context.wrap_socket(plain, server_name is None, do_handshake_on_connect=False, server_hostname=server_name)
-        await _shake_hands(secure)
-    except BaseException as error:
-        secure.close()
-        is_gone = isinstance(error, OSError) and error.errno == errno.ENOTCONN
-        if is_gone or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError):
-            raise ConnectionResetError("closed during the handshake") from None
+        records = OneByOne(plain, context, server_name)
+        await _shake_hands(plain, records)
+        connection = TlsSocket(plain, records.ssl_object, records.fastest(), receiver)
+    except BaseException:
+        plain.close()
         raise
-    receiver.connection_made(TlsSocket(secure, receiver))
+    receiver.connection_made(connection)
 
 
-async def _shake_hands(secure: ssl.SSLSocket) -> None:
+async def _shake_hands(plain: socket.socket, records: OneByOne) -> None:
+    is_done = False
     while True:
         try:
-            return secure.do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as wanted:
-            to_write = isinstance(wanted, ssl.SSLWantWriteError)
-        await _ready(secure, to_write=to_write)
+            records.ssl_object.do_handshake()
+            is_done = True
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError:
+            records.flush()  # the alert that says why
+            raise
+        while (outcome := records.flush()) == BLOCKED:
+            await _ready(plain, to_write=True)
+        if outcome == MORE:
+            if is_done:
+                return
+            await _ready(plain, to_write=False)
+            outcome = records.fill()
+        if outcome in (ENDED, FAILED):
+            raise ConnectionResetError("closed during the handshake")
 
 
 async def _ready(connection: socket.socket, *, to_write: bool) -> None:
@@ -108,11 +118,11 @@ async def _ready(connection: socket.socket, *, to_write: bool) -> None:
 class TlsSocket:
     """After `close` or `abort`, and after the peer has closed, the receiver gets no more data and writes are dropped."""
 
-    def __init__(self, secure: ssl.SSLSocket, receiver: Receiver) -> None:
-        self.socket, self.is_open = secure, True
-        self._loop, self._descriptor = asyncio.get_running_loop(), secure.fileno()
+    def __init__(self, plain: socket.socket, ssl_object: ssl.SSLObject, records: Records, receiver: Receiver) -> None:
+        self.socket, self.ssl_object, self.is_open = plain, ssl_object, True
+        self._loop, self._descriptor = asyncio.get_running_loop(), plain.fileno()
         self._receiver: Receiver | None = receiver  # until the socket is closed
-        self._records = records_of(secure)
+        self._records = records
         self._unsent: deque[memoryview] = deque()
         self._is_reading = self._awaits_room = False
         self._next_turn: asyncio.Handle | None = None
@@ -156,7 +166,7 @@ class TlsSocket:
         if (receiver := self._receiver) is None:
             return
         self._receiver, self.is_open, self._is_reading = None, False, False
-        del self._records
+        del self._records, self.ssl_object  # with their buffers
         self._unsent.clear()
         if self._deadline is not None:
             self._deadline.cancel()
@@ -199,14 +209,11 @@ class TlsSocket:
 
     def _receive(self) -> None:
         """Always goes on until the socket blocks, because uvloop reports a reset only once."""
-        turn_bytes, outcome = 0, MORE
+        reads, outcome = 0, MORE
         try:
             while outcome == MORE and self._is_reading and (receiver := self._receiver) is not None:
-                if turn_bytes >= TURN_BYTES:
-                    self._receive_soon()
-                    return
-                count, outcome = self._records.read_into(receiver.get_buffer())
-                turn_bytes += count
+                reads += 1
+                count, outcome = self._records.read_into(receiver.get_buffer()) if reads <= TURN_READS_MAX else (0, YIELDED)
                 if count:
                     receiver.buffer_updated(count)
         except BaseException:  # a bug in the receiver, which the loop logs; it would recur while the socket is readable
@@ -214,12 +221,15 @@ class TlsSocket:
             raise
         if outcome == ENDED and self.is_open and not self._unsent:
             self._send_alert()
-        if outcome not in (MORE, BLOCKED):
+        if outcome in (ENDED, FAILED):
             self.abort()
+        elif outcome == YIELDED:
+            self._receive_soon()
 
     def _send_alert(self) -> None:
         with suppress(OSError):  # mostly, that the peer's own has not come yet
-            self.socket.unwrap()
+            self.ssl_object.unwrap()
+        self._records.write(memoryview(b""))
 
     def _linger(self) -> None:
         self._send_alert()
@@ -228,8 +238,9 @@ class TlsSocket:
         self._loop.add_reader(self._descriptor, self._discard)
 
     def _discard(self) -> None:
+        """After a reset that uvloop reports behind much data, the deadline ends the connection."""
         try:
-            for _ in range(TURN_BYTES // DISCARD_BYTES):
+            for _ in range(TURN_READS_MAX):
                 if not os.read(self._descriptor, DISCARD_BYTES):
                     self.abort()
                     return

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import hmac
 import os
 import random
 import select
@@ -9,10 +10,12 @@ import socket
 import ssl
 import sys
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from dds.primitives.units import KIB, MIB
 from dds.transport import tls_records, tls_socket
@@ -69,7 +72,7 @@ class Collector:
 
 
 @asynccontextmanager
-async def connected(ours):
+async def connected(ours, keys=None):
     """Yields the peer: a blocking socket that takes a missing closure alert for an error."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BUFFER_BYTES)
@@ -78,6 +81,7 @@ async def connected(ours):
     plain.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BUFFER_BYTES)
     accepted.settimeout(HANG_S)
     context = server_context(SERVER_KEY)
+    context.keylog_filename = keys
     context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
     peer, _ = await asyncio.gather(
         asyncio.to_thread(context.wrap_socket, accepted, server_side=True, suppress_ragged_eofs=False),
@@ -104,7 +108,7 @@ async def test_the_extension_is_used_wherever_it_was_built_for_a_shared_openssl(
     if not find_spec("dds.transport._bulk_tls") or sys.platform != "linux":
         pytest.skip("the extension is not compiled")
     async with connected(ours := Collector()):
-        assert (ours.tls._records.write.func.__module__ == "dds.transport._bulk_tls") == (records == "bulk")
+        assert isinstance(ours.tls._records.write, partial) == (records == "bulk")
         assert tls_records.describe().endswith("in bulk" if records == "bulk" else "record by record")
 
 
@@ -205,6 +209,76 @@ async def test_a_forged_record_delivers_nothing_and_ends_the_connection():
     assert ours.data == b"genuine"
 
 
+async def test_a_flood_of_tiny_records_is_read_in_several_turns(monkeypatch):
+    monkeypatch.setattr(tls_records, "PIECE_BYTES", KIB)
+    async with connected(ours := Collector()) as peer:
+        loop, seen = asyncio.get_running_loop(), []
+        ours.on_data = lambda: loop.call_soon(lambda: seen.append(len(ours.data)))
+        for _ in range(1000):
+            peer.sendall(b"x")
+        await ours.until(lambda: len(ours.data) == 1000)
+    assert 0 < seen[0] < 500
+
+
+async def test_a_flood_in_the_handshake_does_not_hold_the_loop():
+    hello_requests = b"\x16\x03\x03\x40\x00" + bytes(16 * KIB)  # which OpenSSL skips without limit
+
+    def flood(accepted):
+        with accepted, suppress(ConnectionError):
+            accepted.recv(1)
+            while not is_over:
+                accepted.sendall(16 * hello_requests)
+
+    is_over = False
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        plain = await connect(socket.AF_INET, listening.getsockname())
+        flooding = asyncio.create_task(asyncio.to_thread(flood, listening.accept()[0]))
+        with pytest.raises((TimeoutError, ssl.SSLError)):
+            await asyncio.wait_for(start_tls(plain, client_context(None), Collector(), server_name=host_name(SERVER)), 0.1)
+        is_over = True
+        await flooding
+
+
+@asynccontextmanager
+async def forging(ours, tmp_path):
+    """Yields the peer, and a function that sends one message of TLS itself as its first record."""
+    async with connected(ours, tmp_path / "keys") as peer:
+        lines = (tmp_path / "keys").read_text().splitlines()
+        secret = bytes.fromhex(next(line for line in lines if line.startswith("SERVER_TRAFFIC_SECRET_0")).split()[2])
+        name = peer.cipher()[0]
+
+        def expand(label, size):
+            info = size.to_bytes(2) + bytes([6 + len(label)]) + b"tls13 " + label + b"\x00"
+            return hmac.digest(secret, info + b"\x01", name[-6:])[:size]
+
+        def send(message):
+            cipher = (ChaCha20Poly1305 if "CHACHA" in name else AESGCM)(expand(b"key", 16 if "128" in name else 32))
+            head = b"\x17\x03\x03" + (len(message) + 17).to_bytes(2)
+            os.write(peer.fileno(), head + cipher.encrypt(expand(b"iv", 12), message + b"\x16", head))
+            assert select.select([ours.tls.socket], [], [], HANG_S)[0]
+            ours.tls._receive()
+
+        yield peer, send
+
+
+async def test_a_key_update_during_a_blocked_write_loses_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(tls_socket, "TLS_CLOSE_TIMEOUT_S", 2 * HANG_S)
+    async with forging(ours := Collector(), tmp_path) as (peer, send):
+        ours.tls.write(DATA)
+        send(b"\x18\x00\x00\x01\x01")  # it asks for ours too
+        assert ours.tls.is_full
+        ours.tls.close()
+        assert await asyncio.to_thread(read_all, peer) == DATA
+
+
+async def test_a_write_behind_half_a_key_update_ends_the_connection_instead_of_spinning(tmp_path):
+    async with forging(ours := Collector(), tmp_path) as (_, send):
+        send(b"\x18\x00\x00\x01")
+        assert ours.tls.is_open
+        ours.tls.write(b"reply")
+        assert not ours.tls.is_full
+
+
 async def test_a_bug_in_the_receiver_is_reported_once_and_ends_the_connection():
     reports = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reports.append(type(context["exception"])))
@@ -244,10 +318,11 @@ def test_the_extension_refuses_what_is_not_an_attached_connection(records):
         pytest.skip("of the extension alone")
     module, context = import_module("dds.transport._bulk_tls"), client_context(None)
     in_memory = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="dds.invalid")._sslobj
-    assert not module.attach(in_memory, context)
+    assert not module.attach(in_memory, client_context(None), -1, b"")
+    assert not module.attach(in_memory, context, -1, bytes(MIB))
     with pytest.raises(ValueError, match="not attached"):
         module.write(in_memory, b"x")
     with pytest.raises(TypeError):
         module.read_into(in_memory, b"read-only")
     with pytest.raises(TypeError):
-        module.attach(object(), context)
+        module.attach(object(), context, -1, b"")
