@@ -93,8 +93,8 @@ async def test_further_connections_are_made_only_to_a_node_that_much_is_read_fro
             return client.get(SERVER, "/data", range=(0, MIB), max_bytes=MIB, timeout_s=HANG_S, flow=flow)
 
         counts = []
-        for _ in range(4):
+        for _ in range(33):
             reads = [client.link.run(client.download(SERVER, MIB), read) for _ in range(4)]
             assert await asyncio.gather(*reads) == [DATA] * 4
             counts.append(served.server.counters.connections_accepted)
-        assert counts == [1, 1, 1, 4]
+        assert counts == 3 * [1] + 13 * [2] + 16 * [3] + [4]
