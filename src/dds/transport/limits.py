@@ -4,7 +4,8 @@ Decides: the limits of a server and a client, with defaults fit for a home conne
 of their counters. Limits hold against hostile peers; none of them is a quality-of-service promise.
 
 Memory of a server is bounded by `bodies_bytes_max` (request and reply bodies together) plus `connections_max` times what TLS
-and HTTP buffers of one connection hold: 40 KiB idle, up to half a MiB while a peer floods it or does not read.
+and HTTP buffers of one connection hold: 40 KiB idle, up to half a MiB while a peer floods it or does not read. Without the
+extension of tls_records.py, a connection keeps its largest buffers while it is idle.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class OneByOne:
     def __init__(self, connection: socket.socket, context: ssl.SSLContext, server_name: str | None) -> None:
         self._socket, self._in, self._out = connection, ssl.MemoryBIO(), ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._in, self._out, server_name is None, server_name)
-        self._inner = self.ssl_object._sslobj  # type: ignore[attr-defined]  # the public methods only pass their calls on to it
+        self._inner = self.ssl_object._sslobj  # type: ignore[attr-defined]  # private; the extension needs it, and it reads faster
         self._unsent = memoryview(b"")
 
     def fastest(self) -> Records:

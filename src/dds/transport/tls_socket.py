@@ -1,6 +1,6 @@
 """A TLS connection directly on its socket, driven by the event loop's readiness callbacks.
 
-It replaces the loop's own TLS transport, which copies every byte twice more and keeps about 1 MB for each connection.
+The loop's own TLS transport is not used: it copies every byte twice more and keeps about 1 MB for each connection.
 Decides when the socket is read, written and closed. tls.py decides who the peer may be, and tls_records.py moves the bytes.
 
 Source: docs/why/identity.md, "The TLS transport"; RFC 8446, section 6.1.
@@ -22,7 +22,7 @@ from dds.primitives.units import KIB
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
 from dds.transport.tls_records import BLOCKED, ENDED, FAILED, MORE, YIELDED, OneByOne, Records
 
-TURN_READS_MAX: Final = 6  # of one connection before the loop serves the others; each takes a few milliseconds at most
+TURN_READS_MAX: Final = 6  # of one connection before the loop serves the others; tls_records.py bounds each
 DISCARD_BYTES: Final = 256 * KIB  # at a time, of what a peer sends after we have closed
 
 
@@ -208,7 +208,7 @@ class TlsSocket:
         self._receive()
 
     def _receive(self) -> None:
-        """Always goes on until the socket blocks, because uvloop reports a reset only once."""
+        """Goes on, over several turns if need be, until the socket blocks, because uvloop reports a reset only once."""
         reads, outcome = 0, MORE
         try:
             while outcome == MORE and self._is_reading and (receiver := self._receiver) is not None:

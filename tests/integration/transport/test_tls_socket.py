@@ -1,7 +1,6 @@
 """A TLS connection delivers every byte and ends cleanly, in bulk and record by record. The peer is a blocking socket."""
 
 import asyncio
-import errno
 import hmac
 import os
 import random
@@ -307,10 +306,10 @@ async def test_failed_and_cancelled_attempts_leave_no_socket_open():
                 discard_unsent(accepted if is_reset else None)
             with pytest.raises(ConnectionError):
                 await attempt(plain)
-    with socket.socket() as bound, pytest.raises(OSError, match="refused") as raised:  # noqa: PT012  # the port stays ours
-        bound.bind(("127.0.0.1", 0))
-        await connect(socket.AF_INET, bound.getsockname())
-    assert raised.value.errno == errno.ECONNREFUSED
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        with pytest.raises(ConnectionRefusedError):
+            await connect(socket.AF_INET, not_listening.getsockname())
 
 
 def test_the_extension_refuses_what_is_not_an_attached_connection(records):
