@@ -85,7 +85,7 @@ async def test_whatever_a_node_makes_of_a_request_for_several_fragments_the_read
         for how in ("refuses", "garbles", "shortens", "lacks", "hangs", "lies"):
             while not asked[how]:  # an overloaded machine may make the reader avoid it
                 result = await read(nodes)
-            assert {culprit.node for culprit in result.culprits} <= ({odd.node_id} if how == "lies" else set())
+            assert [culprit.node for culprit in result.culprits] in ([], [odd.node_id] if how == "lies" else [])
         del odd.lies[READ]
         assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes >= 6
 

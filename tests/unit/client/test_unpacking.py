@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from dds.client.read.unpacking import BLOCKS_AT_ONCE, StripeBytes, take_blocks
+from dds.client.read.unpacking import BLOCKS_AT_ONCE, StripeBytes, pieces_of, take_blocks
 from dds.client.transfer.stripe import Piece
-from dds.erasure.layout import Layout
+from dds.erasure.layout import Layout, SlotRange
 from dds.primitives.cid import cid_of
 from dds.wire.segment import CODEC_PLAIN, IndexEntry, StripeShape
 
@@ -42,3 +42,12 @@ def test_whatever_went_into_a_wrong_block_is_kept(decoded):
         assert [block for block, _ in take_blocks(stripes, ENTRIES, PLANS)] == BLOCKS[: wrong // BLOCK]
         number, slot = divmod(wrong // SLOT, K)
         assert {piece.index for piece in stripes[number].pieces} >= (set(range(K)) if decoded else {slot})
+        suspects = pieces_of(stripes, PLANS[wrong // BLOCK])
+        covering = {each.index for at, each in suspects if at == number and 0 <= wrong % SLOT - each.lo < len(each.data)}
+        assert covering == (set(range(K)) if decoded else {slot})
+        assert sum(len(piece.data) for _, piece in suspects) == (K if decoded else 1) * BLOCK
+
+
+def test_a_verbatim_copy_is_traced_whatever_its_index():
+    stripes = {0: StripeBytes({0: (10, DATA[10:50])}, [Piece(3, bytes(32), 10, DATA[10:50])])}
+    assert pieces_of(stripes, [SlotRange(0, 0, 20, 30)]) == [(0, Piece(3, bytes(32), 20, DATA[20:30]))]

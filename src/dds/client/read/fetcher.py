@@ -19,7 +19,7 @@ from dds.client.find.network import Network
 from dds.client.find.patience import NONE, Patience, may_pass
 from dds.client.find.questions import are_proven, leaves_of
 from dds.client.find.segments import Segment
-from dds.client.read.unpacking import StripeBytes, joined, take_blocks, unpack_all
+from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks, unpack_all
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
 from dds.client.transfer.ranges import read_together
@@ -121,16 +121,21 @@ class Fetcher:
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
         """`entries` are in the order of their offsets."""
         plans = list(map(Layout.of(segment.record).locate_entry, entries))
-        for _ in range(REREADS_MAX):
+        verified: list[tuple[bytes, bytes | memoryview]] = []
+        for attempt in range(REREADS_MAX):
             stripes = await self._stripes(segment, plans)
             if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:
                 async with self._unpacking:
                     found = await asyncio.to_thread(take_blocks, stripes, entries, plans)
             else:
                 found = take_blocks(stripes, entries, plans)
+            verified += found
             if len(found) == len(entries):
-                return found
-            await self._convict(segment, stripes, f"block {cid_text(entries[len(found)].cid)}")
+                return verified
+            entries, plans = entries[len(found) :], plans[len(found) :]
+            # A proof is as large as its data, so only the bad block is examined at first. Several liars are found all at once.
+            suspects = all_pieces(stripes) if attempt else pieces_of(stripes, plans[0])
+            await self._convict(segment, stripes, suspects, f"block {cid_text(entries[0].cid)}")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {REREADS_MAX} times")
 
     async def index(self, segment: Segment) -> bytes:
@@ -146,7 +151,7 @@ class Fetcher:
                 if lead:
                     self.pieces.keep(segment.encoding, min(stripes), stripes[min(stripes)].pieces)
                 return bytes(raw[lead:])
-            await self._convict(segment, stripes, "the segment index")
+            await self._convict(segment, stripes, all_pieces(stripes), "the segment index")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned a corrupt index {REREADS_MAX} times")
 
     # -- stripes ----------------------------------------------------------------------------------------------------------
@@ -294,13 +299,12 @@ class Fetcher:
 
     # -- finding the liar -------------------------------------------------------------------------------------------------
 
-    async def _convict(self, segment: Segment, stripes: dict[int, StripeBytes], what: str) -> None:
-        """Find who sent wrong bytes and shun them; returns when a new read may come out better.
+    async def _convict(self, segment: Segment, stripes: Iterable[int], pieces: Sequence[tuple[int, Piece]], what: str) -> None:
+        """Find who sent wrong bytes among `pieces` (by stripe) and shun them; returns when a new read may come out better.
 
         Raises:
             IntegrityError: every piece is what the record says: the record is wrong.
         """
-        pieces = [(number, piece) for number, read in stripes.items() for piece in read.pieces]
         verdicts = await gather_all([self._check(segment, number, piece) for number, piece in pieces])
         unproven = False
         for number in stripes:
@@ -311,8 +315,9 @@ class Fetcher:
             unproven = True
             if verdict:
                 self.network.lied(piece.node)
-                self.culprits.append(Culprit(piece.node, verdict))
-                log.warning("node %s sent wrong bytes: %s", id_text(piece.node), verdict)
+                if all(culprit.node != piece.node for culprit in self.culprits):
+                    self.culprits.append(Culprit(piece.node, verdict))
+                    log.warning("node %s sent wrong bytes: %s", id_text(piece.node), verdict)
             segment.shun(piece.node)
         if not unproven:
             raise IntegrityError(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.transfer.stripe import Piece
@@ -78,3 +78,21 @@ def joined(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> bytes 
         whole = part.lo == lo and part.hi - part.lo == len(data)
         parts.append(data if whole else memoryview(data)[part.lo - lo : part.hi - lo])
     return parts[0] if len(parts) == 1 else b"".join(parts)
+
+
+def all_pieces(stripes: dict[int, StripeBytes]) -> list[tuple[int, Piece]]:
+    """Each with the number of its stripe."""
+    return [(number, piece) for number, stripe in stripes.items() for piece in stripe.pieces]
+
+
+def pieces_of(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> list[tuple[int, Piece]]:
+    """As `all_pieces`, cut to the bytes from which these ranges may have been copied or decoded."""
+    found = []
+    for part in plan:
+        stripe = stripes[part.stripe]
+        is_any_index = stripe.decoded or len(stripe.pieces) == 1  # the latter: where k is 1, every fragment is the slot
+        for piece in stripe.pieces:
+            lo, hi = max(part.lo, piece.lo), min(part.hi, piece.lo + len(piece.data))
+            if lo < hi and (is_any_index or piece.index == part.slot):
+                found.append((part.stripe, replace(piece, lo=lo, data=memoryview(piece.data)[lo - piece.lo : hi - piece.lo])))
+    return found
