@@ -164,7 +164,7 @@ class ContentStat:
     encoded_bytes: int  # fragments of all its segments, whole ones
     dedup_saved_bytes: int  # dag_bytes - unique_bytes
     compression_saved_bytes: int  # unique_bytes - stored_bytes
-    nodes: int
+    nodes: int  # that hold a fragment and answer; regions and operators are theirs
     regions: int
     operators: int
     losses_survived: int  # how many more of the worst segment's nodes may go

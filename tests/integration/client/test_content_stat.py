@@ -148,6 +148,7 @@ async def test_of_a_lost_content_the_manifests_sizes_are_shown_as_such(tmp_path:
                 await node.stop()
         stat = await Reading(network, content).stat()
     assert not stat.is_measured and stat.losses_survived == -1
+    assert (stat.nodes, stat.regions, stat.operators) == (1, 1, 1)
     assert "the root block cannot be read" in stat.findings[0]
     assert stat.dag_bytes == stat.unique_bytes + stat.dedup_saved_bytes > 0
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import io
 import os
+import resource
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -310,6 +311,18 @@ def test_a_stream_gets_a_file_s_bytes_and_refuses_directories() -> None:
 def test_a_full_disk_is_told_from_other_failures() -> None:
     with open("/dev/full", "wb", buffering=0) as full, pytest.raises(DiskFullError):
         StreamWriter(full).write(Data(b"x"))
+
+
+@pytest.mark.parametrize("size", [2000, 4 * MIB])
+def test_the_file_that_does_not_fit_is_named(tmp_path: Path, size: int) -> None:
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    events = [OpenDirectory(b"", REF), OpenFile(b"film", size, REF), Data(b"x" * size), CLOSE, CLOSE]
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size // 2, before[1]))
+    try:
+        with pytest.raises(DiskFullError, match=r"cannot write film of .*out: File too large"):
+            write(tmp_path / "out", events)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
 @pytest.mark.parametrize(

@@ -206,7 +206,7 @@ class ContentStatistics:
 
     def _result(self, usage: Usage, tally: Tally | None, segments: list[SegmentStat], findings: list[str]) -> ContentStat:
         manifest = self.blocks.found.manifest
-        nodes = {holder.node for segment in segments for holder in segment.holders}
+        nodes = {holder.node for segment in segments for holder in segment.holders if holder.live}
         labels = [self.network.labels(node) for node in nodes]
         logical, unique, stored = manifest.dag_bytes, manifest.unique_bytes, manifest.stored_bytes
         if tally is not None:

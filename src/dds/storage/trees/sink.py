@@ -77,6 +77,7 @@ class TreeWriter:
         self._base_fd = self._cwd = -1
         self._held = -1  # shows others that what is under the temporary name is no leftover
         self._file: OutputFile | None = None
+        self._file_name = b""
         self._ground: Ground | None = None
         self._links: list[list[tuple[bytes, bytes]]] = []  # of each open directory: symbolic links still to be made
         if self._is_new_directory and os.path.lexists(self._target):
@@ -127,6 +128,7 @@ class TreeWriter:
                 case OpenFile():
                     self._look(event.name, stat.S_IFREG)
                     self._file = OutputFile(FileOps(), os.open(name, _CREATE, 0o666, dir_fd=self._cwd), event.size)
+                    self._file_name = name
                     self._hold(self._file.fd)
                 case OpenDirectory():
                     self._look(event.name, stat.S_IFDIR)
@@ -139,6 +141,7 @@ class TreeWriter:
                 case TreeEntry():
                     raise AssertionError("a listing is not written")
         except OSError as error:
+            name = name if self._file is None else self._file_name
             raise self._failed(name if self._links else b"", error) from error  # the root has a name of ours as yet
 
     def commit(self) -> None:
