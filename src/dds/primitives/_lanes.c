@@ -13,7 +13,7 @@ enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 16, PREFIX_BYTES_MAX = 6
 enum { FRAGMENTS_MAX = 128, TABLE_BYTES = 32, VECTOR_BYTES = 32, PARITIES_AT_ONCE = 6, STRIP_ROWS = 4 };
 enum { PREFETCH_BYTES = 256 };
 
-typedef uint32_t State[8];
+typedef uint32_t Lanes[LANES_MAX]; /* one word of each lane; a state is eight of these, so vectors load it as it is */
 
 /* k slots, then m parity fragments. A table has one coefficient's products with the 16 low nibbles, then the 16 high ones. */
 typedef struct {
@@ -26,7 +26,7 @@ typedef struct {
 typedef struct Kernel {
     const char *name;
     size_t lanes;
-    void (*compress)(State *states, const uint8_t *const *data, size_t blocks);
+    void (*compress)(Lanes *state, const uint8_t *const *data, size_t blocks);
     void (*code)(const Stripe *stripe, size_t from, size_t to); /* NULL where the processor has no AVX2 */
     const struct Kernel *narrower; /* faster for so few rows as it has lanes; may be NULL */
 } Kernel;
@@ -34,7 +34,7 @@ typedef struct Kernel {
 static const Kernel *kernels[3]; /* that this processor runs, the fastest first */
 static Py_ssize_t kernel_count;
 
-static const State START = {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19};
+static const uint32_t START[8] = {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19};
 
 #if defined(__x86_64__) && defined(__GNUC__)
 #include <cpuid.h>
@@ -56,13 +56,14 @@ static const uint32_t K[64] = {
 #define LOAD(at) _mm_loadu_si128((const __m128i *)(at))
 #define BIG_ENDIAN_WORDS _mm_set_epi8(12, 13, 14, 15, 8, 9, 10, 11, 4, 5, 6, 7, 0, 1, 2, 3)
 
-__attribute__((target("sha,sse4.1"), noinline)) static void compress_sha(State *states, const uint8_t *const *data, size_t blocks)
+typedef uint32_t FourWords __attribute__((vector_size(16)));
+
+__attribute__((target("sha,sse4.1"), noinline)) static void compress_sha(Lanes *state, const uint8_t *const *data, size_t blocks)
 {
     __m128i abef[2], cdgh[2], w[2][4];
     UNROLLED for (int lane = 0; lane < 2; lane++) {
-        const uint32_t *s = states[lane];
-        abef[lane] = _mm_set_epi32(s[0], s[1], s[4], s[5]);
-        cdgh[lane] = _mm_set_epi32(s[2], s[3], s[6], s[7]);
+        abef[lane] = _mm_set_epi32(state[0][lane], state[1][lane], state[4][lane], state[5][lane]);
+        cdgh[lane] = _mm_set_epi32(state[2][lane], state[3][lane], state[6][lane], state[7][lane]);
     }
     for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {
         const __m128i abef_before[2] = {abef[0], abef[1]}, cdgh_before[2] = {cdgh[0], cdgh[1]};
@@ -87,8 +88,9 @@ __attribute__((target("sha,sse4.1"), noinline)) static void compress_sha(State *
         }
     }
     UNROLLED for (int lane = 0; lane < 2; lane++) {
-        _mm_storeu_si128((__m128i *)states[lane], _mm_shuffle_epi32(_mm_unpackhi_epi64(abef[lane], cdgh[lane]), 0xb1));
-        _mm_storeu_si128((__m128i *)(states[lane] + 4), _mm_shuffle_epi32(_mm_unpacklo_epi64(abef[lane], cdgh[lane]), 0xb1));
+        const FourWords x = (FourWords)abef[lane], y = (FourWords)cdgh[lane];
+        state[0][lane] = x[3], state[1][lane] = x[2], state[4][lane] = x[1], state[5][lane] = x[0];
+        state[2][lane] = y[3], state[3][lane] = y[2], state[6][lane] = y[1], state[7][lane] = y[0];
     }
 }
 
@@ -149,50 +151,55 @@ AVX512 INLINED void gather_sixteen(WideWords *w, const uint8_t *const *data, siz
     }
 }
 
+#define MAJORITY(a, b, c) (b ^ ((a ^ b) & (b ^ c))) /* shares a term with the next round, which pays only without AVX-512 */
+#define MAJORITY_EIGHT(a, b, c) (Words) _mm256_ternarylogic_epi32((__m256i)a, (__m256i)b, (__m256i)c, 0xe8)
+#define MAJORITY_SIXTEEN(a, b, c) (WideWords) _mm512_ternarylogic_epi32((__m512i)a, (__m512i)b, (__m512i)c, 0xe8)
+
 /* The body of a kernel that has each word of all lanes in one Vector. With AVX-512 the compiler makes one instruction of a
  * rotation, and one of any function of three words. */
-#define COMPRESS_VECTORS(Vector, gather_block)                                                                                 \
-    enum { LANES = sizeof(Vector) / sizeof(uint32_t) };                                                                        \
+#define COMPRESS_VECTORS(Vector, gather_block, majority)                                                                       \
     Vector s[8], w[16];                                                                                                        \
-    for (int i = 0; i < 8 * LANES; i++)                                                                                        \
-        s[i / LANES][i % LANES] = states[i % LANES][i / LANES];                                                                \
+    UNROLLED for (int i = 0; i < 8; i++)                                                                                       \
+        memcpy(&s[i], state[i], sizeof(Vector));                                                                               \
     for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {                                                        \
         Vector a = s[0], b = s[1], c = s[2], d = s[3], e = s[4], f = s[5], g = s[6], h = s[7];                                 \
+        const uint32_t *k = K;                                                                                                 \
+        __asm__ volatile("" : "+r"(k)); /* loading a constant is free, but spreading an immediate one takes a vector unit */   \
         gather_block(w, data, at);                                                                                             \
         UNROLLED for (int t = 0; t < 64; t++) {                                                                                \
             if (t >= 16) {                                                                                                     \
                 Vector x = w[(t - 15) % 16], y = w[(t - 2) % 16];                                                              \
                 w[t % 16] += (ROTR(x, 7) ^ ROTR(x, 18) ^ x >> 3) + w[(t - 7) % 16] + (ROTR(y, 17) ^ ROTR(y, 19) ^ y >> 10);    \
             }                                                                                                                  \
-            Vector t1 = h + (ROTR(e, 6) ^ ROTR(e, 11) ^ ROTR(e, 25)) + ((e & f) ^ (~e & g)) + K[t] + w[t % 16];                \
-            Vector t2 = (ROTR(a, 2) ^ ROTR(a, 13) ^ ROTR(a, 22)) + (b ^ ((a ^ b) & (b ^ c)));                                  \
+            Vector t1 = h + (ROTR(e, 6) ^ ROTR(e, 11) ^ ROTR(e, 25)) + ((e & f) ^ (~e & g)) + k[t] + w[t % 16];                \
+            Vector t2 = (ROTR(a, 2) ^ ROTR(a, 13) ^ ROTR(a, 22)) + majority(a, b, c);                                          \
             h = g, g = f, f = e, e = d + t1, d = c, c = b, b = a, a = t1 + t2;                                                 \
         }                                                                                                                      \
         s[0] += a, s[1] += b, s[2] += c, s[3] += d, s[4] += e, s[5] += f, s[6] += g, s[7] += h;                                \
     }                                                                                                                          \
-    for (int i = 0; i < 8 * LANES; i++)                                                                                        \
-        states[i % LANES][i / LANES] = s[i / LANES][i % LANES];
+    UNROLLED for (int i = 0; i < 8; i++)                                                                                       \
+        memcpy(state[i], &s[i], sizeof(Vector));
 
-__attribute__((target("avx2"))) static void compress_avx2(State *states, const uint8_t *const *data, size_t blocks)
+__attribute__((target("avx2"))) static void compress_avx2(Lanes *state, const uint8_t *const *data, size_t blocks)
 {
-    COMPRESS_VECTORS(Words, gather_eight)
+    COMPRESS_VECTORS(Words, gather_eight, MAJORITY)
 }
 
-AVX512 static void compress_avx512_eight(State *states, const uint8_t *const *data, size_t blocks)
+AVX512 static void compress_avx512_eight(Lanes *state, const uint8_t *const *data, size_t blocks)
 {
-    COMPRESS_VECTORS(Words, gather_eight)
+    COMPRESS_VECTORS(Words, gather_eight, MAJORITY_EIGHT)
 }
 
-AVX512 static void compress_avx512(State *states, const uint8_t *const *data, size_t blocks)
+AVX512 static void compress_avx512(Lanes *state, const uint8_t *const *data, size_t blocks)
 {
-    COMPRESS_VECTORS(WideWords, gather_sixteen)
+    COMPRESS_VECTORS(WideWords, gather_sixteen, MAJORITY_SIXTEEN)
 }
 
 /* The SHA instructions have only the old encoding, 2.5 times slower after ISA-L's CRC has left the wide registers in use. */
-__attribute__((target("avx"))) static void compress_sha_after_avx(State *states, const uint8_t *const *data, size_t blocks)
+__attribute__((target("avx"))) static void compress_sha_after_avx(Lanes *state, const uint8_t *const *data, size_t blocks)
 {
     _mm256_zeroupper();
-    compress_sha(states, data, blocks);
+    compress_sha(state, data, blocks);
 }
 
 typedef struct {
@@ -297,23 +304,25 @@ typedef struct {
 /* One message for each lane; the first `wanted` digests are written. Only the first block and the padded end are copied. */
 static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *rows, size_t wanted, uint8_t *const *digests)
 {
-    State states[LANES_MAX];
+    Lanes state[8];
     uint8_t copies[LANES_MAX][2 * BLOCK_BYTES];
     const uint8_t *copied[LANES_MAX], *middle[LANES_MAX];
     const size_t total = shape.prefix_bytes + shape.width, whole = total / BLOCK_BYTES, rest = total % BLOCK_BYTES;
     const size_t first = whole ? BLOCK_BYTES - shape.prefix_bytes : shape.width;
     const size_t end = rest + 9 <= BLOCK_BYTES ? BLOCK_BYTES : 2 * BLOCK_BYTES;
 
+    for (int word = 0; word < 8; word++)
+        for (int lane = 0; lane < LANES_MAX; lane++)
+            state[word][lane] = START[word];
     for (size_t lane = 0; lane < kernel->lanes; lane++) {
-        memcpy(states[lane], START, sizeof START);
         memcpy(copies[lane], shape.prefix, shape.prefix_bytes);
         memcpy(copies[lane] + shape.prefix_bytes, rows[lane], first);
         copied[lane] = copies[lane];
         middle[lane] = rows[lane] + first;
     }
     if (whole) {
-        kernel->compress(states, copied, 1);
-        kernel->compress(states, middle, whole - 1);
+        kernel->compress(state, copied, 1);
+        kernel->compress(state, middle, whole - 1);
     }
     for (size_t lane = 0; lane < kernel->lanes; lane++) {
         if (whole)
@@ -323,11 +332,13 @@ static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *
         for (int i = 0; i < 8; i++)
             copies[lane][end - 1 - i] = (uint8_t)((uint64_t)total * 8 >> 8 * i);
     }
-    kernel->compress(states, copied, end / BLOCK_BYTES);
-    for (size_t i = 0; i < wanted * 8; i++) {
-        uint8_t *out = digests[i / 8] + i % 8 * 4;
-        uint32_t word = states[i / 8][i % 8];
-        out[0] = word >> 24, out[1] = word >> 16, out[2] = word >> 8, out[3] = word;
+    kernel->compress(state, copied, end / BLOCK_BYTES);
+    for (size_t lane = 0; lane < wanted; lane++) {
+        uint8_t *out = digests[lane];
+        for (int i = 0; i < 8; i++, out += 4) {
+            const uint32_t word = state[i][lane];
+            out[0] = word >> 24, out[1] = word >> 16, out[2] = word >> 8, out[3] = word;
+        }
     }
 }
 
