@@ -29,13 +29,17 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--cases", nargs="+", choices=work.CASES, metavar="CASE", help="some of %(choices)s")
     parser.add_argument("--quick", action="store_true", help="small amounts; sizes above 1MB only where --cases names them")
     parser.add_argument("--repeats", type=int, metavar="N", help="puts and gets of each size")
+    parser.add_argument("--rounds", type=int, metavar="N", help=f"of {' and '.join(work.ROUNDS)}, for DDS and MinIO")
     parser.add_argument("--epoch", type=int, metavar="SECONDS", help=f"of DDS, except when idle (default: {HOUR_S})")
     parser.add_argument("--cold", action="store_true", help="DDS's homes without 'dds daemon start'")
     parser.add_argument("--tahoe-protocol", choices=PROTOCOLS, help=f"to the storage nodes (default: {PROTOCOLS[0]})")
     parser.add_argument("--out", type=Path, default=Path(".bench/compare"), help="for JSON and plots (default: %(default)s)")
     parser.add_argument("--docs", action="store_true", help="rewrite the results in docs/benchmarks.md")
     parser.add_argument("--load", type=Path, metavar="JSON", help="measure nothing: show this earlier run")
-    return parser.parse_args()
+    options = parser.parse_args()
+    if any(count is not None and count < 1 for count in (options.repeats, options.rounds)):
+        parser.error("--repeats and --rounds must be at least 1")
+    return options
 
 
 def command_of(options: argparse.Namespace) -> str:
@@ -44,6 +48,7 @@ def command_of(options: argparse.Namespace) -> str:
     words += ["--systems", *options.systems] if options.systems else []
     words += ["--cases", *options.cases] if options.cases else []
     words += ["--repeats", str(options.repeats)] if options.repeats else []
+    words += ["--rounds", str(options.rounds)] if options.rounds else []
     words += ["--epoch", str(options.epoch)] if options.epoch else []
     words += ["--cold"] if options.cold else []
     words += ["--tahoe-protocol", options.tahoe_protocol] if options.tahoe_protocol else []
@@ -66,7 +71,7 @@ def measure(options: argparse.Namespace) -> Run:
     for number in ENDING_SIGNALS:
         signal.signal(number, interrupt)
     run = Run(date=date.today().isoformat(), hardware=machine.hardware(), command=command_of(options))
-    amounts = replace(work.QUICK if options.quick else work.Amounts(), repeats=options.repeats)
+    amounts = replace(work.QUICK if options.quick else work.Amounts(), repeats=options.repeats, rounds=options.rounds)
     protocol, epoch_s = options.tahoe_protocol or PROTOCOLS[0], options.epoch or HOUR_S
     try:
         Runner(run, amounts, protocol, epoch_s, daemons=not options.cold).play(systems, cases)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -32,6 +33,7 @@ class Figures(msgspec.Struct, kw_only=True):
     peak_bytes: dict[str, int] = {}  # by role
     wire_bytes: float = 0.0
     disk_bytes: float | None = None  # of puts by command
+    rounds_cpu_s: list[float] = []  # of all processes in each round, where there were several
     problem: str = ""  # why there are no figures
 
     @property
@@ -41,6 +43,14 @@ class Figures(msgspec.Struct, kw_only=True):
     @property
     def cores(self) -> float:
         return self.all_cpu_s / self.wall_s
+
+
+def median_round(rounds: Sequence[Figures]) -> Figures:
+    """By CPU time; of an even number, the slower of the middle two. A round that failed stands for all."""
+    if len(rounds) == 1 or any(one.problem for one in rounds):
+        return next((one for one in rounds if one.problem), rounds[0])
+    middle = sorted(rounds, key=lambda one: one.all_cpu_s)[len(rounds) // 2]
+    return msgspec.structs.replace(middle, rounds_cpu_s=[one.all_cpu_s for one in rounds])
 
 
 class Run(msgspec.Struct, kw_only=True):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack
 from functools import partial
+from itertools import product
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -14,7 +15,7 @@ from typing import Final
 
 from benchmarks.compare import machine, work
 from benchmarks.compare.cases import Cases
-from benchmarks.compare.results import Figures, Run
+from benchmarks.compare.results import Figures, Run, median_round
 from benchmarks.compare.system import System
 from benchmarks.compare.system_dds import DEVNET_EPOCH_S, HOUR_S, Dds, DdsManyNodes
 from benchmarks.compare.system_kubo import Kubo
@@ -25,6 +26,20 @@ SYSTEMS: Final[dict[str, type[System]]] = {kind.name: kind for kind in (Dds, Dds
 IDLE_EPOCHS_S: Final = {"idle": DEVNET_EPOCH_S, "idle-hour": HOUR_S}
 
 
+def networks(
+    systems: Collection[str], cases: Collection[str], amounts: work.Amounts, epoch_s: int
+) -> Iterator[tuple[str, list[str], int]]:
+    """The system, the cases and DDS's epoch of each network, in the order in which they are played."""
+    for stage in work.STAGES:
+        for played, (name, kind) in product(range(max(map(amounts.rounds_of, stage))), SYSTEMS.items()):
+            by_epoch: dict[int, list[str]] = {}  # a devnet keeps the epoch that it was made with
+            for case in stage:
+                is_due = played < (amounts.rounds_of(case) if kind.has_rounds else 1)
+                if is_due and name in systems and case in cases and case not in kind.left_out:
+                    by_epoch.setdefault(IDLE_EPOCHS_S.get(case, epoch_s) if issubclass(kind, Dds) else 0, []).append(case)
+            yield from ((name, chosen, own_epoch_s) for own_epoch_s, chosen in by_epoch.items())
+
+
 class Runner:
     """Fills `run` as it goes: what was measured before an interruption is there."""
 
@@ -32,18 +47,12 @@ class Runner:
         self._run, self._amounts, self._tahoe_protocol = run, amounts, tahoe_protocol
         self._epoch_s, self._daemons = epoch_s, daemons
         self._sha256_samples: list[float] = []
+        self._rounds: dict[tuple[str, str], list[Figures]] = {}  # by work and system
         self._began = time.monotonic()
 
     def play(self, systems: Collection[str], cases: Collection[str]) -> None:
-        for stage in work.STAGES:
-            for name, kind in SYSTEMS.items():
-                by_epoch: dict[int, list[str]] = {}  # a devnet keeps the epoch that it was made with
-                for case in stage:
-                    if name in systems and case in cases and case not in kind.left_out:
-                        epoch_s = IDLE_EPOCHS_S.get(case, self._epoch_s) if issubclass(kind, Dds) else 0
-                        by_epoch.setdefault(epoch_s, []).append(case)
-                for epoch_s, chosen in by_epoch.items():
-                    self._play_network(name, chosen, epoch_s)
+        for name, chosen, epoch_s in networks(systems, cases, self._amounts, self._epoch_s):
+            self._play_network(name, chosen, epoch_s)
 
     def _play_network(self, name: str, chosen: list[str], epoch_s: int) -> None:
         self._say(name, "starting a network")
@@ -69,7 +78,9 @@ class Runner:
         self._sha256_samples.append(machine.sha256_s_per_byte())
         self._run.sha256_s_per_byte = median(self._sha256_samples)
         self._run.seconds = time.monotonic() - self._began
-        self._run.figures.setdefault(name, {})[system] = figures
+        rounds = self._rounds.setdefault((name, system), [])
+        rounds.append(figures)
+        self._run.figures.setdefault(name, {})[system] = median_round(rounds)
         cpu = ", ".join(f"{role} {seconds:.3f}" for role, seconds in figures.cpu_s.items())
         self._say(system, f"{name}: {figures.problem or f'{figures.wall_s:.3f} s; CPU s: {cpu}'}")
 

@@ -32,6 +32,7 @@ class System(ABC):
     name: ClassVar[str]
     program: ClassVar[Path]
     left_out: ClassVar[tuple[str, ...]] = ()  # cases
+    has_rounds: ClassVar[bool] = False  # else every case is played once
     has_local_daemon: ClassVar[bool] = True  # the user's bytes cross loopback once on the user's own machine
     idle_window_s = IDLE_WINDOW_S
     idle_wait_s = 0.0  # after a put, until it does what it will go on doing

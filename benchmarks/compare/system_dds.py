@@ -53,7 +53,7 @@ class DdsSession:
 class Dds(Spread):
     name = "dds"
     program = Path(sys.executable).with_name("dds")
-    has_local_daemon = False
+    has_rounds, has_local_daemon = True, False
     nodes: ClassVar[int] = work.NODES
 
     def __init__(self, root: Path, stack: ExitStack, epoch_s: int, *, daemons: bool) -> None:

@@ -49,6 +49,7 @@ class MinioSession:
 
 class Minio(Spread):
     name = "minio"
+    has_rounds = True
     program = minio.PROGRAM
     left_out = ("idle-hour",)
     has_local_daemon = False

@@ -60,16 +60,25 @@ def _command_cells(run: Run, one: Figures, minio: Figures | None) -> list[str]:
     if one.problem:
         return [short_problem(one), *[""] * (len(COMMAND_COLUMNS) - 1)]
     values = (
-        one.wall_s,
-        one.all_cpu_s,
-        one.all_cpu_s / minio.all_cpu_s if minio else None,
         run.times_sha256(one) if one.payload_bytes >= MB else None,
         one.peak_bytes.get(CLIENT, 0) / MB,
         sum(one.peak_bytes.values()) / MB,
         round(one.wire_bytes / one.payload_bytes, 2),
         None if one.disk_bytes is None else one.disk_bytes / one.payload_bytes,
     )
-    return ["" if value is None else number(value) for value in values]
+    cpu = _with_range(one.all_cpu_s, one.rounds_cpu_s)
+    return [number(one.wall_s), cpu, _times_minio(one, minio), *("" if value is None else number(value) for value in values)]
+
+
+def _times_minio(one: Figures, minio: Figures | None) -> str:
+    if minio is None:
+        return ""
+    pairs = () if one is minio else zip(one.rounds_cpu_s, minio.rounds_cpu_s, strict=False)  # an aborted run lacks the last
+    return _with_range(one.all_cpu_s / minio.all_cpu_s, [own_s / minio_s for own_s, minio_s in pairs])
+
+
+def _with_range(value: float, rounds: Sequence[float]) -> str:
+    return f"{number(value)} ({number(min(rounds))} to {number(max(rounds))})" if rounds else number(value)
 
 
 def _other_rows(run: Run) -> Iterator[list[str]]:

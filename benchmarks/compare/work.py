@@ -13,6 +13,7 @@ AT_ONCE: Final = 8
 
 SIZES_BYTES: Final = {"2KiB": 2048, "1MB": 10**6, "100MB": 10**8, "500MB": 5 * 10**8, "1GB": 10**9, "10GB": 10**10}
 REPEATS: Final = {"2KiB": 5, "1MB": 3, "100MB": 1, "500MB": 3, "1GB": 1, "10GB": 1}
+ROUNDS: Final = {"500MB": 3, "1GB": 3}  # each on a new network, by turns: a machine's speed drifts from minute to minute
 POST_BYTES: Final = SIZES_BYTES["2KiB"]
 FIRST_BYTE_REPEATS: Final = 5
 
@@ -34,10 +35,14 @@ IDLE, IDLE_HOUR = "idle", "idle, epochs of an hour"
 @dataclass(frozen=True, slots=True)
 class Amounts:
     repeats: int | None = None  # of every size, instead of REPEATS
+    rounds: int | None = None  # of the cases in ROUNDS, instead of its numbers
     files: int = 1000
     posts: int = 128  # of each measurement in a session
     outage_size: str = "100MB"
     idle_size: str = "1GB"
+
+    def rounds_of(self, case: str) -> int:
+        return (self.rounds or ROUNDS[case]) if case in ROUNDS else 1
 
 
 QUICK: Final = Amounts(files=20, posts=AT_ONCE, outage_size="1MB", idle_size="1MB")

@@ -15,7 +15,8 @@ from benchmarks.compare import report, usage, work
 from benchmarks.compare.contents import random_directory, require_same
 from benchmarks.compare.plots import BAR_PX, plots
 from benchmarks.compare.programs import Programs
-from benchmarks.compare.results import Failed, Figures, Invalid, Run
+from benchmarks.compare.results import Failed, Figures, Invalid, Run, median_round
+from benchmarks.compare.runner import networks
 from benchmarks.compare.tables import tables
 
 
@@ -45,6 +46,24 @@ def test_cpu_is_shown_as_a_multiple_of_minio_where_minio_was_measured() -> None:
     )
     head, _, *rows = ([cell.strip() for cell in line.split("|")] for line in tables(run).split("\n\n")[1].splitlines())
     assert [row[head.index("CPU / MinIO")] for row in rows] == ["1.5", "1", "", ""]
+
+
+def test_of_several_rounds_the_median_is_shown_with_the_range_and_a_failure_is_not_outvoted() -> None:
+    rounds = {"dds": [figures(nodes=cpu_s) for cpu_s in (8, 3, 4)], "minio": [figures(nodes=cpu_s) for cpu_s in (4, 2, 1)]}
+    run = msgspec.structs.replace(RUN, figures={"put 1GB": {name: median_round(each) for name, each in rounds.items()}})
+    assert "| 4 (3 to 8) | 2 (1.5 to 4) |" in tables(run)
+    assert median_round([*rounds["dds"], Figures(problem="failed")]).problem == "failed"
+
+
+def test_dds_and_minio_play_their_rounds_by_turns_and_idle_once() -> None:
+    played = networks(["minio", "dds", "kubo"], ["1GB", "idle-hour"], work.Amounts(rounds=2), 3600)
+    assert [(name, *cases) for name, cases, _ in played] == [
+        ("dds", "1GB", "idle-hour"),
+        ("minio", "1GB"),
+        ("kubo", "1GB"),
+        ("dds", "1GB"),
+        ("minio", "1GB"),
+    ]
 
 
 def test_bars_are_as_long_as_their_figures_and_a_failure_has_none() -> None:
