@@ -45,10 +45,12 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
             import uvloop
 
             from dds.node.node import run_node
+            from dds.runtime.threads import LoopThreads
             from dds.transport.heap import keep_freed_memory
 
         keep_freed_memory()
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.get_loop().set_default_executor(LoopThreads("node"))
             runner.run(run_node(config, root, ready=ready))
     except DDSError as error:
         print(printable(f"dds: {error.message}" + (f"; hint: {error.hint}" if error.hint else "")), file=sys.stderr)

@@ -18,7 +18,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -49,6 +49,7 @@ from dds.runtime.logs import event, log_to_file, stop_logging
 from dds.runtime.metrics import Registry
 from dds.runtime.signals import stop_requests
 from dds.runtime.supervisor import supervise
+from dds.runtime.threads import LoopThreads
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import (
@@ -116,7 +117,7 @@ async def open_node(config: NodeConfig, files: NodeHome) -> AsyncIterator[Node]:
     """
     _check_config(config, files)
     async with AsyncExitStack() as stack:
-        pool = stack.enter_context(ThreadPoolExecutor(STORE_THREADS, thread_name_prefix="store"))
+        pool = stack.enter_context(LoopThreads("store", STORE_THREADS))
         key = load_or_create_key(files.key_file, files.store_dir)
         metrics = Registry()
         store = await _open_store(config, files, pool, metrics, stack)
@@ -139,7 +140,7 @@ def _check_config(config: NodeConfig, files: NodeHome) -> None:
 
 
 async def _open_store(
-    config: NodeConfig, files: NodeHome, pool: ThreadPoolExecutor, metrics: Registry, stack: AsyncExitStack
+    config: NodeConfig, files: NodeHome, pool: Executor, metrics: Registry, stack: AsyncExitStack
 ) -> FragmentStore:
     loop = asyncio.get_running_loop()
     ops = TimedFileOps(metrics.histogram("dds_fsync_seconds", "Duration of one file or directory sync."))
@@ -157,7 +158,7 @@ class Node:
         files: NodeHome,
         key: SigningKey,
         store: FragmentStore,
-        pool: ThreadPoolExecutor,
+        pool: Executor,
         metrics: Registry,
     ) -> None:
         self.config, self.files, self.store, self.metrics = config, files, store, metrics

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, TypeVar
@@ -21,6 +20,7 @@ from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
+from dds.runtime.threads import LoopThreads
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.fragments.upkeep import SCRUB_ITEM_BYTES_MIN, SWEEP_ITEMS, Problem, Upkeep
@@ -76,7 +76,7 @@ class StoreKeeper(Part):
         told which shares the scrub found to be no longer what was stored."""
         self._upkeep, self._pace, self._on_sweep, self._recheck = Upkeep(store), pace, on_sweep, recheck
         self._store, self._damaged = store, damaged
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="upkeep")
+        self._thread = LoopThreads("upkeep", 1)
         self._swept = metrics.counter("dds_swept_total", "Expired fragments, purged holds, unlinked files.", "what")
         self._scrub_position: float | None = None
         metrics.gauge("dds_scrub_position_ratio", "Progress of the current scrub pass.", lambda: self._scrub_position)
