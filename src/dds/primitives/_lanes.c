@@ -11,7 +11,7 @@
 
 enum { BLOCK_BYTES = 64, DIGEST_BYTES = 32, LANES_MAX = 16, PREFIX_BYTES_MAX = 63, WITH_GIL_BYTES_MAX = 128 << 10 };
 enum { FRAGMENTS_MAX = 128, TABLE_BYTES = 32, VECTOR_BYTES = 32, PARITIES_AT_ONCE = 6, STRIP_ROWS = 4 };
-enum { PREFETCH_BYTES = 256 };
+enum { SHORT_ROW_BYTES_MAX = 16 << 10, LONG_ROW_AHEAD_BYTES = 2 << 10 };
 
 typedef uint32_t Lanes[LANES_MAX]; /* one word of each lane; a state is eight of these, so vectors load it as it is */
 
@@ -26,7 +26,7 @@ typedef struct {
 typedef struct Kernel {
     const char *name;
     size_t lanes;
-    void (*compress)(Lanes *state, const uint8_t *const *data, size_t blocks);
+    void (*compress)(Lanes *state, const uint8_t *const *data, size_t blocks, size_t ahead);
     void (*code)(const Stripe *stripe, size_t from, size_t to); /* NULL where the processor has no AVX2 */
     const struct Kernel *narrower; /* faster for so few rows as it has lanes; may be NULL */
 } Kernel;
@@ -34,7 +34,9 @@ typedef struct Kernel {
 static const Kernel *kernels[3]; /* that this processor runs, the fastest first */
 static Py_ssize_t kernel_count;
 
-static const uint32_t START[8] = {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19};
+static const uint32_t START[8] = {
+    0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19,
+};
 
 #if defined(__x86_64__) && defined(__GNUC__)
 #include <cpuid.h>
@@ -53,12 +55,14 @@ static const uint32_t K[64] = {
 
 #define INLINED static inline __attribute__((always_inline))
 #define UNROLLED _Pragma("GCC unroll 64")
+#define PREFETCH(row, at) __builtin_prefetch((const void *)((uintptr_t)(row) + (at)), 0, 2) /* may lie beyond the row */
 #define LOAD(at) _mm_loadu_si128((const __m128i *)(at))
 #define BIG_ENDIAN_WORDS _mm_set_epi8(12, 13, 14, 15, 8, 9, 10, 11, 4, 5, 6, 7, 0, 1, 2, 3)
 
 typedef uint32_t FourWords __attribute__((vector_size(16)));
 
-__attribute__((target("sha,sse4.1"), noinline)) static void compress_sha(Lanes *state, const uint8_t *const *data, size_t blocks)
+__attribute__((target("sha,sse4.1"), noinline))
+static void compress_sha(Lanes *state, const uint8_t *const *data, size_t blocks, size_t ahead)
 {
     __m128i abef[2], cdgh[2], w[2][4];
     UNROLLED for (int lane = 0; lane < 2; lane++) {
@@ -67,6 +71,7 @@ __attribute__((target("sha,sse4.1"), noinline)) static void compress_sha(Lanes *
     }
     for (size_t at = 0; at < blocks * BLOCK_BYTES; at += BLOCK_BYTES) {
         const __m128i abef_before[2] = {abef[0], abef[1]}, cdgh_before[2] = {cdgh[0], cdgh[1]};
+        PREFETCH(data[0], at + ahead), PREFETCH(data[1], at + ahead);
         UNROLLED for (int i = 0; i < 16; i++) { /* four rounds each */
             UNROLLED for (int lane = 0; lane < 2; lane++) {
                 __m128i *m = w[lane];
@@ -130,7 +135,7 @@ AVX512 INLINED void gather_sixteen(WideWords *w, const uint8_t *const *data, siz
         __m512i rows[4];
         UNROLLED for (int i = 0; i < 4; i++) {
             const uint8_t *block = data[4 * group + i] + at;
-            __builtin_prefetch((const void *)((uintptr_t)block + PREFETCH_BYTES));
+            __builtin_prefetch((const void *)((uintptr_t)block + 2 * BLOCK_BYTES));
             rows[i] = _mm512_shuffle_epi8(_mm512_loadu_si512(block), _mm512_broadcast_i32x4(BIG_ENDIAN_WORDS));
         }
         __m512i low01 = _mm512_unpacklo_epi32(rows[0], rows[1]), high01 = _mm512_unpackhi_epi32(rows[0], rows[1]);
@@ -167,6 +172,8 @@ AVX512 INLINED void gather_sixteen(WideWords *w, const uint8_t *const *data, siz
         __asm__ volatile("" : "+r"(k)); /* loading a constant is free, but spreading an immediate one takes a vector unit */   \
         gather_block(w, data, at);                                                                                             \
         UNROLLED for (int t = 0; t < 64; t++) {                                                                                \
+            if (t % 4 == 0 && t / 4 < (int)(sizeof(Vector) / sizeof *k))                                                       \
+                PREFETCH(data[t / 4], at + ahead);                                                                             \
             if (t >= 16) {                                                                                                     \
                 Vector x = w[(t - 15) % 16], y = w[(t - 2) % 16];                                                              \
                 w[t % 16] += (ROTR(x, 7) ^ ROTR(x, 18) ^ x >> 3) + w[(t - 7) % 16] + (ROTR(y, 17) ^ ROTR(y, 19) ^ y >> 10);    \
@@ -180,26 +187,27 @@ AVX512 INLINED void gather_sixteen(WideWords *w, const uint8_t *const *data, siz
     UNROLLED for (int i = 0; i < 8; i++)                                                                                       \
         memcpy(state[i], &s[i], sizeof(Vector));
 
-__attribute__((target("avx2"))) static void compress_avx2(Lanes *state, const uint8_t *const *data, size_t blocks)
+__attribute__((target("avx2"))) static void compress_avx2(Lanes *state, const uint8_t *const *data, size_t blocks, size_t ahead)
 {
     COMPRESS_VECTORS(Words, gather_eight, MAJORITY)
 }
 
-AVX512 static void compress_avx512_eight(Lanes *state, const uint8_t *const *data, size_t blocks)
+AVX512 static void compress_avx512_eight(Lanes *state, const uint8_t *const *data, size_t blocks, size_t ahead)
 {
     COMPRESS_VECTORS(Words, gather_eight, MAJORITY_EIGHT)
 }
 
-AVX512 static void compress_avx512(Lanes *state, const uint8_t *const *data, size_t blocks)
+AVX512 static void compress_avx512(Lanes *state, const uint8_t *const *data, size_t blocks, size_t ahead)
 {
     COMPRESS_VECTORS(WideWords, gather_sixteen, MAJORITY_SIXTEEN)
 }
 
 /* The SHA instructions have only the old encoding, 2.5 times slower after ISA-L's CRC has left the wide registers in use. */
-__attribute__((target("avx"))) static void compress_sha_after_avx(Lanes *state, const uint8_t *const *data, size_t blocks)
+__attribute__((target("avx")))
+static void compress_sha_after_avx(Lanes *state, const uint8_t *const *data, size_t blocks, size_t ahead)
 {
     _mm256_zeroupper();
-    compress_sha(state, data, blocks);
+    compress_sha(state, data, blocks, ahead);
 }
 
 typedef struct {
@@ -299,6 +307,7 @@ static void find_kernels(void) {}
 typedef struct {
     const uint8_t *prefix;
     size_t prefix_bytes, width;
+    size_t ahead_bytes; /* from a byte that is hashed to one that is needed soon, and is fetched meanwhile */
 } Shape;
 
 /* One message for each lane; the first `wanted` digests are written. Only the first block and the padded end are copied. */
@@ -321,8 +330,8 @@ static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *
         middle[lane] = rows[lane] + first;
     }
     if (whole) {
-        kernel->compress(state, copied, 1);
-        kernel->compress(state, middle, whole - 1);
+        kernel->compress(state, copied, 1, 0);
+        kernel->compress(state, middle, whole - 1, shape.ahead_bytes);
     }
     for (size_t lane = 0; lane < kernel->lanes; lane++) {
         if (whole)
@@ -332,7 +341,7 @@ static void hash_lanes(const Kernel *kernel, Shape shape, const uint8_t *const *
         for (int i = 0; i < 8; i++)
             copies[lane][end - 1 - i] = (uint8_t)((uint64_t)total * 8 >> 8 * i);
     }
-    kernel->compress(state, copied, end / BLOCK_BYTES);
+    kernel->compress(state, copied, end / BLOCK_BYTES, 0);
     for (size_t lane = 0; lane < wanted; lane++) {
         uint8_t *out = digests[lane];
         for (int i = 0; i < 8; i++, out += 4) {
@@ -376,6 +385,7 @@ static void push(Queue *queue, const uint8_t *row, uint8_t *digest)
 /* Every whole row of every buffer, in order. */
 static void hash_buffers(const Kernel *kernel, Shape shape, const Py_buffer *buffers, Py_ssize_t count, uint8_t *out)
 {
+    shape.ahead_bytes = shape.width > SHORT_ROW_BYTES_MAX ? LONG_ROW_AHEAD_BYTES : kernel->lanes * shape.width;
     Queue queue = {.kernel = kernel, .shape = shape};
     for (Py_ssize_t i = 0; i < count; i++)
         for (size_t row = 0; row < (size_t)buffers[i].len / shape.width; row++, out += DIGEST_BYTES)
@@ -414,6 +424,7 @@ static void code_columns(const Kernel *kernel, const Stripe *stripe, size_t from
 /* Strip by strip, so that rows are hashed while they are in the processor's cache. Digests are ordered as by `hash_buffers`. */
 static void code_and_hash(const Kernel *kernel, Shape shape, const Stripe *stripe, size_t length, uint8_t *out)
 {
+    shape.ahead_bytes = STRIP_ROWS * shape.width;
     Queue queue = {.kernel = kernel, .shape = shape};
     const size_t rows = length / shape.width;
     for (size_t first = 0; first < rows; first += STRIP_ROWS) {
@@ -435,7 +446,7 @@ static PyObject *hash_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
         return NULL;
     if (kernel < 0 || kernel >= kernel_count || width < 1 || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
         return PyErr_Format(PyExc_ValueError, "no such kernel, width or prefix");
-    const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width};
+    const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width, 0};
     const Py_ssize_t count = PyTuple_Size(given);
     Py_buffer *buffers = PyMem_Calloc(count + 1, sizeof *buffers);
     if (!buffers)
@@ -475,7 +486,7 @@ static PyObject *tree_root(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_ssize_t size = PyBytes_Size(leaves);
     if (kernel < 0 || kernel >= kernel_count || !size || size % DIGEST_BYTES || PyBytes_Size(prefix) > PREFIX_BYTES_MAX)
         return PyErr_Format(PyExc_ValueError, "no such kernel, digests or prefix");
-    const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), 2 * DIGEST_BYTES};
+    const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), 2 * DIGEST_BYTES, 0};
     uint8_t *level = PyMem_Malloc(size);
     if (!level)
         return PyErr_NoMemory();
@@ -533,7 +544,7 @@ static PyObject *code_rows(PyObject *Py_UNUSED(module), PyObject *arguments)
         stripe.fragments[k + i] = (uint8_t *)PyBytes_AsString(fragment);
     }
     if ((digests = PyBytes_FromStringAndSize(NULL, length / width * (k + m) * DIGEST_BYTES))) {
-        const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width};
+        const Shape shape = {(const uint8_t *)PyBytes_AsString(prefix), PyBytes_Size(prefix), width, 0};
         uint8_t *out = (uint8_t *)PyBytes_AsString(digests);
         PyThreadState *thread = (size_t)length > WITH_GIL_BYTES_MAX / (k + m) ? PyEval_SaveThread() : NULL;
         code_and_hash(kernels[kernel], shape, &stripe, length, out);
