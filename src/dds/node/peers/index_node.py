@@ -136,8 +136,10 @@ class IndexNode(Part):
         message = decode(request.body, ProviderLists, max_bytes=LISTS_REQUEST_BYTES_MAX)
         if any(len(each.entries) % ENTRY_BYTES for each in message.lists):
             raise FormatError(f"a provider list must consist of entries of {ENTRY_BYTES} bytes")
-        holder = NodeID(open_record(message.record, NODE, self._peers.table.network).node_id)
-        if holder != request.peer:
+        holder = request.peer
+        assert holder is not None, "the route requires a peer"
+        is_verified = bool(message.record) and message.record == self._record_of(holder)  # when the table took it
+        if not is_verified and open_record(message.record, NODE, self._peers.table.network).node_id != holder:
             raise InputError("a node may send only its own provider lists")
         await self.keep(holder, message)
         return Response()
