@@ -8,7 +8,7 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from pathlib import Path
 from typing import ClassVar, Final
@@ -67,7 +67,9 @@ class Dds(Spread):
 
     def start(self) -> None:
         self.stack.enter_context(guard(self._writer.root))
-        self._dds(self._writer, "devnet", "up", "--nodes", str(self.nodes), "--epoch", str(self._epoch_s))
+        preset = ["--production"] if self._epoch_s == HOUR_S else []  # which at that epoch changes no default
+        self._dds(self._writer, "devnet", "up", "--nodes", str(self.nodes), "--epoch", str(self._epoch_s), *preset)
+        write_client_config(self._writer.config_file, replace(self._writer.client_config(), accept_quotes=True))
         write_client_config(self._reader.config_file, self._writer.client_config())
         load_or_create_key(self._reader.identity_file)  # the anonymous may not read 1 GB
         self.stack.callback(lambda: processes.kill(self._home_daemons()))
