@@ -92,6 +92,8 @@ async def _shake_hands(plain: socket.socket, records: OneByOne) -> None:
             is_done = True
         except ssl.SSLWantReadError:
             pass
+        except ssl.SSLZeroReturnError:
+            raise ConnectionResetError("closed during the handshake") from None
         except ssl.SSLError:
             records.flush()  # the alert that says why
             raise

@@ -238,6 +238,15 @@ async def test_a_flood_in_the_handshake_does_not_hold_the_loop():
         await flooding
 
 
+async def test_a_closure_alert_in_the_handshake_is_a_reset_and_no_wrong_key():
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        plain = await connect(socket.AF_INET, listening.getsockname())
+        with listening.accept()[0] as accepted:
+            accepted.sendall(b"\x15\x03\x03\x00\x02\x01\x00")
+            with pytest.raises(ConnectionResetError):
+                await start_tls(plain, client_context(None), Collector(), server_name=host_name(SERVER))
+
+
 @asynccontextmanager
 async def forging(ours, tmp_path):
     """Yields the peer, and a function that sends one message of TLS itself as its first record."""
