@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import io
+import random
 from collections import Counter
 from functools import partial
 from pathlib import Path
@@ -16,15 +17,17 @@ from dds.client.read.fetcher import BATCH_ENDS_KEPT
 from dds.client.read.get import Reading
 from dds.client.repair.rebuilder import run_length
 from dds.client.repair.segment import repair_segment
+from dds.client.results import PutOptions
 from dds.client.transfer import fragment
 from dds.client.transfer.stripe import Piece
 from dds.content.reader import Window
+from dds.devnet.hostile import LyingStore
 from dds.primitives.units import MIB
 from dds.transport.routes import Request, Response, Route, refusal
 from dds.wire.api import REPAIR_READ_PATH, ReadRequest, encode_frames
 from dds.wire.codec import decode
-from tests.integration.client.test_mend import holders, lose, stored
-from tests.support.network.node_sites import Site, reader, sites
+from tests.integration.client.test_mend import holders, lose, record_of, stored
+from tests.support.network.node_sites import Site, put, reader, sites
 from tests.support.patience import HANG_S
 
 BYTES = 18 * MIB  # six stripes of 3 + 3
@@ -87,7 +90,24 @@ async def test_whatever_a_node_makes_of_a_request_for_several_fragments_the_read
                 result = await read(nodes)
             assert [culprit.node for culprit in result.culprits] in ([], [odd.node_id] if how == "lies" else [])
         del odd.lies[READ]
-        assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes >= 6
+        stripe_count = sum(shape.k > 1 for shape in record_of(nodes, segment).stripes)
+        assert (await read(await lose(nodes, segment, 0, 1, 2))).decoded_stripes == stripe_count
+
+
+async def test_a_read_outlasts_as_many_liars_as_there_are_parity_fragments(tmp_path: Path) -> None:
+    data, out = random.Random(1).randbytes(600_000), io.BytesIO()
+    (tmp_path / "file").write_bytes(data)
+    async with sites(tmp_path, 18) as nodes:
+        async with reader(nodes) as network:
+            done = await put(network, tmp_path / "home", tmp_path / "file", PutOptions(class_name="custom", k=2, m=16))
+        ((segment, _),) = nodes[0].store.segments_after(b"", 2)
+        liars = [node for index, (node,) in holders(nodes, segment).items() if index < 16]
+        for node in liars:
+            node.store.__class__ = LyingStore
+        async with reader(nodes) as network:
+            result = await Reading(network, done.content).to_stream(out, "", None)
+    assert out.getvalue() == data
+    assert set() < {culprit.node for culprit in result.culprits} <= {node.node_id for node in liars}
 
 
 @pytest.mark.parametrize("batch_bytes", [2 * BYTES, 4 * MIB])

@@ -316,10 +316,10 @@ def test_a_full_disk_is_told_from_other_failures() -> None:
 @pytest.mark.parametrize("size", [2000, 4 * MIB])
 def test_the_file_that_does_not_fit_is_named(tmp_path: Path, size: int) -> None:
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    events = [OpenDirectory(b"", REF), OpenFile(b"film", size, REF), Data(b"x" * size), CLOSE, CLOSE]
+    events = [OpenDirectory(b"", REF), OpenDirectory(b"new", REF), OpenFile(b"film", size, REF), Data(b"x" * size), CLOSE]
     resource.setrlimit(resource.RLIMIT_FSIZE, (size // 2, before[1]))
     try:
-        with pytest.raises(DiskFullError, match=r"cannot write film of .*out: File too large"):
+        with pytest.raises(DiskFullError, match=r"cannot write new/film of .*out: File too large"):
             write(tmp_path / "out", events)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)

@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 LEAVES_TIMEOUT_S: Final = 5.0
 PIECE_CACHE_BYTES_MAX: Final = 64 << 20
 BATCH_ENDS_KEPT: Final = 2  # stripes; two batches run at once, and may end in either order
-REREADS_MAX: Final = 8  # a read is tried again after each conviction; a segment has at most n liars worth trying
+REREADS_MAX: Final = 8  # beyond one for each parity fragment: a read is tried again after each conviction
 INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
@@ -91,6 +91,7 @@ class Fetcher:
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
     downloader: Downloader = field(init=False)
+    _decoded: set[tuple[bytes, int]] = field(init=False, default_factory=set)  # a stripe may be decoded in several parts
     _batch_ends: list[tuple[bytes, int]] = field(init=False, default_factory=list)
     _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # it takes memory beyond the read's window
 
@@ -122,7 +123,7 @@ class Fetcher:
         """`entries` are in the order of their offsets."""
         plans = list(map(Layout.of(segment.record).locate_entry, entries))
         verified: list[tuple[bytes, bytes | memoryview]] = []
-        for attempt in range(REREADS_MAX):
+        for attempt in range(_reads_max(segment)):
             stripes = await self._stripes(segment, plans)
             if sum(entry.raw_bytes for entry in entries) >= VERIFY_IN_THREAD_BYTES:
                 async with self._unpacking:
@@ -136,7 +137,7 @@ class Fetcher:
             # A proof is as large as its data, so only the bad block is examined at first. Several liars are found all at once.
             suspects = all_pieces(stripes) if attempt else pieces_of(stripes, plans[0])
             await self._convict(segment, stripes, suspects, f"block {cid_text(entries[0].cid)}")
-        raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {REREADS_MAX} times")
+        raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {_reads_max(segment)} times")
 
     async def index(self, segment: Segment) -> bytes:
         """The segment's index bytes, checked against the segment id by the caller's `Segment.load_index`."""
@@ -144,7 +145,7 @@ class Fetcher:
         if self.network.connections.is_distant:  # within the same slot, so that no other node is asked
             lead = min(INDEX_LEAD_BYTES, Layout.of(record).locate(record.index_offset, record.data_bytes)[0].lo)
         plan = Layout.of(record).locate(record.index_offset - lead, record.data_bytes)
-        for _ in range(REREADS_MAX):
+        for _ in range(_reads_max(segment)):
             stripes = await self._stripes(segment, [plan])
             raw = joined(stripes, plan)
             if segment.accepts_index(raw[lead:]):
@@ -152,7 +153,7 @@ class Fetcher:
                     self.pieces.keep(segment.encoding, min(stripes), stripes[min(stripes)].pieces)
                 return bytes(raw[lead:])
             await self._convict(segment, stripes, all_pieces(stripes), "the segment index")
-        raise IntegrityError(f"segment {id_text(segment.segment_id)} returned a corrupt index {REREADS_MAX} times")
+        raise IntegrityError(f"segment {id_text(segment.segment_id)} returned a corrupt index {_reads_max(segment)} times")
 
     # -- stripes ----------------------------------------------------------------------------------------------------------
 
@@ -261,7 +262,9 @@ class Fetcher:
         for slot in ready.missing:
             out.slots[slot] = (ready.lo, columns[slot])
         out.decoded = k > 1
-        self.decoded_stripes += out.decoded
+        if out.decoded:
+            self._decoded.add((segment.segment_id, number))
+            self.decoded_stripes = len(self._decoded)
         return out
 
     def _stuck(self, segment: Segment, number: int, stuck: Stuck, silent: int) -> NotEnoughFragments:
@@ -342,6 +345,10 @@ class Fetcher:
         if b"".join(reply.leaves)[offset : offset + len(piece.data)] != piece.data:
             return f"sent data for fragment {record.root.hex()[:16]} that does not match its proof"
         return None
+
+
+def _reads_max(segment: Segment) -> int:
+    return REREADS_MAX + max(shape.m for shape in segment.record.stripes)
 
 
 def _silence(error: UnavailableError) -> str | None:

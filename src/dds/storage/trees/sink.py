@@ -78,6 +78,7 @@ class TreeWriter:
         self._held = -1  # shows others that what is under the temporary name is no leftover
         self._file: OutputFile | None = None
         self._file_name = b""
+        self._directories: list[bytes] = []  # the names of those that are open, the root first
         self._ground: Ground | None = None
         self._links: list[list[tuple[bytes, bytes]]] = []  # of each open directory: symbolic links still to be made
         if self._is_new_directory and os.path.lexists(self._target):
@@ -191,6 +192,7 @@ class TreeWriter:
         self._move(os.open(name, OPEN_DIRECTORY, dir_fd=self._cwd))
         self._hold(self._cwd)
         self._links.append([])
+        self._directories.append(name)
 
     def _leave(self) -> None:
         for name, target in self._links[-1]:
@@ -199,6 +201,7 @@ class TreeWriter:
             except OSError as error:
                 raise self._failed(name, error) from error
         self._links.pop()
+        self._directories.pop()
         if self._fsync:
             os.fsync(self._cwd)
         self._move(os.open("..", OPEN_DIRECTORY, dir_fd=self._cwd))
@@ -276,9 +279,8 @@ class TreeWriter:
             if self._links:
                 return FormatError(f"the entry {name_text(name)!r} exists twice on this file system")
             return self._exists()
-        return _disk_error(
-            f"cannot write {name_text(name)} of {self._target}" if name else f"cannot write {self._target}", error
-        )
+        path = "/".join(map(name_text, [*self._directories[1:], name]))
+        return _disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)
 
 
 def check_output(target: Path, *, overwrite: bool, into: bool = False) -> None:

@@ -199,4 +199,7 @@ def summary(result: GetResult) -> list[str]:
     if result.paid:
         lines.append(f"download cost: {short_tokens(result.paid)}, promised to the nodes in vouchers")
     lines += _left_out(result)
-    return lines + [f"warning: node {id_text(culprit.node)} sent corrupt data: {culprit.reason}" for culprit in result.culprits]
+    lines += [f"warning: node {id_text(culprit.node)} sent corrupt data: {culprit.reason}" for culprit in result.culprits]
+    if result.culprits:
+        lines.append("hint: the download is correct; 'dds audit' checks what the content's holders store")
+    return lines

@@ -151,8 +151,8 @@ def _on_nodes(result: ContentStat) -> list[str]:
 
 def _losses(count: int) -> str:
     if count < 0:
-        return f"not readable now: {-count} more nodes are needed"
-    return f"any {count} more nodes" if count else "no more nodes"
+        return f"no node: it is not readable now, and needs {counted(-count, 'more node')}"
+    return f"any {counted(count, 'more node')}" if count else "no more nodes"
 
 
 def _segment(number: int, segment: SegmentStat) -> list[str]:
