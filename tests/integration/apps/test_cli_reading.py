@@ -151,7 +151,8 @@ def test_a_get_says_what_came_from_edges_and_what_was_paid() -> None:
     paid = GetResult(
         cid_of(b"x"), "file", 1, 4 * MIB, 5 * MIB, 2.0, 0, [Culprit(node, "a lie")], edge_bytes=3 * MIB, paid=TOKEN // 10
     )
-    _, edge, cost, warning = summary(paid)
+    _, edge, cost, warning, hint = summary(paid)
+    assert hint.startswith("hint: the download is correct")
     assert edge == "3.0 MiB came from an edge cache"
     assert "0.1 ECHO" in cost and "promised" in cost
     assert id_text(node) in warning
