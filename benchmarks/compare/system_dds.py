@@ -67,7 +67,7 @@ class Dds(Spread):
 
     def start(self) -> None:
         self.stack.enter_context(guard(self._writer.root))
-        preset = ["--production"] if self._epoch_s == HOUR_S else []  # which at that epoch changes no default
+        preset = ["--production"] if self._epoch_s == HOUR_S else []  # an hour is production's epoch: nothing is scaled
         self._dds(self._writer, "devnet", "up", "--nodes", str(self.nodes), "--epoch", str(self._epoch_s), *preset)
         write_client_config(self._writer.config_file, replace(self._writer.client_config(), accept_quotes=True))
         write_client_config(self._reader.config_file, self._writer.client_config())

@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 LEAVES_TIMEOUT_S: Final = 5.0
 PIECE_CACHE_BYTES_MAX: Final = 64 << 20
 BATCH_ENDS_KEPT: Final = 2  # stripes; two batches run at once, and may end in either order
-REREADS_MAX: Final = 8  # beyond one for each parity fragment: a read is tried again after each conviction
+REREADS_MAX: Final = 8  # a read follows each conviction; it may be tried this often, plus once for each parity fragment
 INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
@@ -134,7 +134,7 @@ class Fetcher:
             if len(found) == len(entries):
                 return verified
             entries, plans = entries[len(found) :], plans[len(found) :]
-            # A proof is as large as its data, so only the bad block is examined at first. Several liars are found all at once.
+            # A proof is as large as its data, so at first only the bad block is examined. A second failure means more liars.
             suspects = all_pieces(stripes) if attempt else pieces_of(stripes, plans[0])
             await self._convict(segment, stripes, suspects, f"block {cid_text(entries[0].cid)}")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {_reads_max(segment)} times")
