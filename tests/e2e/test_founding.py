@@ -33,8 +33,11 @@ def test_founding_and_joining_can_be_repeated_and_money_moves_once(tmp_path: Pat
         assert b"a put needs 3 nodes" in bob.run("doctor").stdout
 
         install = "service", "install", "--dir", tmp_path / "units"
-        units = founder.json(*install, "--system")["units"]
-        assert [Path(unit).name for unit in units] == ["dds-village-ledger.service", "dds-village-node.service"]
+        installed = founder.json(*install, "--system", "--s3-options", "--domain 's3.$a b'")
+        units, (_, copy, enable) = installed["units"], installed["next"]
+        assert [Path(unit).name for unit in units] == [f"dds-village-{name}.service" for name in ("ledger", "node", "s3")]
+        assert "install -o root" in copy and "/" not in enable, "a linked unit could be edited by the account that it runs as"
+        assert 's3 run --hide-keys --domain "s3.$$a b"' in Path(units[2]).read_text()
         assert '100%% $$mine" node run' in Path(units[1]).read_text()
         assert "differs" in founder.error(*install, "--user", code=2)["message"]
         if analyze := shutil.which("systemd-analyze"):

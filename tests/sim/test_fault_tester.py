@@ -18,7 +18,7 @@ READ_ONLY = """
     audit, cache status, catalog status, cid, contract list, contract show, daemon status, devnet status, doctor, explain,
     export, get, key link, key list, ledger checkpoint, ledger export, ledger status, ledger verify, list, ls, market asks,
     market price, market quote, node earnings, node status, node usage, placement explain, plan, policy check, policy explain,
-    policy show, s3 key list, s3 key show, site history, site list, stake show, stat, tier log, tier status, top,
+    policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show
 """
 LEFT_OUT = {

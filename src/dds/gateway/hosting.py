@@ -14,13 +14,13 @@ from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names
 from dds.gateway.page.doors import page_doors
 from dds.gateway.port import Door, refused_by
-from dds.gateway.proxies import LOOPBACK, Proxies
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
 from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway, serving
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
+from dds.runtime.proxies import LOOPBACK, Proxies
 from dds.storage.homes.home import Home
 from dds.storage.node_state.refused import RefusedList
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
@@ -35,6 +35,7 @@ class Settings:
     domains: Sequence[str] = ()  # that lead here, besides localhost
     dns: str = ""  # who is asked for DNSLink names: "system", or an address; empty: nobody
     trusted_proxies: Sequence[str] = LOOPBACK  # addresses and networks whose X-Forwarded headers count
+    drain_s: float = 0  # for requests under way at the end
 
 
 @asynccontextmanager
@@ -65,7 +66,7 @@ async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterat
             names=names,
             proxies=proxies,
         )
-        async with serving(gateway, settings.host, *settings.ports) as port:
+        async with serving(gateway, settings.host, *settings.ports, drain_s=settings.drain_s) as port:
             await client.network.dht()  # joined before the first reader waits for that
             await client.network.connections.open()
             yield port

@@ -24,10 +24,10 @@ from dds.client.client import Client
 from dds.gateway.page.doors import PATIENCE_S
 from dds.gateway.page.token import check_token
 from dds.gateway.page.uploads import FREE_BYTES_MIN
-from dds.gateway.proxies import Origin
 from dds.gateway.refusal import Refusal
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
+from dds.runtime.proxies import Origin
 from dds.runtime.tasks import cancel_all, within
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch

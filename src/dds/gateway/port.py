@@ -11,9 +11,9 @@ from aiohttp import web
 
 from dds.client.read.held import HeldContent
 from dds.content.block import Ref
-from dds.gateway.proxies import Origin
 from dds.primitives.cid import CID, cid_text
 from dds.runtime.logs import TOLD
+from dds.runtime.proxies import Origin
 from dds.storage.node_state.refused import RefusedList
 
 

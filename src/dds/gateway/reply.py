@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import unquote
 
 from dds.gateway import headers
@@ -14,18 +14,10 @@ from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.ranges import read_range
 from dds.gateway.refusal import Refusal
 from dds.gateway.walk import Found
-
-Pieces = AsyncGenerator[bytes, None]
+from dds.runtime.file_streams import Pieces as Pieces
+from dds.runtime.file_streams import Span as Span
 
 _PERCENT_ENCODED: Final = re.compile(r"(?:[\w.~-]|%[0-9A-F]{2})+", re.ASCII)
-
-
-class Span(NamedTuple):
-    """Bytes [start, stop) of a file, and the function that reads any range of it."""
-
-    read: Callable[[int, int], Pieces]
-    start: int
-    stop: int
 
 
 @dataclass(slots=True)

@@ -23,13 +23,13 @@ from dds.gateway.address import fields_of, split_host
 from dds.gateway.formats import TYPES, Form
 from dds.gateway.names import Names
 from dds.gateway.port import Contents, Refused
-from dds.gateway.proxies import Origin
 from dds.gateway.record_answer import record_answer
 from dds.gateway.refusal import Refusal
 from dds.gateway.walk import Reading, Step
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, linked_cid, read_spelled_cid
 from dds.primitives.ipns_names import peer_text, read_key
+from dds.runtime.proxies import Origin
 
 LOOK_S: Final = 20.0  # for a content's first block
 FOUND_S: Final = 300  # how long an answer may be kept

@@ -1,6 +1,6 @@
 """The gateway's HTTP/1.1 server: concurrency limits, timeouts, and how failures reach the client.
 
-answers.py builds the responses; file_streams.py bounds the memory that slow clients hold.
+answers.py builds the responses; runtime/file_streams.py bounds the memory that slow clients hold.
 """
 
 from __future__ import annotations
@@ -30,14 +30,12 @@ from dds.gateway.address import (
     split_host,
 )
 from dds.gateway.answers import answer
-from dds.gateway.file_streams import FileStreams
 from dds.gateway.formats import Form, read_form
 from dds.gateway.kept import SMALL_BYTES_MAX, KeptAnswers, Request
 from dds.gateway.names import Names
 from dds.gateway.page import assets
 from dds.gateway.pages import error_page
 from dds.gateway.port import Contents, Door, Refused, nothing_refused
-from dds.gateway.proxies import Origin, Proxies
 from dds.gateway.ranges import NotInFile
 from dds.gateway.record_answer import record_answer
 from dds.gateway.refusal import RETRY_AFTER_S, Refusal, refusal_of
@@ -45,7 +43,9 @@ from dds.gateway.reply import Answer, Asked, Pieces
 from dds.primitives.errors import DDSError
 from dds.primitives.ipns_names import is_dns_name
 from dds.primitives.units import KIB
+from dds.runtime.file_streams import FileStreams
 from dds.runtime.http_server import listening
+from dds.runtime.proxies import Origin, Proxies
 
 REQUESTS_MAX: Final = 3072  # under way at once; more are told to come back
 STREAMS_MAX: Final = 2048  # of them, that are too long to be sent in one piece
@@ -322,6 +322,6 @@ def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
     return web.Response(status=refusal.status, headers=made, body=body)
 
 
-def serving(gateway: Gateway, host: str, *ports: int) -> contextlib.AbstractAsyncContextManager[int]:
+def serving(gateway: Gateway, host: str, *ports: int, drain_s: float = 0) -> contextlib.AbstractAsyncContextManager[int]:
     """Serve on the first of the ports that is free; gives it."""
-    return listening(gateway.handle, host, ports)
+    return listening(gateway.handle, host, ports, drain_s)

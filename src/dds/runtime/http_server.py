@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from aiohttp import web
 
 from dds.primitives.errors import ConfigError
+from dds.primitives.text import counted
 from dds.primitives.units import KIB
+from dds.runtime.logs import TOLD
 
 BACKLOG: Final = 1024  # connections that wait to be accepted
 IDLE_S: Final = 75.0  # of a connection without a request
 LINE_BYTES_MAX: Final = 8 * KIB
 HEADERS_MAX: Final = 100
+DRAIN_S: Final = 25.0  # for requests under way when a server stops; systemd and Kubernetes units kill it after 30 s or more
 
 _QUIET_LOG: Final = logging.getLogger(__name__)  # malformed requests of strangers, with tracebacks
 _QUIET_LOG.setLevel(logging.CRITICAL)
@@ -24,14 +28,16 @@ Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 @asynccontextmanager
-async def listening(handle: Handler, host: str, ports: Sequence[int]) -> AsyncIterator[int]:
-    """Serve on the first of the ports that is free; gives it.
+async def listening(handle: Handler, host: str, ports: Sequence[int], drain_s: float = 0) -> AsyncIterator[int]:
+    """Serve on the first of the ports that is free; gives it. At the end it frees the port, and then waits up to `drain_s` for
+    requests under way; a cancellation ends that wait.
 
     Raises:
         ConfigError: the address cannot be bound.
     """
+    requests = _Requests(handle)
     server = web.Server(
-        handle,
+        requests.handle,
         access_log=None,
         auto_decompress=False,
         keepalive_timeout=IDLE_S,
@@ -45,7 +51,36 @@ async def listening(handle: Handler, host: str, ports: Sequence[int]) -> AsyncIt
     try:
         yield await _bound(runner, host, ports)
     finally:
-        await runner.cleanup()
+        try:
+            for site in runner.sites:
+                await site.stop()
+            await requests.drain(drain_s)
+        finally:
+            await runner.cleanup()
+
+
+class _Requests:
+    """Those under way. aiohttp's own shutdown waits for them too, but stops reading their bodies first."""
+
+    def __init__(self, handle: Handler) -> None:
+        self._handle, self._tasks, self._is_draining = handle, set[asyncio.Task[object]](), False
+
+    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        self._tasks.add(task := asyncio.current_task() or request.task)  # which also sends the response
+        task.add_done_callback(self._tasks.discard)
+        response = await self._handle(request)
+        if self._is_draining:
+            response.force_close()
+        return response
+
+    async def drain(self, timeout_s: float) -> None:
+        self._is_draining = True
+        if self._tasks and timeout_s:
+            logging.getLogger(TOLD).warning("waiting up to %g s for %s to end", timeout_s, counted(len(self._tasks), "request"))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._tasks:
+                    await asyncio.wait(self._tasks)
 
 
 async def _bound(runner: web.ServerRunner, host: str, ports: Sequence[int]) -> int:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 import logging
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from io import TextIOWrapper
 from pathlib import Path
@@ -71,7 +73,7 @@ def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def log_to_file(path: Path, level: str) -> logging.Handler:
+def log_to_file(path: Path, level: str, logger: str = _ROOT) -> logging.Handler:
     """Send everything that DDS logs to `path`, at `level` and above. The caller closes it with `stop_logging`.
 
     Raises:
@@ -84,15 +86,26 @@ def log_to_file(path: Path, level: str) -> logging.Handler:
     except OSError as error:
         raise ConfigError(f"cannot write the log {path}: {error.strerror}") from None
     handler.setFormatter(JsonLines())
-    root = logging.getLogger(_ROOT)
+    root = logging.getLogger(logger)
     root.addHandler(handler)
     root.setLevel(level.upper())
     return handler
 
 
-def stop_logging(handler: logging.Handler) -> None:
-    logging.getLogger(_ROOT).removeHandler(handler)
+def stop_logging(handler: logging.Handler, logger: str = _ROOT) -> None:
+    logging.getLogger(logger).removeHandler(handler)
     handler.close()
+
+
+@contextmanager
+def logging_to_file(path: Path, logger: str) -> Iterator[None]:
+    """The events of one logger. Raises as `log_to_file`."""
+    level, handler = logging.getLogger(logger).level, log_to_file(path, "info", logger)
+    try:
+        yield
+    finally:
+        stop_logging(handler, logger)
+        logging.getLogger(logger).setLevel(level)
 
 
 def event(logger: logging.Logger, level: int, name: str, /, *, error: BaseException | None = None, **fields: object) -> None:

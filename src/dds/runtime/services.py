@@ -19,6 +19,8 @@ from dds.storage.homes.home import Home
 
 READY_TIMEOUT_S: Final = 120.0
 STOP_GRACE_S: Final = 30  # requests under way get 8 s
+S3_STOP_GRACE_S: Final = 60  # it saves its keys for up to 20 s, and requests under way get 25 s
+TERMINATED: Final = 143  # the exit status of a command after SIGTERM
 RESTART_PAUSE_S: Final = 10
 OPEN_FILES_MAX: Final = 16_384
 UNIT_VARIABLE: Final = "DDS_UNIT"  # set in a process that systemd runs
@@ -29,6 +31,8 @@ class Service:
     name: str  # also its directory in the home, and its group of commands
     module: str
     home: Home
+    options: tuple[str, ...] = ()  # of its `run` command
+    stop_grace_s: int = STOP_GRACE_S
 
     @property
     def root(self) -> Path:
@@ -79,6 +83,11 @@ def node_service(home: Home) -> Service:
     return Service("node", "dds.node.daemon", home)
 
 
+def s3_service(home: Home, options: Sequence[str]) -> Service:
+    """Only systemd runs it. Its output goes to the journal, so it hides its keys."""
+    return Service("s3", "", home, ("--hide-keys", *options), S3_STOP_GRACE_S)
+
+
 def services_of(home: Home) -> list[Service]:
     """In starting order."""
     return [service for service in (ledger_service(home), node_service(home)) if service.exists]
@@ -86,8 +95,8 @@ def services_of(home: Home) -> list[Service]:
 
 def exec_start(service: Service) -> str:
     command = processes.python_command("dds.apps.cli.main")
-    arguments = "--home", str(service.home.root).replace("$", "$$"), service.name, "run"
-    return "ExecStart=" + " ".join(map(_quoted, (*command, *arguments)))
+    arguments = "--home", str(service.home.root), service.name, "run", *service.options
+    return "ExecStart=" + " ".join(map(_quoted, (*command, *(each.replace("$", "$$") for each in arguments))))
 
 
 def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[str] = ()) -> str:
@@ -109,7 +118,8 @@ def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[
         "Restart=on-failure",
         f"RestartSec={RESTART_PAUSE_S}",
         "KillMode=mixed",
-        f"TimeoutStopSec={STOP_GRACE_S}",
+        f"TimeoutStopSec={service.stop_grace_s}",
+        *([] if service.module else [f"SuccessExitStatus={TERMINATED}"]),
         f"LimitNOFILE={OPEN_FILES_MAX}",
         "NoNewPrivileges=yes",
         "UMask=0077",
@@ -125,4 +135,4 @@ def _quoted(word: str) -> str:
     if not word.isprintable():
         raise InputError(f"a unit file cannot contain the path {word!r}", hint="use a path without control characters")
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
-    return f'"{escaped}"' if set(word) & set(" \\\"'") else escaped
+    return f'"{escaped}"' if word in ("", ";") or set(word) & set(" \\\"'") else escaped

@@ -1,9 +1,10 @@
-"""Assembles a home's S3 server, makes it the store's writer whenever it can be, and mirrors its access keys in the store."""
+"""Assembles a home's S3 server, keeps it the store's writer or a replica, and mirrors its access keys in the store."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -13,14 +14,17 @@ from typing import Final, NoReturn
 from aiohttp import web
 
 from dds.client.buckets.store import ROOM_BYTES, Store, open_store
+from dds.client.buckets.usage import describe, uploads_of
 from dds.client.client import Client
 from dds.client.results import PutOptions
 from dds.ledger.records import PARAMS
-from dds.primitives.errors import DDSError, RemoteError, UnavailableError
+from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.hashing import tagged_hash
+from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Outdated
 from dds.runtime.http_server import listening
 from dds.runtime.logs import TOLD
+from dds.runtime.proxies import LOOPBACK, Proxies
 from dds.runtime.tasks import within
 from dds.s3.core.rights import AccessKey
 from dds.s3.keys import Keys
@@ -31,6 +35,10 @@ from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
 CHECK_EVERY_S: Final = 1.0  # for changed keys and new warnings
 TAKE_OVER_EVERY_S: Final = 5.0  # between the attempts of a server that is not the writer
 DAMAGED_EVERY_S: Final = 30.0  # the same while the store is damaged: each attempt reads all that is left
+FOLLOW_EVERY_S: Final = 2.0  # between a replica's polls of the log
+BEHIND_S_MAX: Final = 60.0  # without a successful poll; then a replica fails its health check
+EXPIRE_EVERY_S: Final = 3600.0  # between searches for abandoned uploads
+UPLOAD_IDLE_MS: Final = 7 * 24 * 3600 * 1000  # by default, before an upload counts as abandoned
 TRANSIENT: Final = (RemoteError, UnavailableError)
 LAST_MIRROR_S: Final = 20.0  # that a shutdown waits for the network
 OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + 2 * REQUESTS_MAX  # a connection each, and a temporary file
@@ -45,23 +53,32 @@ class Settings:
     domains: Sequence[str] = ()  # below which BUCKET.DOMAIN addresses a bucket, besides localhost
     options: PutOptions | None = None  # class, term and price limit
     room_bytes: int = ROOM_BYTES  # of the store's log
+    trusted_proxies: Sequence[str] = LOOPBACK  # addresses and networks whose X-Forwarded headers count
+    drain_s: float = 0  # for requests under way at the end
+    is_replica: bool = False  # it serves reads, and never takes over
+    upload_idle_ms: int | None = UPLOAD_IDLE_MS  # after which a multipart upload is aborted; None: never
 
 
 class Stores:
     """Opens the store that a server serves, and closes those that it served before."""
 
     def __init__(self, client: Client, settings: Settings) -> None:
-        self._client, self._open = client, dict[Store, AsyncExitStack]()
+        self._client, self._open, self.settings = client, dict[Store, AsyncExitStack](), settings
         self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes)
 
     async def first(self) -> tuple[Store, DDSError | None]:
         """The writer; or a snapshot, and why it is not the writer."""
+        if self.settings.is_replica:
+            return await self.snapshot(_no_buckets()), None
         if (obstacle := await _ledger_failure(self._client)) is not None:
             return await self._snapshot(obstacle, ask_ledger=False), obstacle
         try:
             return await self.writer(), None
         except TRANSIENT as error:
             return await self._snapshot(error, ask_ledger=True), error
+
+    def now_ms(self) -> int:
+        return self._client.network.now_ms()
 
     async def writer(self) -> Store:
         return await self._enter(self._opening())
@@ -104,11 +121,14 @@ class Hosted:
         return await self.stores.writer()
 
     async def supervise(self, warn: Callable[[str], None]) -> NoReturn:
-        """Becomes the writer if it is not, mirrors changed keys, and reports each warning when it appears.
+        """Becomes the writer if it is not, mirrors changed keys, aborts abandoned uploads, and reports each warning when it
+        appears. A replica follows the writer instead.
 
         Raises:
             Fenced: another server has taken over. DDSError: the store has failed.
         """
+        if self.stores.settings.is_replica:
+            await self._follow(warn)
         while True:
             if self.obstacle is not None:
                 await self._become_writer(warn)
@@ -118,19 +138,58 @@ class Hosted:
                 self.obstacle = error
 
     async def _watch(self, warn: Callable[[str], None]) -> NoReturn:
-        reported: list[str] = []
+        reported, expire_at = list[str](), time.monotonic()
         while True:
             warnings = self.store.status().warnings  # raises why the store has stopped
             try:
                 await self.keys.mirror(self.store)
             except DDSError as error:
                 warnings.append(f"changes to access keys are not yet saved on the network: {error.message}")
+            if time.monotonic() >= expire_at:
+                expire_at = time.monotonic() + EXPIRE_EVERY_S
+                await self.abort_abandoned(warn)
             for warning in warnings:
                 if warning not in reported:
                     warn(warning)
             reported = warnings
             with suppress(TimeoutError):
                 await within(self.store.wait_fenced(), CHECK_EVERY_S)
+
+    async def abort_abandoned(self, warn: Callable[[str], None]) -> None:
+        if (idle_ms := self.stores.settings.upload_idle_ms) is None:
+            return
+        store, before_ms = self.store, self.stores.now_ms() - idle_ms
+        old = [(name, each) for name in store.buckets() for each in uploads_of(store, name) if each.created_ms < before_ms]
+        for bucket, upload in old:
+            with suppress(DDSError):  # it has ended meanwhile, or the next search finds it again
+                if (found := describe(store, bucket, upload)).active_ms < before_ms:
+                    await store.abort_upload(bucket, upload.key, upload.id)
+                    warn(f"aborted the abandoned upload of {bucket}/{upload.key} ({human_bytes(found.size_bytes)})")
+
+    async def _follow(self, warn: Callable[[str], None]) -> NoReturn:
+        current_at = time.monotonic()
+        while True:
+            await asyncio.sleep(DAMAGED_EVERY_S if self.store.missing else FOLLOW_EVERY_S)
+            try:
+                await self.catch_up()
+            except (*TRANSIENT, NotFoundError) as error:
+                if not self.server.is_behind and time.monotonic() - current_at > BEHIND_S_MAX:
+                    self.server.is_behind = True
+                    warn(f"cannot follow the writer, so changes and revocations do not apply here: {error.message}")
+            else:
+                current_at, self.server.is_behind = time.monotonic(), False
+
+    async def catch_up(self) -> None:
+        """Of a replica. It keeps a whole snapshot rather than a newer one with parts missing."""
+        end = self.store.position
+        if not await self.store.catch_up():
+            newer = await self.stores.snapshot(_no_buckets())
+            if newer.missing and not self.store.missing:
+                await self.stores.close(but=self.store)
+                raise Damaged(newer.missing)
+            await self._serve(newer)
+        elif self.store.position != end:
+            self.keys.restore(self.store)
 
     async def _become_writer(self, warn: Callable[[str], None]) -> None:
         reported = ""
@@ -171,6 +230,7 @@ class Hosted:
 async def hosting(client: Client, settings: Settings) -> AsyncIterator[Hosted]:
     """Binds the port before it opens the store: a server that cannot listen must not fence one that runs."""
     need_open_files(0, OPEN_FILES_WANTED)
+    proxies = Proxies(settings.trusted_proxies)
     server: asyncio.Future[S3Server] = asyncio.get_running_loop().create_future()
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
@@ -178,22 +238,29 @@ async def hosting(client: Client, settings: Settings) -> AsyncIterator[Hosted]:
 
     async with AsyncExitStack() as stack:
         listener = await stack.enter_async_context(AsyncExitStack())
-        port = await listener.enter_async_context(listening(handle, settings.host, settings.ports))
+        port = await listener.enter_async_context(listening(handle, settings.host, settings.ports, settings.drain_s))
         keys, stores = Keys(client.home), Stores(client, settings)
-        stack.enter_context(keys.served())
+        if not settings.is_replica:
+            stack.enter_context(keys.served())
+        stack.callback(server.cancel)  # requests that wait for a store that fails to open
         stack.push_async_callback(stores.close)
         store, obstacle = await stores.first()
         stack.push_async_callback(listener.aclose)  # requests end before the store closes
         keys.restore(store)
-        default_key = keys.default(wall_clock_ms())
+        default_key = None if settings.is_replica else keys.default(wall_clock_ms())
         if store.is_writer:
             with suppress(*TRANSIENT):  # `supervise` tries again
                 await keys.mirror(store)
         domains = ("localhost", *(name.lower().strip(".") for name in settings.domains))
-        server.set_result(S3Server(store, keys, owner_id(client), domains))
+        server.set_result(S3Server(store, keys, owner_id(client), domains, proxies=proxies, is_replica=settings.is_replica))
         hosted = Hosted(port, server.result(), keys, default_key, stores, obstacle)
-        stack.push_async_callback(hosted.save_keys)
+        if not settings.is_replica:
+            stack.push_async_callback(hosted.save_keys)
         yield hosted
+
+
+def _no_buckets() -> DDSError:
+    return NotFoundError("no buckets of this identity were found", hint="start the writer first: dds s3 run")
 
 
 async def _ledger_failure(client: Client) -> DDSError | None:

@@ -4,30 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from functools import partial
 from typing import Final
 
-from aiohttp import HttpVersion11, web
-from aiohttp.http import HttpProcessingError
+from aiohttp import web
 
 from dds.client.buckets.store import Store
 from dds.primitives.errors import DDSError
 from dds.primitives.units import KIB, MIB
 from dds.protocol.buckets.errors import BucketError, BucketExists, NoSuchBucket, OutOfMoney
-from dds.runtime.logs import TOLD
-from dds.s3.calls.call import XML, Call, Reply
+from dds.runtime.file_streams import FileStreams, Pieces, Span
+from dds.runtime.logs import TOLD, event
+from dds.runtime.proxies import Proxies
+from dds.s3.bodies import RequestBody
+from dds.s3.calls.call import XML, Call, Form, Reply
 from dds.s3.calls.handlers import HANDLERS
-from dds.s3.core import cors
+from dds.s3.core import caching, cors
 from dds.s3.core.documents import error_document
-from dds.s3.core.errors import STATUS, S3Error
+from dds.s3.core.errors import STATUS, S3Error, access_denied
 from dds.s3.core.operations import operation_of
-from dds.s3.core.payload import incomplete_body
 from dds.s3.core.request import Request, parse_request
-from dds.s3.core.rights import AccessKey
+from dds.s3.core.rights import AccessKey, Rights
 from dds.s3.core.signatures import authenticate
 from dds.s3.keys import Keys
 
@@ -35,6 +36,9 @@ REQUESTS_MAX: Final = 512  # at once; more get SlowDown
 DOCUMENTS_BYTES_MAX: Final = 32 * MIB  # of XML in all requests, beyond the first 64 KiB of each; more gets SlowDown
 STALLED_S: Final = 60.0  # without sending a byte, or without taking WRITE_BYTES_MAX
 WRITE_BYTES_MAX: Final = 256 * KIB
+HEALTH: Final = "_health"  # not a possible name of a bucket
+REQUESTS_LOG: Final = "dds.s3.requests"
+VARY: Final = f"{caching.VARY}, X-Forwarded-Host"
 
 _MESSAGES: Final = {  # some clients compare these
     "NoSuchBucket": "The specified bucket does not exist",
@@ -42,11 +46,45 @@ _MESSAGES: Final = {  # some clients compare these
     "BucketNotEmpty": "The bucket you tried to delete is not empty",
 }
 
-_log = logging.getLogger(TOLD)
+_log, _requests_log = logging.getLogger(TOLD), logging.getLogger(REQUESTS_LOG)
+_requests_log.setLevel(logging.WARNING)  # until someone asks for it
+
+
+class _Exchange:
+    """The `Exchange` of a call, and what the request log says about it. `active`: those of all requests under way."""
+
+    def __init__(self, body: RequestBody, keys: Keys, files: FileStreams, active: set[_Exchange]) -> None:
+        self._body, self._keys, self._files, self._active = body, keys, files, active
+        self.now_s, self.began = int(time.time()), time.monotonic()
+        self.caller: AccessKey | None = None
+        self.operation, self.sent_bytes, self.held_bytes = "", 0, 0
+
+    def secret_of(self, key_id: str) -> str | None:
+        self.caller = self._keys.find(key_id)
+        return None if self.caller is None else self.caller.secret
+
+    def body(self) -> AsyncIterator[bytes]:
+        return self._body.chunks()
+
+    async def form(self) -> Form:
+        self.caller = None  # only the form's own signature counts
+        return await self._body.form()
+
+    def hold(self, size: int) -> None:
+        self.held_bytes = size
+        if size and sum(each.held_bytes for each in self._active) > DOCUMENTS_BYTES_MAX:
+            raise S3Error("SlowDown", "Please reduce your request rate.")
+
+    def download(self, span: Span) -> Pieces:
+        return span.read(span.start, span.stop) if span.stop - span.start <= WRITE_BYTES_MAX else self._files.pieces(span)
 
 
 class S3Server:
-    """`owner`: the canonical user ID. `domains`: names below which BUCKET.DOMAIN addresses a bucket."""
+    """`owner`: the canonical user ID. `domains`: names below which BUCKET.DOMAIN addresses a bucket.
+
+    Attributes:
+        is_behind: a replica cannot follow the writer now.
+    """
 
     def __init__(
         self,
@@ -57,62 +95,90 @@ class S3Server:
         *,
         requests_max: int = REQUESTS_MAX,
         stalled_s: float = STALLED_S,
+        proxies: Proxies | None = None,
+        is_replica: bool = False,
     ) -> None:
         self.store, self._keys, self._owner, self._domains = store, keys, owner, tuple(domains)
-        self._requests_max, self._stalled_s = requests_max, stalled_s
-        self._active = 0
-        self._held: dict[int, int] = {}  # bytes of documents, by the id of the request
+        self._requests_max, self._stalled_s, self._proxies = requests_max, stalled_s, proxies or Proxies()
+        self._is_replica, self.is_behind = is_replica, False
+        self._active: set[_Exchange] = set()
+        self._files = FileStreams()
 
     async def handle(self, http: web.BaseRequest) -> web.StreamResponse:
-        self._active += 1
+        exchange = _Exchange(RequestBody(http, self._stalled_s), self._keys, self._files, self._active)
+        self._active.add(exchange)
         try:
-            request_id = secrets.token_hex(8).upper()
-            headers = {"Server": "DDS", "x-amz-request-id": request_id}
+            request_id, path, code = secrets.token_hex(8).upper(), http.raw_path.partition("?")[0], ""
+            headers = {"Server": "DDS", "x-amz-request-id": request_id, "Vary": VARY}
             try:
-                reply = await self._reply(http, headers)
+                reply = await self._reply(http, exchange, headers)
             except Exception as failure:
                 error = _as_s3_error(failure)
-                body = error_document(error, http.raw_path.partition("?")[0], request_id)
-                reply = Reply(error.status, {**XML, **error.headers}, body)
-            return await self._send(http, reply, headers | dict(reply.headers))
+                reply, code = Reply(error.status, {**XML, **error.headers}, error_document(error, path, request_id)), error.code
+            response = await self._send(http, reply, headers | dict(reply.headers), exchange)
+            if _requests_log.isEnabledFor(logging.INFO):
+                self._log_request(http, exchange, id=request_id, path=path, status=reply.status, code=code)
+            return response
         finally:
-            self._active -= 1
-            self._held.pop(id(http), None)
+            self._active.remove(exchange)
 
-    def _hold(self, http: web.BaseRequest, size: int) -> None:
-        self._held[id(http)] = size
-        if size and sum(self._held.values()) > DOCUMENTS_BYTES_MAX:
-            raise S3Error("SlowDown", "Please reduce your request rate.")
+    def _log_request(self, http: web.BaseRequest, exchange: _Exchange, **outcome: object) -> None:
+        """Without the query, which may hold a signature."""
+        asked = {"client": self._proxies.client(http), "host": http.headers.get("Host", ""), "method": http.method}
+        asked |= {"operation": exchange.operation, "key_id": exchange.caller.id if exchange.caller else ""}
+        sizes = {"received_bytes": http.content.total_bytes, "sent_bytes": exchange.sent_bytes}
+        duration_ms = round((time.monotonic() - exchange.began) * 1000)
+        event(_requests_log, logging.INFO, "request", error=None, **asked, **outcome, **sizes, duration_ms=duration_ms)
 
-    async def _reply(self, http: web.BaseRequest, headers: dict[str, str]) -> Reply:
+    async def _reply(self, http: web.BaseRequest, exchange: _Exchange, headers: dict[str, str]) -> Reply:
         """Adds to `headers` those that an error response needs too."""
-        if self._active > self._requests_max:
+        request, scheme = self._parse(http)
+        if request.bucket == HEALTH and not request.is_virtual_host and request.method in ("GET", "HEAD"):
+            return self._health(request.key)
+        if len(self._active) > self._requests_max:
             raise S3Error("SlowDown", "Please reduce your request rate.")
-        target = http.raw_path if http.raw_path.startswith("/") else http.rel_url.raw_path_qs  # as sent to a proxy
-        request = parse_request(http.method, target, http.headers.items(), self._domains)
         granted = self._cors(request, headers)
         if request.method == "OPTIONS":
             return self._preflight(request, is_granted=granted)
-        caller: AccessKey | None = None
-
-        def secret_of(key_id: str) -> str | None:
-            nonlocal caller
-            caller = self._keys.find(key_id)
-            return None if caller is None else caller.secret
-
-        signed = authenticate(request, secret_of, int(time.time()))
+        signed = authenticate(request, exchange.secret_of, exchange.now_s)
+        if signed.key_id is not None:
+            headers |= caching.NOT_SHARED
         operation = operation_of(signed.request)
-        body, hold = partial(self._body, http), partial(self._hold, http)
-        call = Call(signed.request, self.store, self._owner, caller, signed.chunks, body, hold)
+        exchange.operation = operation.name
+        if signed.key_id is not None and operation.name not in ("GetObject", "HeadObject"):
+            headers["Cache-Control"] = caching.private()
+        if self._is_replica and operation.rights != Rights.READ:
+            raise access_denied("This server is a read-only replica.")
+        call = Call(signed.request, self.store, self._owner, exchange.caller, signed.chunks, exchange, scheme)
         call.authorize(operation)
         return await HANDLERS[operation.name](call)
+
+    def _parse(self, http: web.BaseRequest) -> tuple[Request, str]:
+        """Also the client's scheme. X-Forwarded-Host counts if the proxy has replaced Host by this server's own address."""
+        target = http.raw_path if http.raw_path.startswith("/") else http.rel_url.raw_path_qs  # as sent to a proxy
+        request, origin = parse_request(http.method, target, http.headers.items(), self._domains), self._proxies.origin(http)
+        host = request.headers.get("host", "")
+        if origin.host != host and not request.is_virtual_host and host.endswith(f":{_local_port(http)}"):
+            lines = {**request.headers, "host": origin.host}.items()
+            request = parse_request(http.method, target, lines, self._domains)
+        return request, origin.scheme
+
+    def _health(self, check: str) -> Reply:
+        """Anyone may ask, so it tells nothing about money or buckets."""
+        if check not in ("", "writes"):
+            raise S3Error("NoSuchKey", f"The health checks are /{HEALTH} and /{HEALTH}/writes.")
+        reads = self.store.failure is None and not self.store.missing and not self.is_behind
+        state = {"reads": reads, "writes": reads and self.store.is_writer}
+        headers = {"Content-Type": "application/json", "Cache-Control": "no-store"}
+        return Reply(200 if state[check or "reads"] else 503, headers, json.dumps(state).encode() + b"\n")
 
     def _cors(self, request: Request, headers: dict[str, str]) -> bool:
         """Adds the bucket's CORS headers; True if a rule allows the request."""
         with contextlib.suppress(NoSuchBucket):
             if request.bucket and (configuration := self.store.bucket(request.bucket).settings.get("cors")):
                 granted = cors.granted(configuration, request.method, request.headers)
-                headers |= cors.VARY | granted  # also without an Origin, or a cache would serve that response to all
+                # Also without an Origin, or a cache would serve that response to all.
+                headers |= granted | {"Vary": f"{cors.VARY['Vary']}, {VARY}"}
                 return bool(granted)
         return False
 
@@ -123,25 +189,16 @@ class S3Server:
             raise S3Error("AccessForbidden", "CORSResponse: no CORS rule of this bucket allows the request.")
         return Reply()
 
-    async def _body(self, http: web.BaseRequest) -> AsyncIterator[bytes]:
-        try:
-            if http.headers.get("Expect", "").lower() == "100-continue" and http.version == HttpVersion11:
-                await http.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-                http.writer.output_size = 0  # aiohttp must not take this for the response
-            while not http.content.at_eof():
-                async with asyncio.timeout(self._stalled_s):
-                    data = await http.content.readany()
-                yield data
-        except TimeoutError:
-            raise S3Error("RequestTimeout", f"No data arrived for {self._stalled_s:g} seconds.") from None
-        except (ConnectionError, HttpProcessingError, web.RequestPayloadError):
-            raise incomplete_body() from None
-
-    async def _send(self, http: web.BaseRequest, reply: Reply, headers: dict[str, str]) -> web.StreamResponse:
+    async def _send(
+        self, http: web.BaseRequest, reply: Reply, headers: dict[str, str], exchange: _Exchange
+    ) -> web.StreamResponse:
         if reply.rest is not None:
             async with contextlib.aclosing(reply.rest) as rest:
                 if len(reply.body) != int(headers["Content-Length"]) or len(reply.body) > WRITE_BYTES_MAX:
-                    return await self._stream(http, web.StreamResponse(status=reply.status, headers=headers), reply.body, rest)
+                    streamed = web.StreamResponse(status=reply.status, headers=headers)
+                    exchange.sent_bytes = await self._stream(http, streamed, reply.body, rest)
+                    return streamed
+        exchange.sent_bytes = 0 if http.method == "HEAD" else len(reply.body)
         response = web.Response(status=reply.status, headers=headers, body=reply.body or None)
         if not http.content.is_eof():  # a client that waits for "100 Continue" will not send the body
             response.force_close()
@@ -149,20 +206,27 @@ class S3Server:
 
     async def _stream(
         self, http: web.BaseRequest, response: web.StreamResponse, piece: bytes | None, rest: AsyncGenerator[bytes, None]
-    ) -> web.StreamResponse:
+    ) -> int:
+        """Returns the number of bytes sent."""
+        sent = 0
         try:
             await response.prepare(http)
             while piece is not None:
                 for at in range(0, len(piece), WRITE_BYTES_MAX):
                     async with asyncio.timeout(self._stalled_s):
                         await response.write(memoryview(piece)[at : at + WRITE_BYTES_MAX])
+                sent += len(piece)
                 piece = await anext(rest, None)
         except (DDSError, TimeoutError, ConnectionError) as error:
             if isinstance(error, DDSError):
                 _log.warning("aborted a download: %s", error.message)
             if http.transport is not None:
                 http.transport.abort()
-        return response
+        return sent
+
+
+def _local_port(http: web.BaseRequest) -> int:
+    return int(http.get_extra_info("sockname", ("", 0))[1])
 
 
 def _as_s3_error(failure: Exception) -> S3Error:

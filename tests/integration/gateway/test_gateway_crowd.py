@@ -12,11 +12,12 @@ import pytest
 from dds.client.read.opened import open_ref
 from dds.client.read.shelf import Shelf
 from dds.content.block import Ref
-from dds.gateway import file_streams, server
-from dds.gateway.file_streams import PIECE_BYTES, FileStreams
+from dds.gateway import server
 from dds.gateway.reply import Span
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.units import MIB
+from dds.runtime import file_streams
+from dds.runtime.file_streams import PIECE_BYTES, FileStreams
 from tests.support.content.content_dags import stored
 from tests.support.network.gateway_kit import ContentsHere, HeldHere, browsing
 

@@ -2,34 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
-import datetime
 import random
 import re
-import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import aiohttp
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from dds.gateway.names import Names
-from dds.gateway.proxies import Proxies
 from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import KIB
-from dds.runtime.ports import free_ports
+from dds.runtime.proxies import Proxies
 from tests.support.content.content_dags import stored
 from tests.support.network.gateway_kit import ContentsHere, Got, all_blocks, browsing
+from tests.support.network.nginx import configuration_in, needs_nginx, running_nginx
 from tests.support.patience import HANG_S
 
 MANUAL = Path(__file__).parents[3] / "docs" / "manual" / "gateway.md"
-NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-needs_nginx = pytest.mark.skipif(NGINX is None, reason="nginx is not installed")
 
 FILM = random.Random(1).randbytes(600 * KIB)
 STORE_A, ROOT_A = stored({b"a.bin": FILM[: 99 * KIB], b"index.html": b"site A", b"film.mp4": FILM}, chunk_bytes=100 * KIB)
@@ -70,60 +62,19 @@ async def test_forwarded_headers_count_only_from_trusted_proxies() -> None:
         Proxies(["proxy.test"])
 
 
-def write_certificate(directory: Path) -> None:
-    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=example.net")
-    start, end = datetime.datetime(2020, 1, 1), datetime.datetime(2100, 1, 1)
-    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, start, end).sign(key, hashes.SHA256())
-    pem = serialization.Encoding.PEM
-    (directory / "fullchain.pem").write_bytes(certificate.public_bytes(pem))
-    (directory / "privkey.pem").write_bytes(
-        key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    )
-
-
-def manuals_configuration() -> str:
-    (found,) = re.findall(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-    return str(found)
-
-
 @asynccontextmanager
 async def nginx(configuration: str, directory: Path, gateway_port: int) -> AsyncIterator[Callable[..., Awaitable[Got]]]:
-    """Runs a configuration with its paths and ports replaced."""
-    assert NGINX is not None
-    write_certificate(directory)
-    (port,) = free_ports(1)
-    for old, new in {
-        "listen 443": f"listen 127.0.0.1:{port}",
-        "127.0.0.1:8080": f"127.0.0.1:{gateway_port}",
-        "/var/cache/nginx-dds": f"{directory}/cache",
-        "/etc/ssl/example.net": str(directory),
-    }.items():
-        assert old in configuration
-        configuration = configuration.replace(old, new)
-    temporary = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    (directory / "nginx.conf").write_text(
-        "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}\n"
-        f"http {{ access_log off; {temporary} add_header X-Cache $upstream_cache_status;\n{configuration}}}"
-    )
-    process = await asyncio.create_subprocess_exec(NGINX, "-p", directory, "-c", "nginx.conf", "-e", "stderr")
-    try:
-        async with asyncio.timeout(HANG_S):
-            while not (directory / "nginx.pid").exists():  # written once it listens
-                assert process.returncode is None
-                await asyncio.sleep(0.01)
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(HANG_S)) as session:
+    replaced = {"127.0.0.1:8080": f"127.0.0.1:{gateway_port}", "/var/cache/nginx-dds": "cache", "/etc/ssl/example.net": "."}
+    timeout = aiohttp.ClientTimeout(HANG_S)
+    async with running_nginx(configuration, directory, replaced) as port, aiohttp.ClientSession(timeout=timeout) as session:
 
-            async def get(host: str, path: str = "/", method: str = "GET", **headers: str) -> Got:
-                named = {"Host": host} | {name.replace("_", "-"): value for name, value in headers.items()}
-                url = f"https://127.0.0.1:{port}{path}"
-                async with session.request(method, url, headers=named, ssl=False, allow_redirects=False) as response:
-                    return Got(response.status, response.headers, await response.read())
+        async def get(host: str, path: str = "/", method: str = "GET", **headers: str) -> Got:
+            named = {"Host": host} | {name.replace("_", "-"): value for name, value in headers.items()}
+            url = f"https://127.0.0.1:{port}{path}"
+            async with session.request(method, url, headers=named, ssl=False, allow_redirects=False) as response:
+                return Got(response.status, response.headers, await response.read())
 
-            yield get
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.wait()
+        yield get
 
 
 @needs_nginx
@@ -133,7 +84,7 @@ async def test_the_manuals_nginx_configuration_caches_the_right_things(tmp_path:
         browsing(
             contents, domains=DOMAINS, names=Names(tmp_path), refused=lambda cid: (410, "no") if cid in denied else None
         ) as gateway,
-        nginx(manuals_configuration(), tmp_path, gateway.port) as get,
+        nginx(configuration_in(MANUAL), tmp_path, gateway.port) as get,
     ):
         moved = await get("example.net", f"/ipfs/{A}", X_Forwarded_Proto="http")
         assert moved.headers["Location"] == f"https://{HOST_A}/"
@@ -160,7 +111,7 @@ async def test_the_manuals_nginx_configuration_caches_the_right_things(tmp_path:
 @pytest.mark.parametrize("is_careless", [False, True])
 async def test_nginx_caches_neither_a_truncated_archive_nor_another_site(tmp_path: Path, is_careless: bool) -> None:
     """The careless configuration has nginx's defaults: HTTP/1.0, a cache key without the host, visitors' headers passed on."""
-    configuration, contents = manuals_configuration(), BrokenAtTheEnd()
+    configuration, contents = configuration_in(MANUAL), BrokenAtTheEnd()
     if is_careless:
         configuration = re.sub(r"proxy_(http_version|set_header|cache_key) .*", "", configuration)
     async with browsing(contents, domains=DOMAINS) as gateway, nginx(configuration, tmp_path, gateway.port) as get:

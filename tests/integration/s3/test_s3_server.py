@@ -8,38 +8,31 @@ import hashlib
 import io
 import json
 import random
+import re
 import socket
 import zlib
-from asyncio import all_tasks, current_task, to_thread
-from collections.abc import AsyncIterator, Callable, Iterator
+from asyncio import to_thread
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass, replace
-from functools import cache, partial
-from http.client import HTTPConnection, HTTPResponse
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
-import boto3
 import pytest
 from boto3.s3.transfer import TransferConfig
-from botocore import UNSIGNED
-from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from dds.apps.cli.main import run
 from dds.client.buckets.store import open_store
-from dds.client.client import open_client
-from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.units import MIB
 from dds.protocol.buckets.errors import Fenced
 from dds.runtime.http_server import listening
 from dds.runtime.tasks import cancel_all
-from dds.s3.core.rights import AccessKey, Rights
-from dds.s3.hosting import Hosted, Settings, hosting
+from dds.s3.core.rights import Rights
+from dds.s3.hosting import Settings, hosting
 from dds.s3.server import S3Server
 from dds.transport.routes import Request, Response
 from dds.wire.ledger import Transfer
@@ -47,106 +40,15 @@ from dds.wire.log import LOG_PATH
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.bucket_kit import everything, log_holders, put, saved_writer
 from tests.support.network.bucket_kit import session as session_in
-from tests.support.network.in_thread import in_thread
-from tests.support.network.node_sites import home_of
-from tests.support.network.paid_network import WITNESS, PaidNetwork, paid_network
+from tests.support.network.paid_network import WITNESS, paid_network
+from tests.support.network.s3_kit import OPTIONS, Site, code, connect, machine, read
 from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.xdist_group("s3")
 
-OPTIONS = PutOptions(class_name="custom", k=2, m=1)
 ODD_KEYS = sorted(
     ["a", "a/", "a//b", "a/../b", "/a", ".", " ", "a b+c%2F", "q?x=1&y#z", "<é>\"'", "\U0001f600", "\uffee", "\x01\r\n"]
 )
-
-
-@asynccontextmanager
-async def machine(paid: PaidNetwork, name: str, port: int = 0, term: str = "2d", ledger: str = "") -> AsyncIterator[Hosted]:
-    """A new one, which has nothing but the identity."""
-    home = home_of(paid.directory / name, paid.nodes, CREATOR, ledger or paid.desk.home.client_config().ledger)
-    async with open_client(home) as client:
-        client.network.now_ms = lambda: paid.desk.now_ms[0]
-        async with hosting(client, Settings(ports=(port,), options=replace(OPTIONS, term=term), room_bytes=MIB)) as hosted:
-            yield hosted
-
-
-@cache
-def session() -> boto3.Session:
-    return boto3.Session()
-
-
-def connect(port: int, key: AccessKey | None, **config: Any) -> Any:
-    """Anonymous without a key."""
-    config = {"signature_version": "s3v4" if key else UNSIGNED, "read_timeout": HANG_S, "proxies": {}, **config}
-    return session().client(
-        "s3",
-        "us-east-1",
-        endpoint_url=f"http://127.0.0.1:{port}",
-        aws_access_key_id=key.id if key else "none",
-        aws_secret_access_key=key.secret if key else "none",
-        config=Config(retries={"total_max_attempts": 1}, **config),
-    )
-
-
-@dataclass
-class Site:
-    hosted: Hosted
-    wait: Callable
-    s3: Any
-
-    def connect(self, key: AccessKey | None, **config: Any) -> Any:
-        return connect(self.hosted.port, key, **config)
-
-    def fetch(self, url: str, method: str = "GET", body: bytes | None = None, **headers: str) -> tuple[HTTPResponse, bytes]:
-        """Without a signature of its own; always sent to the server, whatever host the URL names."""
-        parts, connection = urlsplit(url), HTTPConnection("127.0.0.1", self.hosted.port, timeout=HANG_S)
-        sent = {name.replace("_", "-"): value for name, value in headers.items()} | {"Host": parts.netloc or "localhost"}
-        try:
-            connection.request(method, f"{parts.path}?{parts.query}", body, sent)
-            response = connection.getresponse()
-            return response, response.read()
-        finally:
-            connection.close()
-
-
-@pytest.fixture(scope="module", autouse=True)
-def no_aws_settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-        patch.setenv("no_proxy", "*")
-        patch.delenv("AWS_PROFILE", raising=False)
-        for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
-            patch.setenv(name, str(tmp_path_factory.getbasetemp() / "none"))
-        yield
-
-
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    @asynccontextmanager
-    async def opening() -> AsyncIterator[Hosted]:
-        async with paid_network(tmp_path_factory.mktemp("s3"), 4) as paid, machine(paid, "server") as hosted:
-            yield hosted
-        await cancel_all(all_tasks() - {current_task()})  # aiohttp still waits for the bodies of refused uploads
-
-    with in_thread(opening()) as (hosted, wait):
-        yield Site(hosted, wait, connect(hosted.port, hosted.default_key))
-
-
-@pytest.fixture
-def bucket(site: Site, request: pytest.FixtureRequest) -> str:
-    name = hashlib.sha256(request.node.name.encode()).hexdigest()[:20]
-    site.s3.create_bucket(Bucket=name)
-    return name
-
-
-def code(call: Callable, **arguments: Any) -> str:
-    with pytest.raises(ClientError) as caught:
-        call(**arguments)
-    return caught.value.response["Error"]["Code"]
-
-
-def read(s3: Any, bucket: str, key: str, **arguments: Any) -> bytes:
-    return s3.get_object(Bucket=bucket, Key=key, **arguments)["Body"].read()
 
 
 def test_an_object_keeps_its_bytes_headers_and_checksum(site: Site, bucket: str) -> None:
@@ -314,6 +216,81 @@ def test_a_browser_uploads_to_a_presigned_url_that_cors_allows(site: Site, bucke
         response, _ = site.fetch(url, "PUT", b"png", Origin=origin, Content_Type=kind)
         assert (response.status, response.getheader("Access-Control-Allow-Origin")) == (status, origin)
     assert site.fetch(s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "a b"}))[1] == b"png"
+
+
+def test_a_policy_lets_everyone_read_what_it_names_until_it_is_deleted(site: Site, bucket: str) -> None:
+    s3, stranger, arn = site.s3, site.connect(None), f"arn:aws:s3:::{bucket}"
+    for key in ("public/a", "secret"):
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+    reading = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"{arn}/public/*"}
+    document = json.dumps({"Version": "2012-10-17", "Statement": [reading]})
+    writer = site.connect(site.hosted.keys.add("no-policy", Rights.WRITE, [bucket], 0))
+    assert code(writer.put_bucket_policy, Bucket=bucket, Policy=document) == "AccessDenied"
+    s3.put_bucket_policy(Bucket=bucket, Policy=document)
+    assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == document and read(stranger, bucket, "public/a") == b"public/a"
+    assert {
+        code(stranger.get_object, Bucket=bucket, Key="secret"),
+        code(stranger.get_object, Bucket=bucket, Key="public/none"),
+        code(stranger.put_object, Bucket=bucket, Key="public/b"),
+        code(stranger.list_objects_v2, Bucket=bucket),
+        code(stranger.get_bucket_policy, Bucket=bucket),
+    } == {"AccessDenied"}
+    listing = reading | {"Action": ["s3:ListBucket", "s3:GetBucketLocation"], "Resource": arn}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [reading, listing]}))
+    assert stranger.list_objects_v2(Bucket=bucket)["KeyCount"] == 2
+    assert code(stranger.get_object, Bucket=bucket, Key="public/none") == "NoSuchKey"
+    s3.delete_bucket_policy(Bucket=bucket)
+    assert code(stranger.get_object, Bucket=bucket, Key="public/a") == "AccessDenied"
+    assert code(s3.get_bucket_policy, Bucket=bucket) == "NoSuchBucketPolicy"
+
+
+@pytest.mark.parametrize("version", ["s3v4", "s3"])
+def test_a_form_uploads_only_what_its_policy_allows(site: Site, bucket: str, version: str) -> None:
+    def post(fields: dict[str, str], data: bytes = b"x" * 10, end: bytes = b"\r\n--B--\r\n") -> tuple[int, str]:
+        parts = [f'name="{name}"\r\n\r\n{value}\r\n' for name, value in fields.items()]
+        head = "".join(f"--B\r\nContent-Disposition: form-data; {each}" for each in (*parts, 'name="file"; filename="é 1.png"'))
+        body = f"{head}\r\n\r\n".encode() + data + end
+        response, said = site.fetch(f"/{bucket}", "POST", body, Content_Type="multipart/form-data; boundary=B")
+        return response.status, "".join(re.findall("<(?:Code|Location)>(.*?)<", said.decode())[:1])
+
+    fixed = {"acl": "public-read", "x-amz-meta-by": "me", "success_action_status": "201"}
+    limits = [*({name: value} for name, value in fixed.items()), ["starts-with", "$Content-Type", "image/"]]
+    limits.append(["content-length-range", 10, MIB])
+    presign = partial(site.connect(site.hosted.default_key, signature_version=version).generate_presigned_post, bucket)
+    form = presign("up/${filename}", fixed, limits)["fields"] | {"Content-Type": "image/png"}
+    for changed in ({"key": "other"}, {"acl": "private"}, {"Content-Type": "image/png,text/html"}, {"Cache-Control": "a"}):
+        assert post(form | changed) == (403, "AccessDenied")
+    assert post(presign("late", ExpiresIn=-1)["fields"]) == post({"key": "unsigned"}) == (403, "AccessDenied")
+    assert post(form | {"policy": presign("other")["fields"]["policy"]}) == (403, "SignatureDoesNotMatch")
+    reader = site.connect(site.hosted.keys.add(f"form-{version}", Rights.READ, [], 0), signature_version=version)
+    assert post(reader.generate_presigned_post(bucket, "read")["fields"]) == (403, "AccessDenied")
+    assert [post(form, bytes(size))[1] for size in (9, MIB + 1)] == ["EntityTooSmall", "EntityTooLarge"]
+    assert post(form, end=b"") == post(form, end=b"\r\n--Bx\r\nmore\r\n--B--\r\n") == (400, "MalformedPOSTRequest")
+    assert post({"x-ignore-a": "a" * 70_000})[1] == "MaxPostPreDataLengthExceededError"
+    assert site.s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
+
+    data = random.Random(2).randbytes(600_000)
+    assert post(form, data) == (201, f"http://localhost/{bucket}/up/%C3%A9%201.png")
+    got = site.connect(None).get_object(Bucket=bucket, Key="up/é 1.png")
+    assert (got["Body"].read(), got["ContentType"], got["Metadata"]) == (data, "image/png", {"by": "me"})
+    assert post(presign("empty")["fields"], b"") == (204, "") and read(site.s3, bucket, "empty") == b""
+
+
+def test_encryption_and_infrequent_access_are_confirmed_and_checksums_follow_amazons_rules(site: Site, bucket: str) -> None:
+    s3, options = site.s3, {"ServerSideEncryption": "AES256", "StorageClass": "STANDARD_IA"}
+    assert s3.put_object(Bucket=bucket, Key="whole", Body=b"123456789", **options)["ServerSideEncryption"] == "AES256"
+    for key, named in {"default": {}, "CRC32": {"ChecksumAlgorithm": "CRC32"}, "SHA1": {"ChecksumAlgorithm": "SHA1"}}.items():
+        upload = {"Bucket": bucket, "Key": key}
+        upload["UploadId"] = s3.create_multipart_upload(**upload, **options, **named)["UploadId"]
+        part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"123456789", **named)["ETag"]}
+        assert s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})["ServerSideEncryption"] == "AES256"
+        assert {name: s3.head_object(Bucket=bucket, Key=key)[name] for name in options} == options
+    check_values = {"CRC32": "cbf43926", "SHA1": hashlib.sha1(b"123456789").hexdigest(), "CRC64NVME": "ae8b14860a799888"}
+    for key, (algorithm, value) in zip(("CRC32", "SHA1", "default"), check_values.items(), strict=True):
+        copy = s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/{key}")["CopyObjectResult"]
+        assert (base64.b64decode(copy[f"Checksum{algorithm}"]).hex(), copy["ChecksumType"]) == (value, "FULL_OBJECT")
+    listed = s3.list_objects_v2(Bucket=bucket, Prefix="SHA1")["Contents"][0]
+    assert (listed["ChecksumAlgorithm"], listed["ChecksumType"]) == (["SHA1"], "COMPOSITE")
 
 
 def test_django_stores_its_media(site: Site, bucket: str) -> None:

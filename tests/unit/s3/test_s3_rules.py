@@ -1,12 +1,13 @@
 """Routing, XML, conditions, CORS and served headers."""
 
+import json
 import re
 from urllib.parse import urlsplit
 
 import botocore.session
 import pytest
 
-from dds.s3.core import checksums, conditions, cors, documents, metadata, tags
+from dds.s3.core import checksums, conditions, cors, documents, metadata, policy, tags
 from dds.s3.core.checksums import Checksum
 from dds.s3.core.errors import S3Error
 from dds.s3.core.operations import OPERATIONS, operation_of
@@ -34,7 +35,23 @@ def test_every_operation_in_botocores_model_is_itself_or_not_implemented() -> No
         headers = {each["name"]: "a/b" for each in required if each.get("location") == "header"}
         found[name] = routed(operation.http["method"], f"{uri.path}?{'&'.join(query)}", headers)
     implemented = {name: result for name, result in found.items() if result != "NotImplemented"}
-    assert implemented == {each.name: each.name for each in OPERATIONS.values()}
+    assert implemented == {each.name: each.name for each in OPERATIONS.values() if each.name != "PostObject"}  # for browsers
+
+
+def test_a_policy_that_cannot_be_enforced_is_refused() -> None:
+    def parsed(**changes: object) -> object:
+        rule = {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/a"}
+        return outcome(policy.parse, json.dumps({"Statement": rule | changes}).encode(), "b")
+
+    assert parsed().allows_reading("a") and not parsed().allows_reading("ab")
+    assert not parsed(Action="s3:GetObjectVersion").allows_reading("a")
+    beyond = [{"Effect": "Deny"}, {"Condition": {}}, {"Principal": {"AWS": "arn:aws:iam::1:root"}}, {"Action": "s3:*"}]
+    assert {parsed(**each) for each in (*beyond, {"Resource": "arn:aws:s3:::b/*.jpg"})} == {"NotImplemented"}
+    wrong = [{"Resource": "arn:aws:s3:::b"}, {"Resource": "arn:aws:s3:::bb/*"}, {"Resource": 1}, {"Action": []}]
+    assert {parsed(**each) for each in wrong} == {"MalformedPolicy"}
+    assert {outcome(policy.parse, each, "b") for each in (b"", b"\xff", b"[" * 9999, b'{"Statement": 1}')} == {
+        "MalformedPolicy"
+    }
 
 
 def test_options_are_never_silently_ignored() -> None:

@@ -91,22 +91,20 @@ class Bodies:
             data.pieces[new.id] = Piece(new.size, 0, draft.content, draft.content if new.size <= CHUNK_BYTES else b"")
         data.extents.append(Extent(new.id, 0, new.size))
 
-    def read(self, extents: Sequence[Extent], start: int, stop: int) -> AsyncGenerator[bytes, None]:
-        """The pieces are looked up at once, so that later changes do not disturb the stream.
+    def open(self, extents: Sequence[Extent], start: int, stop: int) -> Callable[[int, int], AsyncGenerator[bytes, None]]:
+        """The function that reads any range within [start, stop). The pieces are looked up at once, so that later changes do
+        not disturb it.
 
         Raises:
             NoSuchKey: they are gone.
         """
-        sources: list[tuple[Extent, Piece | bytes]] = []
-        logged: dict[bytes, bytes] = {}  # copied parts may name one many times
+        sources: dict[bytes, Piece | bytes] = {}
         for extent in cut(extents, start, stop):
-            piece = self._view.piece(extent.piece)
-            if piece is None:
-                raise NoSuchKey("the object was deleted or replaced")
-            if not piece.pack and extent.piece not in logged:
-                logged[extent.piece] = self.logged(extent.piece)
-            sources.append((extent, piece if piece.pack else logged[extent.piece]))
-        return self._stream(sources)
+            if extent.piece not in sources:  # copied parts may name one many times
+                if (piece := self._view.piece(extent.piece)) is None:
+                    raise NoSuchKey("the object was deleted or replaced")
+                sources[extent.piece] = piece if piece.pack else self.logged(extent.piece)
+        return lambda at, until: self._stream([(each, sources[each.piece]) for each in cut(extents, at, until)])
 
     def logged(self, piece: bytes) -> bytes:
         if not (body := self._index.body(piece)):

@@ -78,19 +78,19 @@ class Journal:
         self.failure: DDSError | None = None  # for good
         self.stopped, self.half_full, self.advanced = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.lacks_changes = False  # holders have lost a part of the log, so only a checkpoint makes the index durable again
-        self._start = self._losses = 0
+        self.start = self._losses = 0
         self._in_doubt, self._contested_until = InDoubt(), 0
 
     @property
     def is_root_final(self) -> bool:
         """Whether no truncation that was never acknowledged can still replace the root by one with other layers."""
-        return self._start >= self._contested_until and not self.lacks_changes
+        return self.start >= self._contested_until and not self.lacks_changes
 
     def follow(self, stretch: Stretch, commits: Iterable[Commit]) -> None:
         """The index has the layers of its root."""
         for commit in commits:
             self._apply(commit)
-        self.root, self._start, self.end = stretch
+        self.root, self.start, self.end = stretch
         self.advanced.set()
 
     def take(self, opened: Log) -> None:
@@ -139,7 +139,7 @@ class Journal:
             await self._log.truncate(cut.position, seal(self._secret, os.urandom(SALT_BYTES), root))
             self._in_doubt = self._in_doubt._replace(root=None)
             self.root, self.lacks_changes = root, False
-            self._start = self._contested_until = cut.position
+            self.start = self._contested_until = cut.position
             self.advanced.set()
 
     async def _settle(self) -> None:
@@ -269,7 +269,7 @@ class Journal:
 
     async def _catch_up(self, opened: Log) -> bool:
         own, found = (
-            Stretch(self.root, self._start, self.end),
+            Stretch(self.root, self.start, self.end),
             Stretch(root_of(self._secret, opened.note), opened.start, opened.end),
         )
         left = await opened.salvage()

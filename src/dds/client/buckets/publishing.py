@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import tempfile
+import zlib
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from dataclasses import replace
@@ -16,12 +18,14 @@ from dds.client.pay.offers import Confirm, accept
 from dds.client.results import PutOptions
 from dds.client.sites.sites import Publication, publish
 from dds.primitives.errors import InputError
-from dds.runtime.tasks import gather_all
+from dds.primitives.units import GIB, MIB, human_bytes
+from dds.runtime.tasks import finished, gather_all
 from dds.storage.disk.fileops import disk_errors
 from dds.wire.buckets import Object
 
 READS_AT_ONCE: Final = 8
 NAME_BYTES_MAX: Final = 255
+DECODED_BYTES_MAX: Final = 5 * GIB  # of an object that is stored compressed
 
 
 async def publish_bucket(
@@ -36,9 +40,10 @@ async def publish_bucket(
     confirm: Confirm = accept,
 ) -> Publication:
     """Make the objects under `prefix`, without it, the newest version of the site `name`. Needs room for them in the home.
+    A site has no Content-Encoding, so compressed objects are decompressed.
 
     Raises:
-        InputError: there are none, or a key is no path. As `publish`.
+        InputError: there are none, a key is no path, or an object cannot be decompressed. As `publish`.
     """
     with tempfile.TemporaryDirectory(dir=client.home.spool_dir) as scratch:
         root = Path(scratch, "site")
@@ -46,7 +51,10 @@ async def publish_bucket(
 
         async def copy() -> None:
             for key, found in objects:
-                await _write(store, found, key, root / _path_of(key, prefix))
+                path, layers = root / _path_of(key, prefix), _gzip_layers(key, found)
+                await _write(store, found, key, path)
+                for _ in range(layers):
+                    await finished(asyncio.to_thread(_decompress, path, key))
 
         await gather_all([copy() for _ in range(READS_AT_ONCE)])
         if not await asyncio.to_thread(root.exists):
@@ -80,3 +88,26 @@ async def _write(store: Store, found: Object, key: str, path: Path) -> None:
             async with aclosing(store.read(found)) as chunks:
                 async for chunk in chunks:
                     file.write(chunk)
+
+
+def _gzip_layers(key: str, found: Object) -> int:
+    """Browsers ignore what is no compression, such as a misplaced "utf-8"."""
+    names = [each.strip() for each in found.meta.get("content-encoding", "").lower().split(",")]
+    for name in {"br", "zstd", "deflate", "compress"}.intersection(names):
+        hint = "store it uncompressed, or with gzip"
+        raise InputError(f"the object {key!r} has Content-Encoding: {name}, which a site cannot serve", hint=hint)
+    return sum(name in ("gzip", "x-gzip") for name in names)
+
+
+def _decompress(path: Path, key: str) -> None:
+    with disk_errors(f"writing {path}"), gzip.open(path) as stored:
+        path.unlink()
+        with path.open("xb") as plain:
+            try:
+                while chunk := stored.read(MIB):
+                    plain.write(chunk)
+                    if plain.tell() > DECODED_BYTES_MAX:
+                        raise InputError(f"the object {key!r} decompresses to more than {human_bytes(DECODED_BYTES_MAX)}")
+            except (gzip.BadGzipFile, EOFError, zlib.error):
+                hint = "correct its Content-Encoding, or store it again"
+                raise InputError(f"the object {key!r} has Content-Encoding: gzip, but is not gzip", hint=hint) from None

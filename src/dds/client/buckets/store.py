@@ -40,6 +40,7 @@ from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
 from dds.protocol.buckets.errors import Damaged, InvalidArgument, NoSuchKey
 from dds.protocol.buckets.salvage import lost_buckets
 from dds.protocol.buckets.view import View
+from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory
@@ -113,6 +114,11 @@ class Store(View):
         return self._journal.root.turn
 
     @property
+    def position(self) -> int:
+        """In the log; it grows with every commit."""
+        return self._journal.end
+
+    @property
     def failure(self) -> DDSError | None:
         """Why it has stopped, for good."""
         return self._journal.failure
@@ -130,6 +136,21 @@ class Store(View):
         self._journal.follow(found.stretch, found.commits)
         if self.missing:
             self._index.apply(lost_buckets(self._index), {})
+
+    async def catch_up(self) -> bool:
+        """Apply what the writer has logged since this snapshot was read. False if that takes a new snapshot, as after a
+        checkpoint. Raises as `open_store`."""
+        journal = self._journal
+        if self.missing:
+            return False
+        if await self._client.logs.extent(self._key) == (journal.start, journal.end):
+            return True
+        if (found := await self._finder.look()) is None or found.missing:
+            return False
+        if found.stretch.root != journal.root or found.stretch.end < journal.end:
+            return False
+        journal.follow(found.stretch, found.commits)  # applying a commit twice changes nothing
+        return True
 
     async def take_over(self) -> None:
         """For `open_store`: become the writer. One that runs is not disturbed unless everything can be read."""
@@ -222,8 +243,13 @@ class Store(View):
 
     def read(self, source: Object, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
         """Bytes [start, stop). Called with no `await` since `head`, it is not disturbed by an overwrite or a deletion."""
+        stop = source.size if stop is None else stop
+        return self.span(source, start, stop).read(start, stop)
+
+    def span(self, source: Object, start: int, stop: int) -> Span:
+        """As `read`, for a reader that takes the range in portions."""
         try:
-            return self._bodies.read(source.extents, start, source.size if stop is None else stop)
+            return Span(self._bodies.open(source.extents, start, stop), start, stop)
         except NoSuchKey:
             if self.missing:
                 raise Damaged(self.missing) from None

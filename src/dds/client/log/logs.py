@@ -21,12 +21,13 @@ from dds.client.find.network import Network
 from dds.client.heads.anchors import Anchors
 from dds.client.log.holders import Holders
 from dds.client.log.keys import LogKey, derive_log_key
-from dds.client.log.replay import Logged, Replay, Salvage, read_chain, read_log, read_unconfirmed
+from dds.client.log.replay import Logged, Replay, Salvage, listings, read_chain, read_log, read_unconfirmed
 from dds.client.log.writer import Log
 from dds.client.results import PutOptions, PutResult
 from dds.client.storing import Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError
+from dds.protocol.log import marks_of, tail_of
 from dds.protocol.log_anchor import anchor_bytes
 from dds.wire.rooms import Room
 
@@ -111,6 +112,13 @@ class Logs:
         """Without a quorum; see `read_unconfirmed`. Nothing may be concluded from what it lacks."""
         holders = await self._find(key)
         return [] if holders is None else await read_unconfirmed(holders)
+
+    async def extent(self, key: LogKey) -> tuple[int, int] | None:
+        """The positions at which `read` would start and end, without fetching the records."""
+        if (holders := await self._find(key)) is None:
+            return None
+        replicas = (await listings(holders)).values()
+        return marks_of(replicas).truncation.value.start.position, tail_of(replicas).end.position
 
     async def exists(self, key: LogKey) -> bool:
         return await self._find(key) is not None

@@ -32,12 +32,12 @@ from dds.gateway.page.sites import SITES_SHOWN_MAX, own_sites, site_json
 from dds.gateway.page.token import check_token
 from dds.gateway.page.uploads import Uploads
 from dds.gateway.port import Contents, Door, Refused
-from dds.gateway.proxies import Origin
 from dds.gateway.refusal import Refusal
 from dds.primitives.cid import CID
 from dds.primitives.foreign_cid import read_spelled_cid
 from dds.primitives.ids import parse_id
 from dds.primitives.units import MIB
+from dds.runtime.proxies import Origin
 from dds.runtime.tasks import cancel_all, within
 from dds.storage.homes.home import Home
 

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from dds.s3.calls.call import XML, Call, Reply, bucket_acl, xml_reply
-from dds.s3.core import acl, cors
+from dds.s3.core import acl, cors, policy
 from dds.s3.core.dates import iso_date
 from dds.s3.core.documents import element, fields, parse
 from dds.s3.core.errors import S3Error, access_denied, invalid_argument, not_implemented
@@ -111,4 +111,23 @@ async def put_bucket_cors(call: Call) -> Reply:
 
 async def delete_bucket_cors(call: Call) -> Reply:
     await call.store.configure_bucket(call.request.bucket, {"cors": None})
+    return Reply(204)
+
+
+async def get_bucket_policy(call: Call) -> Reply:
+    document = call.store.bucket(call.request.bucket).settings.get(policy.SETTING)
+    if document is None:
+        raise S3Error("NoSuchBucketPolicy", "The bucket policy does not exist", BucketName=call.request.bucket)
+    return Reply(200, {"Content-Type": "application/json"}, document)
+
+
+async def put_bucket_policy(call: Call) -> Reply:
+    document = await call.document(policy.DOCUMENT_BYTES_MAX)
+    policy.parse(document, call.request.bucket)
+    await call.store.configure_bucket(call.request.bucket, {policy.SETTING: document})
+    return Reply(204)
+
+
+async def delete_bucket_policy(call: Call) -> Reply:
+    await call.store.configure_bucket(call.request.bucket, {policy.SETTING: None})
     return Reply(204)

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
+from urllib.parse import quote
 
 from dds.client.buckets.bodies import Body
 from dds.client.buckets.store import Store
 from dds.primitives.units import GIB, KIB
 from dds.protocol.buckets.errors import NoSuchKey
-from dds.s3.core import acl, checksums, metadata
-from dds.s3.core.checksums import Checksum
+from dds.runtime.file_streams import Pieces, Span
+from dds.s3.core import acl, checksums, metadata, policy
+from dds.s3.core.checksums import Checksum, Hasher
 from dds.s3.core.documents import document
 from dds.s3.core.errors import S3Error, access_denied
-from dds.s3.core.operations import OBJECT, Operation
+from dds.s3.core.operations import FORM, OBJECT, Operation
 from dds.s3.core.payload import Payload
 from dds.s3.core.request import Request
 from dds.s3.core.rights import AccessKey, Rights
@@ -47,6 +49,44 @@ def bucket_acl(bucket: Bucket) -> str:
     return bucket.settings.get("acl", b"").decode() or acl.PRIVATE
 
 
+def bucket_policy(name: str, bucket: Bucket) -> policy.Policy:
+    document = bucket.settings.get(policy.SETTING)
+    return policy.Policy() if document is None else policy.parse(document, name)
+
+
+def is_public(store: Store, bucket: str, key: str, found: Object) -> bool:
+    """Whether anyone may read the object."""
+    if acl.allows(metadata.acl_of(found.meta), "READ", is_signed=False):
+        return True
+    return bucket_policy(bucket, store.bucket(bucket)).allows_reading(key)
+
+
+@dataclass(frozen=True, slots=True)
+class Form:
+    fields: Mapping[str, str]  # those before the file, with names in lower case
+    filename: str
+    file: AsyncIterator[bytes]
+
+
+class Exchange(Protocol):
+    """The server's side of one request."""
+
+    now_s: int  # when it arrived
+    caller: AccessKey | None  # the last that `secret_of` has found
+
+    def secret_of(self, key_id: str) -> str | None: ...
+
+    def body(self) -> AsyncIterator[bytes]:
+        """A client that waits for "100 Continue" gets it only now."""
+
+    async def form(self) -> Form: ...
+
+    def hold(self, size: int) -> None:
+        """Counts so many bytes of a long document until the request ends; raises SlowDown."""
+
+    def download(self, span: Span) -> Pieces: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Call:
     request: Request
@@ -54,8 +94,14 @@ class Call:
     owner: str  # the canonical user ID of every bucket and object
     caller: AccessKey | None
     verifier: ChunkVerifier | None
-    raw_body: Callable[[], AsyncIterator[bytes]]  # a client that waits for "100 Continue" gets it only now
-    hold: Callable[[int], None]  # counts so many bytes of a long document until the request ends; raises SlowDown
+    exchange: Exchange
+    scheme: str  # that the client used
+
+    @property
+    def url(self) -> str:
+        """Without the query."""
+        host = quote(self.request.headers.get("host", ""), ":[]", errors="replace")
+        return f"{self.scheme}://{host}{quote(self.request.raw_path, '/%', errors='replace')}"
 
     def has(self, rights: Rights, bucket: str) -> bool:
         return self.caller is not None and self.caller.allows(rights, bucket)
@@ -70,11 +116,15 @@ class Call:
             is_allowed = self.caller is not None
         elif operation.name == "CreateBucket":
             is_allowed = self.has(operation.rights, name)
-        elif operation.grant == OBJECT:
+        elif operation.grant in (OBJECT, FORM):
             is_allowed = True
         else:
             bucket = self.store.bucket(name)
-            is_allowed = self.has(operation.rights, name) or self._is_granted(bucket_acl(bucket), operation.grant)
+            is_allowed = (
+                self.has(operation.rights, name)
+                or self._is_granted(bucket_acl(bucket), operation.grant)
+                or operation.name in bucket_policy(name, bucket).operations
+            )
         if not is_allowed:
             raise access_denied()
 
@@ -88,20 +138,31 @@ class Call:
         try:
             found = self.store.head(bucket, key)
         except NoSuchKey:
-            if self._is_granted(bucket_acl(self.store.bucket(bucket)), "READ"):
+            settings = self.store.bucket(bucket)
+            if self._is_granted(bucket_acl(settings), "READ") or "ListObjects" in bucket_policy(bucket, settings).operations:
                 raise
             raise access_denied() from None
-        if not self._is_granted(metadata.acl_of(found.meta), "READ"):
+        if not (self._is_granted(metadata.acl_of(found.meta), "READ") or is_public(self.store, bucket, key, found)):
             raise access_denied()
         return found
 
-    async def receive(self, algorithm: str, *, is_required: bool = False) -> tuple[Body, Checksum | None]:
-        """Stores and verifies the body of an object or a part."""
+    async def receive(
+        self, algorithm: str, *, is_required: bool = False, also: Hasher | None = None
+    ) -> tuple[Body, Checksum | None]:
+        """Stores and verifies the body of an object or a part. `also` is updated with it."""
         headers = self.request.headers
         if "content-length" not in headers and "transfer-encoding" not in headers:
             raise S3Error("MissingContentLength", "You must provide the Content-Length HTTP header.")
         payload = Payload(headers, self.verifier, UPLOAD_BYTES_MAX, algorithm, is_required=is_required)
-        body = await self.store.receive(payload.feed(raw) async for raw in self.raw_body())
+
+        async def decoded() -> AsyncIterator[bytes]:
+            async for raw in self.exchange.body():
+                data = payload.feed(raw)
+                if also is not None:
+                    also.update(data)
+                yield data
+
+        body = await self.store.receive(decoded())
         return body, payload.finish(body.md5)
 
     async def document(self, bytes_max: int = SETTING_BYTES_MAX, *, has_own_checksum: bool = True) -> bytes:
@@ -112,12 +173,14 @@ class Call:
         data = bytearray()
         try:
             payload = Payload(headers, self.verifier, bytes_max)
-            async for raw in self.raw_body():
+            async for raw in self.exchange.body():
                 data += payload.feed(raw)
-                self.hold(max(len(data) - SETTING_BYTES_MAX, 0))
+                self.exchange.hold(max(len(data) - SETTING_BYTES_MAX, 0))
         except S3Error as error:
             if error.code == "EntityTooLarge":
-                raise S3Error("MaxMessageLengthExceeded", f"The request's XML may have at most {bytes_max} bytes.") from None
+                raise S3Error(
+                    "MaxMessageLengthExceeded", f"The request's document may have at most {bytes_max} bytes."
+                ) from None
             raise
         payload.finish(hashlib.md5(data, usedforsecurity=False).digest())
         return bytes(data)

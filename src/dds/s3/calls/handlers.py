@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
-from dds.s3.calls import buckets, listings, multipart, reads, writes
+from dds.s3.calls import buckets, forms, listings, multipart, reads, writes
 from dds.s3.calls.call import Call, Reply
 
 HANDLERS: Final[Mapping[str, Callable[[Call], Awaitable[Reply]]]] = {
@@ -21,6 +21,9 @@ HANDLERS: Final[Mapping[str, Callable[[Call], Awaitable[Reply]]]] = {
     "GetBucketCors": buckets.get_bucket_cors,
     "PutBucketCors": buckets.put_bucket_cors,
     "DeleteBucketCors": buckets.delete_bucket_cors,
+    "GetBucketPolicy": buckets.get_bucket_policy,
+    "PutBucketPolicy": buckets.put_bucket_policy,
+    "DeleteBucketPolicy": buckets.delete_bucket_policy,
     "ListObjects": listings.list_objects,
     "ListObjectsV2": listings.list_objects_v2,
     "ListObjectVersions": listings.list_object_versions,
@@ -35,6 +38,7 @@ HANDLERS: Final[Mapping[str, Callable[[Call], Awaitable[Reply]]]] = {
     "GetObjectAcl": reads.get_object_acl,
     "PutObjectAcl": writes.put_object_acl,
     "PutObject": writes.put_object,
+    "PostObject": forms.post_object,
     "CopyObject": partial(writes.with_current_source, writes.copy_object),
     "DeleteObject": writes.delete_object,
     "CreateMultipartUpload": multipart.create_multipart_upload,

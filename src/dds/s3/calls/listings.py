@@ -56,10 +56,14 @@ def _objects(call: Call, query: _Query, after: str) -> Page[tuple[str, Object]]:
 def _entries(name: str, query: _Query, page: Page[tuple[str, Object]], extra: str) -> Iterator[str]:
     """Without `fields`, which would take most of a listing's time. Only keys can need escaping."""
     for key, found in page.items:
+        kept = metadata.checksum_of(found.meta)
+        checksum = (
+            f"<ChecksumAlgorithm>{kept.algorithm}</ChecksumAlgorithm><ChecksumType>{kept.type}</ChecksumType>" if kept else ""
+        )
         yield (
             f"<{name}><Key>{escaped(query.encode(key))}</Key><LastModified>{iso_date(found.modified_ms)}</LastModified>"
             f"<ETag>&quot;{found.etag}&quot;</ETag><Size>{found.size}</Size>"
-            f"<StorageClass>{metadata.class_of(found.meta)}</StorageClass>{extra}</{name}>"
+            f"<StorageClass>{metadata.class_of(found.meta)}</StorageClass>{checksum}{extra}</{name}>"
         )
     yield query.common(page.prefixes)
 

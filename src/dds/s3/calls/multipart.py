@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
-from urllib.parse import quote
 
 from dds.protocol.buckets.errors import NoSuchUpload
 from dds.s3.calls.call import UPLOAD_BYTES_MAX, Call, Reply, quoted, xml_reply
@@ -46,14 +45,18 @@ async def create_multipart_upload(call: Call) -> Reply:
         headers = {"x-amz-checksum-algorithm": algorithm, "x-amz-checksum-type": kind}
     upload = await call.store.create_upload(request.bucket, request.key, meta)
     described = fields(Bucket=request.bucket, Key=request.key, UploadId=upload.id)
-    return xml_reply("InitiateMultipartUploadResult", described, headers=headers)
+    return xml_reply("InitiateMultipartUploadResult", described, headers=headers | metadata.encryption_of(meta))
 
 
 async def upload_part(call: Call) -> Reply:
     at, upload = part_number(call.request), call.store.upload(*_address(call))
-    body, checksum = await call.receive(metadata.scheme_of(upload.meta)[0], is_required=True)
-    part = await call.store.put_part(*_address(call), at, body, metadata.checksum_entry(checksum))
-    return Reply(headers={"ETag": quoted(part.etag), **(checksum.header if checksum else {})})
+    algorithm = metadata.scheme_of(upload.meta)[0]
+    default = None if algorithm else checksums.hasher(checksums.DEFAULT)
+    body, checksum = await call.receive(algorithm, is_required=True, also=default)
+    meta = metadata.checksum_entry(checksum) | ({metadata.PART_CRC: checksums.encode(default.digest())} if default else {})
+    part = await call.store.put_part(*_address(call), at, body, meta)
+    headers = {"ETag": quoted(part.etag), **metadata.encryption_of(upload.meta)}
+    return Reply(headers=headers | (checksum.header if checksum else {}))
 
 
 async def upload_part_copy(call: Call) -> Reply:
@@ -63,9 +66,12 @@ async def upload_part_copy(call: Call) -> Reply:
         raise S3Error("InvalidRequest", f"A part has at most {UPLOAD_BYTES_MAX} bytes.")
     algorithm = metadata.scheme_of(upload.meta)[0]
     checksum = await checksum_of(call, source, algorithm, start, stop) if algorithm else None
-    part = await call.store.copy_part(source, *_address(call), at, start, stop, metadata.checksum_entry(checksum))
+    meta = metadata.checksum_entry(checksum)
+    if not algorithm and stop - start == source.size and (default := metadata.default_checksum_of(source.meta)):
+        meta[metadata.PART_CRC] = default
+    part = await call.store.copy_part(source, *_address(call), at, start, stop, meta)
     described = fields(ETag=quoted(part.etag), LastModified=iso_date(part.modified_ms), **metadata.checksum_field(checksum))
-    return xml_reply("CopyPartResult", described)
+    return xml_reply("CopyPartResult", described, headers=metadata.encryption_of(upload.meta))
 
 
 async def list_parts(call: Call) -> Reply:
@@ -136,9 +142,10 @@ async def complete_multipart_upload(call: Call) -> Reply:
         meta = _verified_checksums(request.headers, upload, parts)
     named = [(part.number, part.etag) for part in listed]
     made = await call.store.complete_upload(*_address(call), named, meta, write_condition(request))
-    location = f"http://{request.headers.get('host', '')}{quote(request.raw_path, '/%', errors='replace')}"
-    described = fields(Location=location, Bucket=request.bucket, Key=request.key, ETag=quoted(made.etag))
-    return xml_reply("CompleteMultipartUploadResult", described, checksum_elements(made))
+    described = fields(Location=call.url, Bucket=request.bucket, Key=request.key, ETag=quoted(made.etag))
+    return xml_reply(
+        "CompleteMultipartUploadResult", described, checksum_elements(made), headers=metadata.encryption_of(made.meta)
+    )
 
 
 def _chosen(listed: Sequence[_Listed], stored: Mapping[int, Part]) -> list[Part]:
@@ -153,6 +160,12 @@ def _chosen(listed: Sequence[_Listed], stored: Mapping[int, Part]) -> list[Part]
     return [stored[named.number] for named in listed]
 
 
+def _default_checksum(parts: Sequence[Part]) -> Checksum | None:
+    """None if a part was copied without being read."""
+    known = [(value, part.size) for part in parts if (value := metadata.default_checksum_of(part.meta))]
+    return checksums.multipart_checksum(checksums.DEFAULT, checksums.FULL_OBJECT, known) if len(known) == len(parts) else None
+
+
 def _verified_checksums(headers: Mapping[str, str], upload: Upload, parts: Sequence[Part]) -> dict[str, str]:
     """The object's checksum entries."""
     size = headers.get("x-amz-mp-object-size")
@@ -162,7 +175,7 @@ def _verified_checksums(headers: Mapping[str, str], upload: Upload, parts: Seque
     algorithm, kind = metadata.scheme_of(upload.meta)
     if not algorithm:
         if given is None:
-            return {}
+            return metadata.checksum_entry(_default_checksum(parts))
         algorithm, kind = checksums.multipart_scheme({**headers, "x-amz-checksum-algorithm": given.algorithm})
     if given_kind not in ("", kind):
         raise S3Error("InvalidRequest", f"The upload was created using the {kind} checksum mode.")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from dds.s3.calls.call import XML, Call, Reply, quoted, xml_reply
+from dds.s3.calls.call import XML, Call, Reply, is_public, quoted, xml_reply
 from dds.s3.calls.listings import ENTRIES_MAX
 from dds.s3.calls.multipart import part_number
-from dds.s3.core import acl, conditions, metadata, tags
+from dds.s3.core import acl, caching, conditions, metadata, tags
 from dds.s3.core.dates import http_date
 from dds.s3.core.documents import element, fields
 from dds.s3.core.errors import S3Error, invalid_argument
@@ -28,6 +28,12 @@ async def get_object(call: Call) -> Reply:
         raise S3Error("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
     headers = metadata.response_headers(found.meta | overrides)
     headers |= {"ETag": quoted(found.etag), "Last-Modified": http_date(found.modified_ms), "Accept-Ranges": "bytes"}
+    if (
+        request.method == "GET"
+        and "cache-control" not in overrides
+        and not is_public(call.store, request.bucket, request.key, found)
+    ):
+        headers["Cache-Control"] = caching.private(headers.get("Cache-Control", ""))
     if not conditions.is_modified(request.headers, found.etag, found.modified_ms):
         return Reply(304, {name: headers[name] for name in _KEPT_IF_NOT_MODIFIED if name in headers})
     span = (
@@ -47,7 +53,7 @@ async def get_object(call: Call) -> Reply:
         headers |= _checksum_headers(found, part)
     reply = Reply(206 if span else 200, headers)
     if request.method == "GET" and start < stop:
-        reply.rest = call.store.read(found, start, stop)
+        reply.rest = call.exchange.download(call.store.span(found, start, stop))
         reply.body = await anext(reply.rest)  # a failure here still gets a proper status
     return reply
 

@@ -39,9 +39,8 @@ async def put_object(call: Call) -> Reply:
             condition(None)
     body, checksum = await call.receive(checksums.DEFAULT)
     stored = await call.store.put(request.bucket, request.key, body, meta | metadata.checksum_entry(checksum), condition)
-    return Reply(
-        headers={"ETag": quoted(stored.etag), "x-amz-object-size": str(stored.size), **(checksum.headers if checksum else {})}
-    )
+    headers = {"ETag": quoted(stored.etag), "x-amz-object-size": str(stored.size), **metadata.encryption_of(meta)}
+    return Reply(headers=headers | (checksum.headers if checksum else {}))
 
 
 def source_of(call: Call) -> Object:
@@ -73,22 +72,34 @@ async def copy_object(call: Call) -> Reply:
     replaces, named = headers.get("x-amz-metadata-directive") == "REPLACE", headers.get("x-amz-checksum-algorithm")
     algorithm = named and checksums.algorithm_named(named)
     meta, source = metadata.options_of(headers), source_of(call)
-    is_changed = replaces or algorithm or metadata.STORAGE_CLASS in headers
+    is_changed = replaces or algorithm or metadata.STORAGE_CLASS in headers or metadata.ENCRYPTION in meta
     source_bucket, source_key = copy_source(headers["x-amz-copy-source"])
     if (source_bucket, source_key) == (request.bucket, request.key) and not is_changed:
-        raise S3Error("InvalidRequest", "An object can be copied to itself only to change its metadata or storage class.")
+        raise S3Error(
+            "InvalidRequest", "An object can be copied to itself only to change its metadata, storage class or encryption."
+        )
     meta |= metadata.content_of(headers if replaces else source.meta)
     if headers.get("x-amz-tagging-directive") == "REPLACE":
         meta |= tags.entry_of_header(headers)
     elif tags.ENTRY in source.meta and call.has(Rights.READ, source_bucket):  # an ACL does not show them
         meta[tags.ENTRY] = source.meta[tags.ENTRY]
-    if algorithm:
-        meta |= metadata.checksum_entry(await checksum_of(call, source, algorithm, 0, source.size))
-    else:
-        meta |= {name: source.meta[name] for name in (metadata.CHECKSUM, metadata.PART_CHECKSUMS) if name in source.meta}
+    meta |= metadata.checksum_entry(await _checksum_of_copy(call, source, algorithm))
     copy = await call.store.copy(source, request.bucket, request.key, meta, write_condition(request))
     described = fields(ETag=quoted(copy.etag), LastModified=iso_date(copy.modified_ms))
-    return xml_reply("CopyObjectResult", described, checksum_elements(copy))
+    return xml_reply("CopyObjectResult", described, checksum_elements(copy), headers=metadata.encryption_of(meta))
+
+
+async def _checksum_of_copy(call: Call, source: Object, algorithm: str | None) -> Checksum | None:
+    """In the source's algorithm unless one is named, and of the full object even if the source's is composite."""
+    found, parts = metadata.checksum_of(source.meta), metadata.part_checksums(source.meta)
+    if found is None or (algorithm and algorithm != found.algorithm):
+        return await checksum_of(call, source, algorithm, 0, source.size) if algorithm else None
+    if found.type == checksums.FULL_OBJECT:
+        return found
+    if parts and found.algorithm in checksums.COMBINABLE:
+        sized = [(part.value, size) for part, size in zip(parts, source.part_sizes, strict=True)]
+        return checksums.multipart_checksum(found.algorithm, checksums.FULL_OBJECT, sized)
+    return await checksum_of(call, source, found.algorithm, 0, source.size)
 
 
 def checksum_elements(found: Object) -> str:

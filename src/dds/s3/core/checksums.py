@@ -20,6 +20,7 @@ DEFAULT: Final = "CRC64NVME"  # of an object that is put without a checksum
 DIGEST_BYTES: Final = {"CRC32": 4, "CRC32C": 4, "CRC64NVME": 8, "MD5": 16, "SHA1": 20, "SHA256": 32, "SHA512": 64}
 
 _CRC_MODELS: Final = {"CRC32": "CRC32-ISO-HDLC", "CRC32C": "CRC32-ISCSI", "CRC64NVME": "CRC64-NVME"}
+COMBINABLE: Final = tuple(_CRC_MODELS)  # the checksums of parts give that of the full object
 _NEWER: Final = ("XXHASH3", "XXHASH64", "XXHASH128")
 _OPTIONS: Final = (f"{PREFIX}algorithm", f"{PREFIX}mode", f"{PREFIX}type")
 

@@ -12,11 +12,11 @@ _CODES: Final = {
         "InvalidPartOrder InvalidRequest InvalidTag "
         "InvalidStorageClass InvalidToken InvalidURI KeyTooLongError MalformedACLError MalformedTrailerError MalformedXML "
         "MaxMessageLengthExceeded MetadataTooLarge RequestHeaderSectionTooLarge RequestTimeout TooManyBuckets "
-        "XAmzContentSHA256Mismatch"
+        "InvalidPolicyDocument MalformedPolicy MalformedPOSTRequest MaxPostPreDataLengthExceededError XAmzContentSHA256Mismatch"
     ),
     402: "PaymentRequired",
     403: "AccessDenied AccessForbidden InvalidAccessKeyId RequestTimeTooSkewed SignatureDoesNotMatch",
-    404: "NoSuchBucket NoSuchCORSConfiguration NoSuchKey NoSuchUpload NoSuchVersion",
+    404: "NoSuchBucket NoSuchBucketPolicy NoSuchCORSConfiguration NoSuchKey NoSuchUpload NoSuchVersion",
     405: "MethodNotAllowed",
     409: "BucketAlreadyOwnedByYou BucketNotEmpty OperationAborted",
     411: "MissingContentLength",

@@ -12,14 +12,17 @@ from typing import Final
 
 from dds.primitives.units import KIB
 from dds.s3.core import acl
-from dds.s3.core.checksums import Checksum
+from dds.s3.core.checksums import DEFAULT, Checksum
 from dds.s3.core.errors import S3Error, invalid_argument, not_implemented
 
 ACL: Final = "acl"  # absent if private
 CHECKSUM: Final = "checksum"  # ALGORITHM:VALUE
 PART_CHECKSUMS: Final = "part-checksums"  # separated by commas
+PART_CRC: Final = "default-checksum"  # of a part whose upload named no algorithm, beside one in another algorithm
 CHECKSUM_SCHEME: Final = "checksum-scheme"  # of a multipart upload, ALGORITHM:TYPE
 STORAGE_CLASS: Final = "x-amz-storage-class"  # absent if STANDARD
+ENCRYPTION: Final = "x-amz-server-side-encryption"  # absent unless the request asked for it
+AES256: Final = "AES256"  # which every piece is encrypted with anyway
 
 USER_PREFIX: Final = "x-amz-meta-"
 USER_BYTES_MAX: Final = 2 * KIB
@@ -30,7 +33,7 @@ CONTENT_HEADERS: Final = {
 }
 DEFAULT_TYPE: Final = "binary/octet-stream"
 
-_OTHER_CLASSES: Final = ("STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR", "DEEP_ARCHIVE")
+_OTHER_CLASSES: Final = ("ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR", "DEEP_ARCHIVE")
 _TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
 _CONTROL: Final = re.compile("[\x00-\x08\x0a-\x1f\x7f]")
 _INERT_TYPE: Final = re.compile(r"image/(avif|gif|jpeg|png|webp)|(audio|video)/[a-z0-9.-]+|application/pdf")
@@ -69,13 +72,19 @@ def _value(name: str, value: str) -> str:
 
 
 def options_of(headers: Mapping[str, str]) -> dict[str, str]:
-    """The ACL and storage class of a request. Reduced redundancy is reported back, but stored like any other object."""
+    """The ACL, storage class and encryption of a request. The last two are reported back, but all objects are stored alike."""
     name, kind = acl.canned(headers), headers.get(STORAGE_CLASS) or "STANDARD"
     if kind in _OTHER_CLASSES:
         raise not_implemented(f"the storage class {kind}")
-    if kind not in ("STANDARD", "REDUCED_REDUNDANCY"):
+    if kind not in ("STANDARD", "STANDARD_IA", "REDUCED_REDUNDANCY"):
         raise S3Error("InvalidStorageClass", "The storage class you specified is not valid")
-    return ({} if name == acl.PRIVATE else {ACL: name}) | ({} if kind == "STANDARD" else {STORAGE_CLASS: kind})
+    options = ({} if name == acl.PRIVATE else {ACL: name}) | ({} if kind == "STANDARD" else {STORAGE_CLASS: kind})
+    return options | encryption_of(headers)
+
+
+def encryption_of(entries: Mapping[str, str]) -> dict[str, str]:
+    """The header that confirms it, from a request's headers or an object's metadata."""
+    return {ENCRYPTION: AES256} if entries.get(ENCRYPTION) == AES256 else {}
 
 
 def acl_of(meta: Mapping[str, str]) -> str:
@@ -92,6 +101,12 @@ def checksum_entry(checksum: Checksum | None) -> dict[str, str]:
 
 def checksum_of(meta: Mapping[str, str]) -> Checksum | None:
     return Checksum(*meta[CHECKSUM].split(":")) if CHECKSUM in meta else None
+
+
+def default_checksum_of(meta: Mapping[str, str]) -> str | None:
+    """The value in the default algorithm, if it is known."""
+    found = checksum_of(meta)
+    return found.value if found is not None and found.algorithm == DEFAULT else meta.get(PART_CRC)
 
 
 def scheme_of(meta: Mapping[str, str]) -> tuple[str, str]:

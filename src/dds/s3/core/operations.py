@@ -6,10 +6,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.s3.core.errors import S3Error, not_implemented
+from dds.s3.core.metadata import AES256, ENCRYPTION
 from dds.s3.core.request import Request, check_version
 from dds.s3.core.rights import Rights
 
 SERVICE, BUCKET, OBJECT = "service", "bucket", "object"
+FORM: Final = "form"  # as a grant: the signature is in the body, so the handler checks the rights
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +36,15 @@ OPERATIONS: Final = {
     ("GET", BUCKET, "cors"): Operation("GetBucketCors", _READ),
     ("PUT", BUCKET, "cors"): Operation("PutBucketCors", _FULL),
     ("DELETE", BUCKET, "cors"): Operation("DeleteBucketCors", _FULL),
+    ("GET", BUCKET, "policy"): Operation("GetBucketPolicy", _READ),
+    ("PUT", BUCKET, "policy"): Operation("PutBucketPolicy", _FULL),
+    ("DELETE", BUCKET, "policy"): Operation("DeleteBucketPolicy", _FULL),
     ("GET", BUCKET, ""): Operation("ListObjects", _READ, "READ"),
     ("GET", BUCKET, "list-type"): Operation("ListObjectsV2", _READ, "READ"),
     ("GET", BUCKET, "versions"): Operation("ListObjectVersions", _READ, "READ"),
     ("GET", BUCKET, "uploads"): Operation("ListMultipartUploads", _READ, "READ"),
     ("POST", BUCKET, "delete"): Operation("DeleteObjects", _WRITE, "WRITE"),
+    ("POST", BUCKET, ""): Operation("PostObject", _WRITE, FORM),
     ("GET", OBJECT, ""): Operation("GetObject", _READ, OBJECT),
     ("GET", OBJECT, "partNumber"): Operation("GetObject", _READ, OBJECT),
     ("HEAD", OBJECT, ""): Operation("HeadObject", _READ, OBJECT),
@@ -98,7 +104,7 @@ def operation_of(request: Request) -> Operation:
         if name in _SELECTORS:
             selectors.append(name)
         elif name in _OBJECT_SUBRESOURCES or not (value or is_download or name in _PARAMETERS or name.startswith("x-amz-")):
-            # Any bare parameter may be a subresource: DELETE /bucket?policy must not delete the bucket. Only the URLs of
+            # Any bare parameter may be a subresource: DELETE /bucket?website must not delete the bucket. Only the URLs of
             # downloads carry arbitrary ones, to bypass caches.
             raise not_implemented(f"the subresource ?{name[:100]}")
     found = OPERATIONS.get((request.method, target, " ".join(sorted(selectors))))
@@ -113,14 +119,14 @@ def _unknown(request: Request, target: str, selectors: list[str]) -> S3Error:
         return S3Error("InvalidArgument", "A part needs both partNumber and uploadId.")
     if selectors:
         return not_implemented(f"{request.method} ?{'&'.join(selectors)} on this {target}")
-    if (request.method, target) == ("POST", BUCKET):
-        return not_implemented("uploads from HTML forms; use a presigned PUT")
     return S3Error("MethodNotAllowed", "The specified method is not allowed against this resource.", Method=request.method)
 
 
 def _check_options(request: Request) -> None:
     check_version(request.query.get("versionId"))
     for name, value in request.headers.items():
+        if name == ENCRYPTION and value == AES256:
+            continue
         if name.startswith(_UNSUPPORTED_HEADERS) and value.lower() not in _DEFAULTS:
             raise not_implemented(f"the header {name}")
     if request.headers.get("x-amz-security-token"):

@@ -1,4 +1,4 @@
-"""Verifies AWS Signature Versions 4 and 2, in headers and in presigned URLs. payload.py verifies the body.
+"""Verifies AWS Signature Versions 4 and 2, in headers, presigned URLs and forms. payload.py verifies the body.
 
 Source: the Amazon S3 API Reference, "Authenticating Requests".
 """
@@ -9,7 +9,7 @@ import base64
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
@@ -85,6 +85,30 @@ def authenticate(request: Request, secrets: Secrets, now_s: int) -> Authenticate
     raise invalid_argument("Authorization", scheme, "Unsupported Authorization Type") if header else access_denied()
 
 
+def authenticate_form(fields: Mapping[str, str], secrets: Secrets) -> str | None:
+    """The ID of the key that has signed the form's policy; None if the form is anonymous. Names are in lower case."""
+    v2, v4 = ("awsaccesskeyid", "signature"), ("x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature")
+    if fields.keys().isdisjoint(("policy", *v2, *v4)):
+        return None
+    needed = v4 if fields.keys().isdisjoint(v2) else v2
+    if absent := [name for name in ("policy", *needed) if not fields.get(name)]:
+        raise invalid_argument(absent[0], "", f"A signed form must have a field named '{absent[0]}' before its file.")
+    if needed == v2:
+        key_id = fields["awsaccesskeyid"]
+        digest = hmac.digest(_secret(secrets, key_id).encode(), _raw(fields["policy"]), "sha1")
+        expected, given = base64.b64encode(digest).decode(), fields["signature"]
+    else:
+        key_id, _, scope = fields["x-amz-credential"].partition("/")
+        if fields["x-amz-algorithm"] != ALGORITHM or scope.split("/")[2:] != ["s3", "aws4_request"]:
+            message = f'Expecting {ALGORITHM} with a credential like "KEY/YYYYMMDD/REGION/s3/aws4_request".'
+            raise invalid_argument("x-amz-credential", fields["x-amz-credential"], message)
+        expected = _hmac(_signing_key(_secret(secrets, key_id), scope), fields["policy"]).hex()
+        given = fields["x-amz-signature"]
+    if not _is_same(expected, given):
+        raise _mismatch(AWSAccessKeyId=key_id)
+    return key_id
+
+
 @dataclass(frozen=True, slots=True)
 class _Claim:
     """What a version 4 signature states about itself."""
@@ -155,7 +179,9 @@ def _verify_v4(request: Request, claim: _Claim, secrets: Secrets) -> Authenticat
         text = f"{ALGORITHM}\n{date}\n{scope}\n{hashlib.sha256(_raw(canonical)).hexdigest()}"
         if _is_same(_hmac(key, text).hex(), claim.signature):
             return Authenticated(request, key_id, ChunkVerifier(key, date, scope, claim.signature))
-    raise _mismatch(AWSAccessKeyId=key_id, StringToSign=text, CanonicalRequest=canonical)
+    absent = [name for name in names if name not in request.headers]
+    cause = f" The signed header {absent[0][:100]} did not arrive; a proxy may have dropped it." if absent else ""
+    raise _mismatch(cause, AWSAccessKeyId=key_id, StringToSign=text, CanonicalRequest=canonical)
 
 
 def _signed_paths(request: Request) -> Iterator[str]:
@@ -250,6 +276,6 @@ def _is_same(expected: str, given: str) -> bool:
     return hmac.compare_digest(expected.encode(), _raw(given))
 
 
-def _mismatch(**details: str) -> S3Error:
+def _mismatch(cause: str = "", /, **details: str) -> S3Error:
     message = "The request signature we calculated does not match the signature you provided."
-    return S3Error("SignatureDoesNotMatch", message, None, **details)
+    return S3Error("SignatureDoesNotMatch", message + cause, None, **details)

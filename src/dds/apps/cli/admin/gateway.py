@@ -62,9 +62,11 @@ def run(
         import asyncio
 
         from dds.gateway.hosting import Settings, hosting
-        from dds.gateway.proxies import LOOPBACK
+        from dds.runtime.http_server import DRAIN_S
+        from dds.runtime.proxies import LOOPBACK
 
-        settings = Settings(host, (PORT, 0) if port is None else (port,), domain or (), dns, trusted_proxy or LOOPBACK)
+        ports = (PORT, 0) if port is None else (port,)
+        settings = Settings(host, ports, domain or (), dns, trusted_proxy or LOOPBACK, DRAIN_S)
         async with hosting(client, session.open_home(), settings) as bound:
             address = f"http://{browser_name(host)}:{bound}"
             session.result({"address": address, "host": host, "port": bound}, address)

@@ -1,32 +1,37 @@
-"""`dds s3`: serve the home's buckets through the S3 API, manage access keys, publish a bucket, and repair them."""
+"""`dds s3`: serve the home's buckets through the S3 API, list, publish and repair them, and manage access keys."""
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
-from dds.apps.cli.admin.gateway import HostOption, browser_name, is_loopback
+from dds.apps.cli.admin.gateway import HostOption, ProxyOption, browser_name, is_loopback
 from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
 from dds.apps.cli.content.publish import tell_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
+from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.buckets.repair import RepairReport
+    from dds.client.buckets.usage import Usage
     from dds.client.client import Client
     from dds.client.results import PutOptions
     from dds.client.sites.sites import Publication
     from dds.s3.core.rights import AccessKey
     from dds.s3.keys import Keys
-    from dds.wire.buckets import Object
 
 PORT: Final = 8090  # not the usual 9000, which PeerTube takes
 REGION: Final = "us-east-1"
@@ -45,6 +50,7 @@ def app() -> typer.Typer:
     """The `s3` group."""
     made, keys = group("s3", "Serve encrypted buckets to S3 clients."), group("key", "Manage the S3 server's access keys.")
     command(made)(run)
+    command(made, "list")(list_buckets)
     command(made)(publish)
     command(made)(repair)
     command(keys)(add)
@@ -76,13 +82,24 @@ def run(
     class_name: ClassOption = "auto",
     k: KOption = None,
     m: MOption = None,
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Serve reads as a replica, without stopping the server that writes.")
+    ] = False,
+    abort_uploads_after: Annotated[
+        str, typer.Option(metavar="DURATION", help="Abort multipart uploads that get no part for this long; or 'never'.")
+    ] = "7d",
+    request_log: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Append a line of JSON for each request. The file is rotated.")
+    ] = None,
+    trusted_proxy: ProxyOption = None,
 ) -> None:
     """Serve the S3 API until interrupted.
 
     Prints the endpoint and the default access key. Storage is paid from the home's wallet without asking. Starting a second
-    server with the same identity stops the first.
+    server with the same identity stops the first, unless it has --read-only.
     """
     options = _options(class_name, k, m, term, max_price)
+    idle_ms = None if abort_uploads_after.lower() == "never" else parse_duration_ms(abort_uploads_after)
 
     def warn(warning: str) -> None:
         if session.json:
@@ -91,22 +108,72 @@ def run(
             print(printable(f"warning: {warning}"), file=sys.stderr, flush=True)
 
     async def work(client: Client) -> None:
+        from dds.runtime.http_server import DRAIN_S
+        from dds.runtime.proxies import LOOPBACK
         from dds.s3.hosting import Settings, hosting
 
-        async with hosting(client, Settings(host, (port,), domain or (), options)) as hosted:
+        settings = Settings(host, (port,), domain or (), options, trusted_proxies=trusted_proxy or LOOPBACK, drain_s=DRAIN_S)
+        async with hosting(client, replace(settings, is_replica=read_only, upload_idle_ms=idle_ms)) as hosted:
             endpoint, key = f"http://{browser_name(host)}:{hosted.port}", None if hide_keys else hosted.default_key
             data = {"endpoint": endpoint, "host": host, "port": hosted.port, "region": REGION}
             data |= {"access_key_id": key and key.id, "secret_access_key": key and key.secret}
             lines = [f"AWS_ENDPOINT_URL={endpoint}", f"AWS_DEFAULT_REGION={REGION}", *(_credentials(key) if key else ())]
             session.result(data, lines)
-            session.say("serving the S3 API; press Ctrl-C to stop")
+            session.say(f"serving the S3 API{' for reading only' if read_only else ''}; press Ctrl-C to stop")
             if hosted.store.is_writer and hosted.store.turn > 1:
                 session.say("took over the existing buckets; any other server with this identity now stops")
             if not is_loopback(host):
                 session.say("this is plain HTTP: put a TLS proxy in front of it unless you trust the network")
             await hosted.supervise(warn)
 
-    with_client(session, work)
+    from dds.protocol.buckets.errors import Fenced
+    from dds.runtime.logs import logging_to_file
+    from dds.runtime.services import UNIT_VARIABLE
+    from dds.s3.server import REQUESTS_LOG
+
+    try:
+        with nullcontext() if request_log is None else logging_to_file(request_log, REQUESTS_LOG):
+            with_client(session, work)
+    except Fenced as error:
+        if UNIT_VARIABLE not in os.environ:
+            raise
+        warn(error.message)  # status 0: after a restart by systemd the two servers would take over from each other for ever
+
+
+def list_buckets(
+    session: Session,
+    uploads: Annotated[bool, typer.Option("--uploads", help="List the unfinished multipart uploads instead.")] = False,
+) -> None:
+    """List the buckets with their sizes and unfinished uploads.
+
+    A running server is not disturbed.
+    """
+    from dds.runtime.dates import date_text
+
+    async def work(client: Client) -> list[Usage]:
+        from dds.client.buckets.store import open_store
+        from dds.client.buckets.usage import usage_of
+
+        async with open_store(client, read_only=True) as store:
+            return [usage_of(store, name) for name in store.buckets()]
+
+    found = with_client(session, work)
+    if uploads:
+        pairs = [(each.name, upload) for each in found for upload in each.uploads]
+        rows = [
+            (f"{name}/{each.key}", human_bytes(each.size_bytes), date_text(each.active_ms), each.id) for name, each in pairs
+        ]
+        text = table(("key", "size", "last part", "upload ID"), rows, right=(1,)) if rows else "no unfinished uploads"
+    else:
+        head = ("bucket", "objects", "size", "unfinished uploads")
+        text = table(head, [*map(_usage_row, found)], right=(1, 2)) if found else "no buckets; 'dds s3 run' serves the S3 API"
+    session.result({"buckets": [{**fields(each), "uploads": [*map(fields, each.uploads)]} for each in found]}, text)
+
+
+def _usage_row(usage: Usage) -> tuple[str, ...]:
+    unfinished = human_bytes(sum(each.size_bytes for each in usage.uploads))
+    uploads = f"{len(usage.uploads):,} ({unfinished})" if usage.uploads else "none"
+    return usage.name, f"{usage.objects:,}", human_bytes(usage.size_bytes), uploads
 
 
 def publish(
@@ -114,7 +181,7 @@ def publish(
     bucket: Annotated[str, typer.Argument(metavar="BUCKET", help="The bucket.")],
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="Your name for the site. [default: the bucket's]")] = "",
     prefix: Annotated[str, typer.Option("--prefix", metavar="PREFIX", help="Publish only the keys below it, without it.")] = "",
-    public_only: Annotated[bool, typer.Option("--public-only", help="Leave out objects whose ACL is not public.")] = False,
+    public_only: Annotated[bool, typer.Option("--public-only", help="Leave out objects that are not public.")] = False,
     term: TermOption = "",
     max_price: MaxPriceOption = "",
     class_name: ClassOption = "auto",
@@ -135,13 +202,14 @@ def publish(
     async def work(client: Client) -> Publication:
         from dds.client.buckets.publishing import files_of, publish_bucket
         from dds.client.buckets.store import open_store
-        from dds.s3.core import acl, metadata
-
-        def is_public(found: Object) -> bool:
-            return acl.allows(metadata.acl_of(found.meta), "READ", is_signed=False)
+        from dds.s3.calls.call import is_public
 
         async with open_store(client, read_only=True) as store:
-            if private := 0 if public_only else sum(not is_public(found) for _, found in files_of(store, bucket, prefix)):
+            if (
+                private := 0
+                if public_only
+                else sum(not is_public(store, bucket, *each) for each in files_of(store, bucket, prefix))
+            ):
                 _confirm_private(session, private, yes=yes)
             return await publish_bucket(
                 client,
@@ -149,7 +217,7 @@ def publish(
                 bucket,
                 name or bucket,
                 prefix,
-                include=lambda _, found: not public_only or is_public(found),
+                include=lambda key, found: not public_only or is_public(store, bucket, key, found),
                 options=options,
                 confirm=confirm,
             )

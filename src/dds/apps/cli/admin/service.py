@@ -59,32 +59,53 @@ def install(
         str | None, typer.Option(help="Name the units dds-NAME-node and dds-NAME-ledger. [default: the network's name]")
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Overwrite existing units that differ.")] = False,
+    s3: Annotated[bool, typer.Option("--s3", help="Also write a unit for 'dds s3 run'.")] = False,
+    s3_options: Annotated[
+        str, typer.Option(metavar="OPTIONS", help="Options for that unit, such as '--domain s3.example.org'. Implies --s3.")
+    ] = "",
 ) -> None:
-    """Write systemd units that start the node and ledger at boot.
+    """Write systemd units that start the node, the ledger and the S3 server at boot.
 
     Also prints the commands that enable them.
     """
-    from dds.runtime.services import unit_text
+    from dds.runtime.services import s3_service, services_of, unit_text
     from dds.storage.disk.config_file import checked
     from dds.storage.homes.home import Label
 
-    services, is_system = _services(session), os.geteuid() == 0 if system is None else system
-    label = checked(name or session.open_home().client_config().network, Label)
+    home, is_system = session.open_home(), os.geteuid() == 0 if system is None else system
+    services = [*services_of(home), s3_service(home, _words(s3_options))] if s3 or s3_options else _services(session)
+    label = checked(name or home.client_config().network, Label)
     folder = (directory or _unit_directory(is_system=is_system)).absolute()
     units: dict[Path, str] = {}
     for service in services:
         path = folder / f"dds-{label}-{service.name}.service"
         units[path] = unit_text(service, path.name, user=_user() if is_system else None, after=[each.name for each in units])
     _write(units, force=force)
-    systemctl = "systemctl --user" if not is_system else "sudo systemctl" if os.geteuid() else "systemctl"
-    steps = [
-        command_hint("service stop", session),
-        f"{systemctl} enable --now {shlex.join(str(path) if directory else path.name for path in units)}",
-        *([] if is_system else ["loginctl enable-linger"]),
-    ]
+    steps = [command_hint("service stop", session)] if services_of(home) else []
+    steps += _system_steps([*units]) if is_system else _user_steps([*units], is_elsewhere=directory is not None)
     session.result({"units": list(map(str, units)), "next": steps}, list(map(str, units)))
     for step in steps:
         session.say(f"next: {step}")
+
+
+def _system_steps(units: list[Path]) -> list[str]:
+    """A system unit is copied, never linked: whoever can edit its file can run anything as root."""
+    sudo, target = "sudo " if os.geteuid() else "", _unit_directory(is_system=True)
+    copy = f"{sudo}install -o root -g root -m 644 {shlex.join(map(str, units))} {target}"
+    enable = f"{sudo}systemctl enable --now {shlex.join(path.name for path in units)}"
+    return [enable] if units[0].parent == target else [copy, enable]
+
+
+def _user_steps(units: list[Path], *, is_elsewhere: bool) -> list[str]:
+    names = shlex.join(str(path) if is_elsewhere else path.name for path in units)
+    return [f"systemctl --user enable --now {names}", "loginctl enable-linger"]
+
+
+def _words(options: str) -> list[str]:
+    try:
+        return shlex.split(options)
+    except ValueError as error:
+        raise InputError(f"cannot read --s3-options: {error}", hint="write them as you would in a shell") from None
 
 
 def _write(units: dict[Path, str], *, force: bool) -> None:

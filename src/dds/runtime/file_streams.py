@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import tempfile
-from typing import IO, Final
+from collections.abc import AsyncGenerator, Callable
+from typing import IO, Final, NamedTuple
 
-from dds.gateway.reply import Pieces, Span
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.fileops import disk_errors
 
@@ -21,6 +21,16 @@ FILLING_MAX: Final = 16  # portions that are being fetched at once
 PORTION_BYTES_FIRST: Final = MIB  # portions end at multiples of it, as the blocks of most files do
 PORTION_BYTES_MAX: Final = 4 * MIB
 PIECE_BYTES: Final = 32 * KIB
+
+Pieces = AsyncGenerator[bytes, None]
+
+
+class Span(NamedTuple):
+    """Bytes [start, stop) of a file, and the function that reads any range of it."""
+
+    read: Callable[[int, int], Pieces]
+    start: int
+    stop: int
 
 
 class FileStreams:

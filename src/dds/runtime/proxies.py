@@ -1,7 +1,7 @@
 """The host and scheme that a visitor used, which differ from the connection's when a reverse proxy is in front.
 
-X-Forwarded-Host selects the site that is served, and many proxies pass on a visitor's copy of it. So it counts only from a
-trusted address, and never when Host already holds a public name. Responses also list both headers in Vary (headers.py).
+X-Forwarded-Host selects the site or bucket that is served, and many proxies pass on a visitor's copy of it. So it counts only
+from a trusted address. The gateway and the S3 server also ignore it when Host already holds a public name, and list it in Vary.
 """
 
 from __future__ import annotations
@@ -47,12 +47,17 @@ class Proxies:
             return Origin("http", host)
         return Origin("https" if "https" in map(str.lower, schemes) else "http", hosts[-1] if hosts else host)
 
+    def client(self, request: web.BaseRequest) -> str:
+        """The visitor's address, as the trusted proxy saw it."""
+        peer, forwarded = request.remote or "", _values(request, "X-Forwarded-For")
+        return forwarded[-1] if forwarded and _is_within(peer, self._networks) else peer
+
     def _warn_once(self, peer: str) -> None:
         if not self._has_warned:
             self._has_warned = True
             logging.getLogger(TOLD).warning(
                 "ignoring X-Forwarded headers from %s; if that is your proxy, "
-                "list it with --trusted-proxy (gateway_trusted_proxies in node.toml)",
+                "list it with --trusted-proxy (for a node's gateway, gateway_trusted_proxies in node.toml)",
                 peer,
             )
 
