@@ -14,6 +14,7 @@ COMETBFT := v0.38.25
 COMETBFT_STAMP := .tools/cometbft-$(COMETBFT)
 TAHOE_STAMP := .tools/tahoe/.ready
 LOWEST := .tools/lowest
+CONDA := .tools/conda
 COMPILE := pip-compile --quiet --upgrade --generate-hashes --strip-extras --allow-unsafe --no-header --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 KUBO := .tools/bin/ipfs
 MINIO_VERSION := 2025.01.20.14.49.07
@@ -24,13 +25,14 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest lint lint-style lint-types lint-layers compile-tests bench compare minio tahoe kubo cometbft abci-proto sim reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast mutants lowest conda lint lint-style lint-types lint-layers compile-tests bench compare minio tahoe kubo cometbft abci-proto sim reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 $(RUNTIME): requirements/runtime.txt requirements/build.txt pyproject.toml $(wildcard src/dds/*/*.c)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "DDS needs Python 3.11 or newer; try: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 2; }
+	@$(PYTHON) -c 'import sys, sysconfig; sys.exit(sysconfig.get_config_var("Py_GIL_DISABLED"))' || { echo "DDS does not run on a free-threaded Python; name an ordinary one: make PYTHON=python3.13 $(MAKECMDGOALS)" >&2; exit 2; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing; on Debian: apt-get install python3-venv" >&2; exit 2; }
 	$(PYTHON) -m venv --clear $(VENV)
 	$(PIP) --require-hashes -r requirements/runtime.txt -r requirements/build.txt
@@ -63,8 +65,8 @@ lint: $(STAMP) ## ruff on everything, mypy --strict and import layers on the sou
 	@$(MAKE) --no-print-directory -j 3 lint-style lint-types lint-layers
 
 lint-style:
-	$(BIN)/ruff check src tests benchmarks lab
-	$(BIN)/ruff format --check src tests benchmarks lab
+	$(BIN)/ruff check setup.py src tests benchmarks lab
+	$(BIN)/ruff format --check setup.py src tests benchmarks lab
 
 lint-types:
 	$(BIN)/mypy
@@ -97,6 +99,18 @@ lowest: $(LOWEST)/.ready ## build a wheel, and put and get with the lowest versi
 	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --no-build-isolation --force-reinstall .
 	$(LOWEST)/bin/python -m pip check
 	$(LOWEST)/bin/python -P tests/lowest.py
+
+$(CONDA)/.ready: requirements/runtime.txt requirements/build.txt pyproject.toml
+	@command -v micromamba >/dev/null || { echo "installing conda-forge's Python needs micromamba" >&2; exit 2; }
+	rm -rf $(@D)
+	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge python=3.13 python-gil pip
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r requirements/runtime.txt -r requirements/build.txt
+	@touch $@
+
+conda: $(STAMP) $(CONDA)/.ready ## run the README's example and the daemon on conda-forge's Python 3.13
+	rm -rf build
+	$(CONDA)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --force-reinstall .
+	$(BIN)/python -m tests.conda $(CONDA)/bin
 
 bench: $(STAMP) ## speed and memory as ratios against a baseline of the same run
 	$(BIN)/python -m benchmarks

@@ -185,6 +185,7 @@ class Client:
         *,
         keep: int | None = None,
         ttl_s: int | None = None,
+        allow_empty: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
         **options: Unpack[Options],
@@ -194,6 +195,7 @@ class Client:
         Args:
             keep: how many versions to keep; older ones are removed. Default: as before, or 10.
             ttl_s: how long readers may cache the address. Default: as before, or 60.
+            allow_empty: replace the site even if `source` is empty.
 
         Raises:
             As `put`. UnavailableError: too few holders of the name answer. Repeating the call is safe.
@@ -202,8 +204,11 @@ class Client:
 
         client, _ = self._opened()
         chosen, confirm = _put_options({**options, "segment": True}), self._accepts(max_cost, "publishing")
+        path = local_path(source)
         return published_of(
-            await publish(client, local_path(source), name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm)
+            await publish(
+                client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
+            )
         )
 
     async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:

@@ -226,13 +226,16 @@ class SyncClient:
         *,
         keep: int | None = None,
         ttl_s: int | None = None,
+        allow_empty: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda _: None,
         **options: Unpack[Options],
     ) -> Published:
         """As `Client.publish`; `progress` is called in another thread."""
         return self._run(
-            self._client.publish(source, name, keep=keep, ttl_s=ttl_s, max_cost=max_cost, progress=progress, **options)
+            self._client.publish(
+                source, name, keep=keep, ttl_s=ttl_s, allow_empty=allow_empty, max_cost=max_cost, progress=progress, **options
+            )
         )
 
     def quote(self, source: Source, **options: Unpack[Options]) -> Quote:

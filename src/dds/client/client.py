@@ -203,9 +203,13 @@ class Client(Reader):
             ConfigError: the home's rule file of class policy does not hold.
             NotEnoughNodes: too few nodes took their fragments; running it again resumes where it stopped.
         """
+        from dds.client.write.slow_paths import warn_if_chunking_is_slow
+        from dds.content.chunking import FASTCDC
         from dds.wire.log import LOGGED_CLASS
 
         options = options or PutOptions()
+        if options.chunker == FASTCDC:
+            warn_if_chunking_is_slow()
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
         post = await self._log.putting(options)
         with readable(source) as opened:

@@ -41,7 +41,7 @@ _MARKUP: Final = (
     re.compile(r"[^<>]+<([a-z]+://[^\s<>]+)>\W*"),  # the plain-text part of an HTML mail
 )
 _LINE_BREAK: Final = re.compile(r"=?\r?\n[> \t]*")  # also quoted-printable, and in a quoted reply
-_REDIRECTED: Final = re.compile(r"[?&]\w+=((?:https?|dds|ipfs)(?::|%3A)[^&]+)", re.IGNORECASE)
+_REDIRECTED: Final = re.compile(r"[?&]\w+=((?:https?|dds|ip[fn]s)(?::|%3A)[^&]+)", re.IGNORECASE)
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(?=/)")
 _BARE_SCHEME: Final = re.compile(r"(dds|ipfs|ipns):(?!/)", re.IGNORECASE)
 _QUOTES: Final = dict(zip("\"'<>`“„‘«»([*_「（", "\"'>>`”“’»«)]*_」）", strict=True))  # opening to closing
@@ -83,7 +83,7 @@ def parse_link(text: str) -> Link:
     Raises:
         InputError: it names no content; the message says why not.
     """
-    bare = _unwrapped(text)
+    bare = unwrapped(text)
     link = _parse(bare)
     trimmed: list[str] = []
     if link.key or _SCHEME.match(bare):  # a plain CID/path comes from a shell, not from a sentence
@@ -127,10 +127,15 @@ def _parse(text: str, redirects: int = WRAPPERS_MAX) -> Link:
     try:
         return _with_key(text)
     except InputError:
-        inner = _REDIRECTED.search(text) if redirects and text.lower().startswith(("http://", "https://")) else None
-        if inner is None:
+        if not redirects or (inner := redirected_to(text)) is None:
             raise
-    return _parse(unquote(inner[1]), redirects - 1)
+    return _parse(inner, redirects - 1)
+
+
+def redirected_to(text: str) -> str | None:
+    """The link in the query of a redirector's URL."""
+    inner = _REDIRECTED.search(text) if text.lower().startswith(("http://", "https://")) else None
+    return None if inner is None else unquote(inner[1])
 
 
 def _with_key(text: str) -> Link:
@@ -164,7 +169,7 @@ def _of_bare(bare: str) -> Link:
     return _of_parts(rest, literal_first=True)
 
 
-def _unwrapped(text: str) -> str:
+def unwrapped(text: str) -> str:
     """Without the spaces, line breaks, quotes and markup that came along."""
     bare = _LINE_BREAK.sub("", _INVISIBLE.sub("", text)).strip()
     for _ in range(WRAPPERS_MAX):

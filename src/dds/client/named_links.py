@@ -10,11 +10,13 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from dds.client.links import parse_link
+from dds.client.links import PUNCTUATION, WRAPPERS_MAX, parse_link, redirected_to, unwrapped
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import InputError
 
-_NAME: Final = re.compile(r"(?:\bipns(?P<separator>:/*|/+))?\b(?P<name>k51[a-z0-9]{59})\b(?:\.ipns(?P<host>\.[^/?#]*))?")
+_NAME: Final = re.compile(
+    r"(?:\bipns(?P<separator>:/*|/+))?\b(?P<name>k51[a-z0-9]{59})\b(?:\.ipns(?P<host>\.[^/?#]*))?", re.IGNORECASE
+)
 _STAND_IN: Final = cid_of(b"")
 
 
@@ -30,17 +32,31 @@ class NamedLink(NamedTuple):
 
 
 def find_name(text: str) -> NamedLink | None:
-    """None for any other text, also one that has such a name only in its path."""
+    """None for any other text, also one that has such a name only in its path. A pasted link may be damaged in the ways that
+    `parse_link` repairs."""
+    bare = unwrapped(text)
+    for _ in range(WRAPPERS_MAX):
+        if named := _name_in(text) or _name_in(bare):
+            return named
+        if (inner := redirected_to(bare)) is None:
+            break
+        text = bare = inner
+    return None
+
+
+def _name_in(text: str) -> NamedLink | None:
     found = _NAME.search(text)
     if found is None:
         return None
     from dds.primitives.ipns_names import ed25519_public  # it loads a library
 
-    if ed25519_public(found["name"]) is None:
+    if ed25519_public(name := found["name"].lower()) is None:
         return None
     before = text[: found.start()] + (f"ipfs{found['separator']}" if found["separator"] else "")
-    named = NamedLink(found["name"], before, f".ipfs{found['host']}" if found["host"] else "", text[found.end() :])
+    rest = text[found.end() :] if text[found.end() :].strip(PUNCTUATION) else ""  # or it would end a path that `at` adds
+    named = NamedLink(name, before, f".ipfs{found['host']}" if found["host"] else "", rest)
+    head = named._replace(rest="") if named.rest.startswith("/") and not before.startswith(("[", "![")) else named
     try:
-        return named if parse_link(named._replace(rest="").at(cid_text(_STAND_IN)).lstrip("\"'<`([")).cid == _STAND_IN else None
+        return named if parse_link(head.at(cid_text(_STAND_IN))).cid == _STAND_IN else None
     except InputError:
         return None

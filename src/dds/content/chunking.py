@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import redirect_stdout
 from io import StringIO
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, KIB, MIB
@@ -78,6 +78,16 @@ class FixedChunker:
         return [rest] if rest else []
 
 
+def _fastcdc() -> Any:
+    with redirect_stdout(StringIO()):  # where it has no compiled part, the import prints a notice into the caller's output
+        from fastcdc import fastcdc  # here, because it pulls in a command-line library that a node has no use for
+    return fastcdc
+
+
+def is_fastcdc_compiled() -> bool:
+    return not _fastcdc().__module__.endswith("_py")
+
+
 class FastCDCChunker:
     """Content-defined chunks of 256 KiB to 1 MiB, about 512 KiB on average.
 
@@ -86,10 +96,7 @@ class FastCDCChunker:
     """
 
     def __init__(self) -> None:
-        with redirect_stdout(StringIO()):  # where it has no compiled part, the import prints a notice into the caller's output
-            from fastcdc import fastcdc  # here, because it pulls in a command-line library that a node has no use for
-
-        self._scan = fastcdc
+        self._scan = _fastcdc()
         self._rest = bytearray()
 
     def feed(self, data: bytes) -> list[bytes]:

@@ -11,6 +11,7 @@ Decides nothing about which nodes there are or what they do.
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import selectors
@@ -31,6 +32,7 @@ from dds.runtime.ready import READY_BYTE, READY_FD
 NODE_MODULES: Final = ("dds.node.", "dds.devnet.", "dds.ledger_host.", "dds.runtime.")
 CONSOLE_TAIL_BYTES_MAX: Final = 2048
 POLL_S: Final = 0.02  # the system tells of nobody's end but a child's
+_DETACH: Final = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
 
 RUNNING, STOPPED, PAUSED, STARTING = "running", "stopped", "paused", "starting"  # what people are told that one does
 
@@ -155,7 +157,13 @@ def launch(argv: list[str], *, console: Path, environment: Mapping[str, str] | N
     ]
     if ready is not None:
         actions.append((os.POSIX_SPAWN_DUP2, ready, READY_FD))
-    return os.posix_spawn(argv[0], argv, {**os.environ, **(environment or {})}, file_actions=actions, setsid=True)
+    variables = {**os.environ, **(environment or {})}
+    try:
+        return os.posix_spawn(argv[0], argv, variables, file_actions=actions, setsid=True)
+    except NotImplementedError:  # this Python was built for an old C library, as conda-forge's is since 3.13
+        if not os.access(argv[0], os.X_OK):
+            raise OSError(errno.ENOENT, "no such program", argv[0]) from None
+        return os.posix_spawn(sys.executable, [sys.executable, "-ISc", _DETACH, *argv], variables, file_actions=actions)
 
 
 def python_command(module: str, *arguments: str) -> list[str]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from typing import Final
 
-from dds.ledger.records import CHAIN, NODES, PARAMS, SEGMENTS, STANDINGS, Holding, NodeStatus, number_key
+from dds.ledger.records import CHAIN, NODES, NUMBERS, PARAMS, SEGMENTS, STANDINGS, Holding, Node, NodeStatus, number_key
 from dds.ledger.rules.standing import is_offline
+from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.ledger_client import LedgerClient
 
@@ -28,6 +30,22 @@ async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
         for node, standing in zip(found[::2], found[1::2], strict=True)
         if node is not None and node.status == NodeStatus.ACTIVE and not (standing and is_offline(standing, params))
     ]
+
+
+async def departed_nodes(ledger: LedgerClient, nodes: Sequence[NodeID]) -> set[NodeID]:
+    """Those that were registered, and have retired or completed a graceful exit, which closes a node's offer.
+
+    Raises:
+        DDSError: the ledger cannot be read.
+    """
+    numbers = await ledger.find_many([(NUMBERS, node) for node in nodes])
+    entries = await ledger.find_many([(NODES, number_key(each.number)) for each in numbers if each is not None])
+    return {NodeID(each.node_id) for each in entries if each is not None and _has_left(each)}
+
+
+def _has_left(node: Node) -> bool:
+    is_closed = not node.term_epochs_max and any(role in STORAGE_ROLES for role in node.roles)
+    return not node.assignments and (is_closed or node.status != NodeStatus.ACTIVE)
 
 
 async def assigned_holders(ledger: LedgerClient, segment_id: SegmentID) -> list[tuple[int, NodeID]]:

@@ -181,6 +181,10 @@ class PeerClient:
         self.bytes_per_s_max = bytes_per_s
         self._bandwidth = Bandwidth.capped(up_bytes_per_s=bytes_per_s, down_bytes_per_s=bytes_per_s)
 
+    def share_limits(self, bandwidth: Bandwidth) -> None:
+        """From now on its traffic counts against caps that others have too."""
+        self._bandwidth = bandwidth
+
     # ---- requests
 
     async def get(

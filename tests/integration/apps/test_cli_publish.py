@@ -232,6 +232,10 @@ def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.Captu
         renewed = world.dds(home, "site", "renew", "blog", "--term", "90d", "--yes")["contents"]
         assert sorted(row["name"] for row in renewed) == ["blog.site.head", "site/blog"]
 
+        by_address = world.dds(home, "renew", f"<ipns://{address.removeprefix('/ipns/')}>", "--yes")["contents"]
+        assert [row["content"] for row in by_address] == [row["content"] for row in renewed]
+        assert world.dds(world.creator("auditor"), "audit", address)
+
         keep_the_site_up(world, home, address)
 
         account = parse_id(world.dds(home, "site", "key", "blog", "--budget", "2", "--out", str(server))["account"])
@@ -247,7 +251,23 @@ def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.Captu
         assert "has been revoked" in str(world.publish(server, "with other money", status=2))
         assert world.dds(server, "site", "revoke", "blog", "--yes", status=2)
         assert world.front_page(world.creator("reader"), address) == "by the owner"
-        assert "the site goes offline" in world.said(home, "rm", "blog", "--yes", "--force")
+
+        secret, runner = world.dds(home, "site", "key", "blog", "--budget", "2")["key"], tmp_path / "runner"
+        with pytest.MonkeyPatch.context() as patch:
+            for damaged in ("", secret[:-3]):
+                patch.setenv("DDS_BUILD_KEY", damaged)
+                assert "not a build key" in str(world.publish(runner, "damaged", status=2))
+            patch.setenv("DDS_BUILD_KEY", f"{secret}\r\n")
+            assert "only the site blog" in str(world.publish(runner, "typo", "--name", "blgo", status=2))
+            assert world.publish(runner, "from a secret")["address"] == address
+        (tmp_path / "empty" / "assets").mkdir(parents=True)
+        (tmp_path / "empty" / ".cache").write_text("hidden")
+        empty = "publish", str(tmp_path / "empty"), "--name", "blog", "--yes"
+        assert "--allow-empty" in str(world.dds(home, *empty, status=2))
+        assert world.front_page(home, address) == "from a secret"
+        assert world.dds(home, *empty, "--allow-empty")["new"]
+        world.dds(home, "site", "revoke", "blog", "--yes")
+        assert "the site goes offline" in world.said(home, "rm", address, "--yes", "--force")
         assert world.dds(home, "site", "list")["sites"] == []
 
         write_client_config(home.config_file, replace(home.client_config(), archive_after_days=30))

@@ -156,12 +156,13 @@ async def test_a_node_deletes_nothing_after_a_rollback_until_its_operator_accept
     world.back_up()
     await world.put()
     holder, height = world.holders[0], world.replica.height
+    await holder.let_go.look_through()
     await world.serve(*(("new", genesis(4, epoch_ms=DAY_MS, genesis_ms=BEGAN_MS - 1)) if case == "replaced" else ("backup",)))
     await world.blocks(height + 1 if case == "grown past" else 0)
     if case == "replaced":  # a running node insists on its genesis
         with pytest.raises(RemoteError, match="genesis differs"):
             await holder.recovery.poll()
-        assert holder.recovery.health()
+        assert holder.recovery.health()["rollback"]["protected_bytes"] is None  # the last count is from before it
     if case != "running":
         await holder.start()
     await holder.let_go.look_through()

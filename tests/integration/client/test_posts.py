@@ -30,13 +30,13 @@ from dds.node.home.session import HomeSession
 from dds.node.peers.provider_lists import read_lists
 from dds.primitives.cid import CID, cid_of, cid_text, digest_of, parse_cid
 from dds.primitives.errors import InputError, NotEnoughNodes, NotFoundError, PeerRefused, UnavailableError
-from dds.primitives.units import KIB
+from dds.primitives.units import GIB, KIB
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.post_notes import PostRow
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home, NodeConfig
 from dds.storage.node_state.refused import RefusedList
-from dds.transport.bandwidth import Bandwidth
+from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.dht import DHTNode
 from dds.wire.log import LOG_PATH
 from dds.wire.providers import MANIFEST, bucket_of, entry
@@ -200,6 +200,13 @@ async def test_another_home_lists_and_packs_what_was_put_even_if_it_is_cut_off(
         assert await here.read(results[-1].content) == data_of(names[-1], 60 * KIB)
 
 
+class CountingGate(Gate):
+    passed_bytes = 0
+
+    async def take(self, count: int) -> None:
+        self.passed_bytes += count
+
+
 async def test_a_put_stores_a_segment_where_the_log_cannot_take_it_and_the_daemon_packs_old_posts(tmp_path: Path) -> None:
     async with world(tmp_path) as here:
         (tmp_path / "cheap").write_bytes(b"cheap")
@@ -219,10 +226,12 @@ async def test_a_put_stores_a_segment_where_the_log_cannot_take_it_and_the_daemo
 
         for node in here.paid.nodes:
             node.lies.clear()
-        daemon = HomeSession(here.client.home, NodeConfig("home", NETWORK), Bandwidth(), DHTNode(NETWORK))
+        limits = Bandwidth(up=CountingGate(GIB))
+        daemon = HomeSession(here.client.home, NodeConfig("home", NETWORK), limits, DHTNode(NETWORK))
         for waited_ms, expected in [(0, "log"), (AGE_MS_MAX, "small")]:
             await Packing(daemon).pack(here.client.network.now_ms() + waited_ms)
             assert (await classes(here.client))["b"] == expected
+        assert limits.up.passed_bytes > len(data_of("b")), "packing counts against the node's limit"
         await daemon.stop()
 
 
@@ -387,10 +396,14 @@ def test_commands_say_what_they_do_with_the_log(
                 told = json.loads(dds("put", "-", "-y", "--json"))
             assert (told["class_name"], wait(here.read(parse_cid(told["content"])))) == (expected, data_of("piped", size))
 
+        wait(here.put("regretted"))
+        assert "stay readable by ContentID until the append log is packed" in dds("rm", "regretted", "-y")
         post = wait(here.put("post"))
         tiered = json.loads(dds("tier", "auto", post.link, "--budget", "0.1", "--after", "30d", "-y", "--json"))
         assert [each["content"] for each in tiered["left"]] == [post.link] and not tiered["failed"]  # too small to archive
         assert wait(classes(here.client)) == {"caf\\xe9": "small", "-": "small", "post": "small", "posts.log": "small"}
+        wait(here.put("the only one"))
+        assert "stay readable" not in dds("rm", "the only one", "-y")  # the log is emptied
 
 
 async def test_a_log_with_a_missing_batch_serves_the_rest_and_is_emptied_past_it_only_by_a_repair(

@@ -17,6 +17,16 @@ def test_each_top_level_command_is_under_exactly_one_heading() -> None:
     assert sorted(name for names in SECTIONS.values() for name in names) == sorted([*COMMANDS, *GROUPS])
 
 
+def test_the_programs_help_fits_one_screen_and_names_every_command(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(COLUMNS))
+    assert run(["--help"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) < 24 and max(map(len, lines)) <= COLUMNS
+    assert {*COMMANDS, *GROUPS} <= set(" ".join(lines).split())
+
+
 def test_every_help_page_fits_the_terminal_and_cuts_nothing_off(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -24,7 +34,7 @@ def test_every_help_page_fits_the_terminal_and_cuts_nothing_off(
     everything = [program(), *commands(*program())]
     assert len(everything) > 100
     for command, context in everything:
-        assert run([*context.command_path.split()[1:], "--help"]) == 0
+        assert run([*context.command_path.split()[1:], "--help" if context.parent else "--help-all"]) == 0
         shown = capsys.readouterr().out
         assert max(map(len, shown.splitlines())) <= COLUMNS, shown
         for name, child in command.commands.items() if isinstance(command, CommandGroup) else ():

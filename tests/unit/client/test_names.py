@@ -29,6 +29,27 @@ def test_a_name_stands_wherever_a_contentid_may(form: str) -> None:
     assert find_name(f"{CONTENT}/ipns/{NAME}") is None
 
 
+@pytest.mark.parametrize(
+    "form",
+    [
+        "[{0}]({0})",
+        "[ipns://{0}/](https://gw.test/ipns/{0}/).",
+        "“/ipns/{0}”",
+        "_ipns://{0}_",
+        "/ipns/{0}.",
+        "<https://gw.test/ipns/{0}|blog>",
+        "https://out.test/?url=https%3A%2F%2Fgw.test%2Fipns%2F{0}&x=1",
+        "https://out.test/?url=https://gw.test/ipns/{0}&x=1",
+    ],
+)
+def test_a_pasted_name_survives_what_a_contentid_survives(form: str) -> None:
+    for name in (NAME, NAME.upper(), f"{NAME[:30]}\u200b{NAME[30:]}", f"{NAME[:30]}=\r\n{NAME[30:]}"):
+        named = find_name(form.format(name))
+        assert named is not None and named.name == NAME
+        link = parse_link(named.at(CONTENT, "/base"))
+        assert cid_text(link.cid) == CONTENT and "base" in link.paths
+
+
 async def test_readers_share_one_lookup_and_believe_it_for_its_ttl() -> None:
     paths, asked, now_ms = {NAME: f"/ipfs/{CONTENT}"}, [], 0
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import json
 import stat
 import tarfile
+import unicodedata
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.main import run
 from dds.primitives.errors import FormatError
 from dds.storage.homes import key_backup
+from dds.storage.homes.age import decrypt
 from dds.storage.homes.home import Home
 from dds.storage.homes.keyfile import load_key
 from tests.support.age_files import age_file
@@ -89,3 +92,31 @@ def test_a_byte_order_mark_is_no_part_of_a_passphrase_unless_it_once_was(
     key_backup.back_up_keys(made_home(tmp_path / "a").root, backup, made_with)
     words.write_text(PASSPHRASE + "\r\n", encoding)
     assert run(["--home", str(tmp_path / "b"), "key", "restore", str(backup), "--passphrase-file", str(words)]) == exits.OK
+
+
+def test_a_passphrase_is_never_decoded_lossily_and_older_backups_still_open(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def dds(home: str, verb: str, backup: str, words: bytes) -> tuple[int, str]:
+        (tmp_path / "words").write_bytes(words)
+        given = str(tmp_path / backup), "--passphrase-file", str(tmp_path / "words")
+        return run(["--home", str(tmp_path / home), "key", verb, *given]), capsys.readouterr().err
+
+    monkeypatch.setattr("pyrage.passphrase.encrypt", age_file)
+    root, russian, french = made_home(tmp_path / "a").root, "правильный пароль", "crème brûlée à deux"
+    for words in (russian.encode("cp1251"), french.encode("utf-16-le"), codecs.BOM_UTF16_LE + b"\x00\xd8" * 20):
+        status, said = dds("a", "backup", "refused", words)
+        assert status == exits.BAD_INPUT and "is not UTF-8" in said and not (tmp_path / "refused").exists()
+
+    key_backup.back_up_keys(root, tmp_path / "lossy", russian.encode("cp1251").decode(errors="replace"))
+    for words in (russian.encode("cp1251"), russian.encode()):
+        status, said = dds("b", "restore", "lossy", words)
+        assert status == exits.OK and "different words open it too" in said
+
+    decomposed = unicodedata.normalize("NFD", french)
+    key_backup.back_up_keys(root, tmp_path / "decomposed", decomposed)
+    assert dds("a", "backup", "composed", decomposed.encode())[0] == exits.OK
+    assert decrypt((tmp_path / "composed").read_bytes(), french)
+    for backup, words in (("decomposed", french), ("composed", decomposed)):
+        status, said = dds("c", "restore", backup, words.encode())
+        assert status == exits.OK and "different words" not in said

@@ -29,12 +29,13 @@ _EPILOG: Final = "\n\n".join(
         "\b\nExit status:\n" + "\n".join(f"  {status:<4} {meaning}" for status, meaning in exits.MEANINGS.items()),
     )
 )
+DAILY: Final = ("put", "publish", "get", "list", "stat", "renew", "rm", "doctor")
 SECTIONS: Final = {  # the headings of `dds --help`
-    "Store and retrieve": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
-    "Manage your content": ("list", "stat", "renew", "rm", "compact", "index", "site", "catalog", "daemon", "key"),
-    "Durability and repair": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
+    "Transfer": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
+    "Your content": ("list", "stat", "renew", "rm", "compact", "index", "site", "catalog", "daemon", "key"),
+    "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
-    "Networks and nodes": ("network", "node", "service", "stake", "ledger", "devnet"),
+    "Networks": ("network", "node", "service", "stake", "ledger", "devnet"),
     "Diagnostics": ("doctor", "top", "version"),
 }
 
@@ -94,7 +95,7 @@ def build(wanted: str = "") -> typer.Typer:
     from dds.apps.cli.common import parser
 
     app = parser.program(
-        "Store files on a network of untrusted nodes and get them back verified.", _EPILOG, SECTIONS, common_options
+        "Store files on a network of untrusted nodes and get them back verified.", _EPILOG, SECTIONS, common_options, DAILY
     )
     modules = [COMMANDS[wanted]] if wanted in COMMANDS else [] if wanted in GROUPS else dict.fromkeys(COMMANDS.values())
     for name in modules:

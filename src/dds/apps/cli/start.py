@@ -21,6 +21,8 @@ import os
 import signal
 import sys
 
+from dds.runtime import pidfds
+
 SOCKET_NAME = "commands.sock"
 WARM_VARIABLE = "DDS_WARM"
 WARM_COMMANDS = ("put", "get", "ls", "stat", "list", "cid", "version")  # they start no process and open no terminal
@@ -144,7 +146,7 @@ def _offer(line: _socket.socket, home: str, argv: list[str]) -> int:
         line.sendmsg([request], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, files)])
     finally:
         os.close(here)
-    return os.pidfd_open(_hear(line, READY))
+    return pidfds.open_pidfd(_hear(line, READY))
 
 
 def _hear(line: _socket.socket, word: bytes) -> int:
@@ -161,7 +163,7 @@ def is_own(line: _socket.socket) -> bool:
 def _pass_signals_on(runner: int) -> None:
     def send(number: int, _frame: object = None) -> None:
         try:
-            signal.pidfd_send_signal(runner, number)
+            pidfds.send_signal(runner, number)
         except ProcessLookupError:  # its end is on the way here
             return
 

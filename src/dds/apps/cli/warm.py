@@ -42,6 +42,7 @@ from dds.apps.cli.start import (
     socket_path,
 )
 from dds.primitives.errors import DDSError
+from dds.runtime.pidfds import open_pidfd
 from dds.runtime.ready import READY_FD, announce
 from dds.storage.homes.home import Home
 
@@ -136,7 +137,7 @@ class Door:
                 os.close(descriptor)
             return caller
         else:
-            self._callers[caller] = os.pidfd_open(pid)
+            self._callers[caller] = open_pidfd(pid)
             self._selector.register(self._callers[caller], selectors.EVENT_READ, partial(self._ended, caller, pid))
         return None
 
@@ -243,7 +244,7 @@ def main() -> None:
     except BlockingIOError:  # one runs already
         announce(READY_FD)
         return
-    daemon = os.pidfd_open(arguments.with_pid)
+    daemon = open_pidfd(arguments.with_pid)
     load(WARM_COMMANDS)
     Session.is_warm = True
     os.chdir("/")

@@ -59,7 +59,9 @@ async def publish_bucket(
         await gather_all([copy() for _ in range(READS_AT_ONCE)])
         if not await asyncio.to_thread(root.exists):
             raise InputError(f"bucket {bucket!r} has nothing to publish" + (f" under {prefix!r}" if prefix else ""))
-        return await publish(client, root, name, replace(options or PutOptions(), hidden=True), confirm=confirm)
+        return await publish(
+            client, root, name, replace(options or PutOptions(), hidden=True), confirm=confirm, allow_empty=True
+        )
 
 
 def files_of(store: Store, bucket: str, prefix: str) -> Iterator[tuple[str, Object]]:

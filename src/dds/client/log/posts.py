@@ -178,14 +178,14 @@ class Posts:
             plan = await remove_stored(stored, lambda plan: confirm(whole(plan)))
         elif not confirm(whole(plan)):
             raise InputError("nothing was removed", hint="pass --yes to confirm")
-        if rows:
-            await self._withdraw(rows)
+        if rows and not await self._withdraw(rows):
+            plan = replace(plan, in_log=len(rows))
         if packed := await asyncio.to_thread(lambda: [note.cid for note in logged if self._catalog.content(note.cid)]):
             await remove_stored(packed, lambda plan: True)  # by another process, meanwhile
         return whole(plan)
 
-    async def _withdraw(self, rows: Sequence[PostRow]) -> None:
-        """They will not be packed. Holders serve them until the log is packed next, or has no other posts.
+    async def _withdraw(self, rows: Sequence[PostRow]) -> bool:
+        """They will not be packed. Holders serve them until the log is packed next, or has no other posts; True if that is now.
 
         Raises:
             As `Log.append`, or `pack` if the log is full.
@@ -195,10 +195,12 @@ class Posts:
         def is_removed(gap: range, _silent: int) -> bool:
             return positions.issuperset(gap)
 
+        is_gone = True
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
                 with suppress(NotFoundError):  # the log has expired
                     await gather_all([self._log.append(row.cid) for row in rows])
+                    is_gone = False
         except LogFull:
             await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
         for row in rows:
@@ -207,6 +209,8 @@ class Posts:
             with suppress(DDSError):  # they are removed all the same
                 if not self._log.posts_in((found := await self._log.salvage()).records):
                     await self._log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
+                    is_gone = True
+        return is_gone
 
     def _forget(self, content: CID) -> None:
         self._catalog.posts.forget(content)

@@ -40,6 +40,7 @@ class RemovalPlan:
     contracts: list[str]  # classes of the contracts that it comes back to
     unread: list[str]  # of `contents`: whose manifest cannot be had now; what is paid for them goes on to its end
     compaction: CompactionResult | None = None  # of the shared segments, afterwards
+    in_log: int = 0  # of `contents`, afterwards: the log's holders serve them until it is packed
 
     @property
     def refund_from(self) -> str | None:

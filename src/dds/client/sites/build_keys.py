@@ -35,8 +35,8 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
-from dds.storage.homes.home import ClientConfig, Home, write_client_config
-from dds.storage.homes.keyfile import create_key
+from dds.storage.homes.build_home import BuildSecret
+from dds.storage.homes.home import ClientConfig
 from dds.wire.ledger import Transfer
 from dds.wire.site_history import SALT_BYTES, History
 
@@ -49,6 +49,7 @@ class BuildKey:
     site: Site
     account: bytes
     budget: int  # base units
+    secret: BuildSecret
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,13 +58,15 @@ class Revocation:
     returned: int  # base units of the budget
 
 
-async def create_build_key(client: Client, name: str, budget: int, config: ClientConfig, directory: Path) -> BuildKey:
-    """Make `directory` a home on the network of `config` that can publish `name` and spend `budget`.
+async def create_build_key(
+    client: Client, name: str, budget: int, config: ClientConfig, directory: Path | None = None
+) -> BuildKey:
+    """Make a key for the network of `config` that can publish `name` and spend `budget`; in `directory`, a home with it.
 
     Raises:
         InputError: the directory exists, the site has a build key, or the budget does not fit. As `Heads.update`.
     """
-    if await asyncio.to_thread(directory.exists):
+    if directory is not None and await asyncio.to_thread(directory.exists):
         raise InputError(f"{directory} already exists", hint="name a new directory for the build server's home")
     own = require_published(await read_head(client, client.heads.key(label_of(name))), name)
     if own.history.build_salt or own.history.parent:
@@ -82,8 +85,10 @@ async def create_build_key(client: Client, name: str, budget: int, config: Clien
     await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")
     if ledger is not None:  # after the salt is in the head, from which revoking finds the account
         await ledger.submit(client.network.key, Transfer(identity.public, budget))
-    await asyncio.to_thread(_make_home, directory, identity, config)
-    return BuildKey(site_of(name, built), identity.public, budget)
+    secret = BuildSecret(name, identity.seed, replace(config, accept_quotes=True, ack="all", host="127.0.0.1"))
+    if directory is not None:
+        await asyncio.to_thread(secret.make_home, directory)
+    return BuildKey(site_of(name, built), identity.public, budget, secret)
 
 
 async def revoke_build_key(
@@ -138,9 +143,3 @@ def _like(client: Client, head: SiteHead) -> PutOptions:
     anchor = head.key.anchor.content
     note, tier = client.catalog.content(anchor), client.catalog.tier(anchor)
     return PutOptions(CUSTOM_CLASS, tier.k, tier.m) if note is not None and note.class_name == CUSTOM_CLASS else PutOptions()
-
-
-def _make_home(directory: Path, identity: SigningKey, config: ClientConfig) -> None:
-    home = Home.open(directory)
-    create_key(home.identity_file, identity.seed)
-    write_client_config(home.config_file, replace(config, accept_quotes=True, ack="all", host="127.0.0.1"))

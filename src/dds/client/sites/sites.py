@@ -38,6 +38,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.runtime.dates import date_text
+from dds.storage.homes.build_home import build_site_of
 from dds.storage.trees.named_path import readable
 from dds.storage.trees.source import SourceOptions, build_dag
 from dds.wire.heads import anchor_of
@@ -115,10 +116,11 @@ async def publish(
     ttl_s: int | None = None,
     confirm: Confirm = accept,
     index: bool = False,
+    allow_empty: bool = False,
 ) -> Publication:
     """Store a directory or file and make it the newest version of `name`. `keep` and `ttl_s` stay as they are unless given.
     Without `options.term` it is paid for at least as long as this home has paid for the version that it replaces.
-    `index`: as `Client.index`.
+    `index`: as `Client.index`. `allow_empty`: a source without any bytes may replace a version.
 
     Raises:
         As `Client.put` and `Heads.update`. Running it again is safe.
@@ -130,6 +132,8 @@ async def publish(
         raise InputError(f"a site keeps 1 to {KEEP_MAX} versions, not {keep}")
     if ttl_s is not None and not 1 <= ttl_s <= TTL_S_MAX:
         raise InputError(f"the TTL of a site is 1 to {TTL_S_MAX} seconds, not {ttl_s}")
+    if (only := build_site_of(client.home)) not in ("", name):
+        raise InputError(f"this build key publishes only the site {only}, not {name}", hint=f"pass --name {only}")
     await client.refresh_catalog()
     head = require_unrevoked(await find_site(client, name), name)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
@@ -137,7 +141,9 @@ async def publish(
     if end is not None and not options.term:
         options = replace(options, until_ms_min=end.ends_ms)
     following = replace(options, previous=replaced)
-    stored = await _store(client, source, name, following, progress, await with_address(client, head, options, confirm))
+    quoted = await with_address(client, head, options, confirm)
+    may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
+    stored = await _store(client, source, name, following, progress, quoted, may_be_empty=may_be_empty)
     if index:
         await client.index(stored.content)
     paid = stored.payment
@@ -215,13 +221,25 @@ def _version(history: History, name: str, number: int | None) -> Version:
 
 
 async def _store(
-    client: Client, source: Path, name: str, options: PutOptions, progress: Callable[[Progress], None], confirm: Confirm
+    client: Client,
+    source: Path,
+    name: str,
+    options: PutOptions,
+    progress: Callable[[Progress], None],
+    confirm: Confirm,
+    *,
+    may_be_empty: bool,
 ) -> PutResult:
     """Content that the home has for another reason, put by hand or for another site, is never left to retention."""
     with readable(source) as opened:
         if not isinstance(opened, Path):
             raise InputError(f"{source} is a pipe, and cannot be published", hint="write it to a file first")
         tree = await asyncio.to_thread(build_dag, opened, SourceOptions.of(options), lambda block, position: None)
+    if not (tree.content_bytes or may_be_empty):
+        raise InputError(
+            f"there is nothing in {source} to publish, so {name} stays as it is",
+            hint="check your build and its exclusions; to empty the site, pass --allow-empty (in Python: allow_empty=True)",
+        )
     with suppress(NotFoundError):  # the log has expired
         await client.pack([tree.root.cid])  # one that was put by hand may not be in the catalog yet
     before = await asyncio.to_thread(client.catalog.content, tree.root.cid)

@@ -20,6 +20,7 @@ from typing import BinaryIO, Final
 from dds.client.results import Progress, PutOptions
 from dds.client.write.put import KeptSource
 from dds.client.write.resume_key import private_key
+from dds.client.write.slow_paths import warn_if_chunking_is_slow
 from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block
 from dds.content.builder import FileBuilder, PostOrder, Sink, build_directory
@@ -98,6 +99,7 @@ class PrivateSource:
     def replay(self, sink: Sink) -> BuiltTree:
         """The blocks of the directory that `_write` would make."""
         out = PostOrder(sink)
+        warn_if_chunking_is_slow()
         chunker, file = make_chunker(FASTCDC), FileBuilder(out)
 
         def write(data: bytes) -> None:

@@ -42,7 +42,7 @@ class Compacting(Part):
         network = await self._session.network()
         compaction = Compaction(network, catalog, network.ledger(config.ledger_access), home.spool_dir, DAEMON_BYTES_MAX)
         compaction.pay = accept if config.accept_quotes else _from_escrow
-        async with releasing(home):
+        async with releasing(self._session):
             result = await compaction.run()
         if result.segments_before:
             event(_log, logging.INFO, "compacted", before=result.segments_before, after=result.segments_after)

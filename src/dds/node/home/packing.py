@@ -33,13 +33,12 @@ class Packing(Part):
         """When the log is half full of many posts, or a post has waited for AGE_MS_MAX."""
         if not (posts := await asyncio.to_thread((await self._session.catalog()).posts.unpacked)):
             return
-        from dds.client.client import open_client
         from dds.client.log.choice import ROOM_BYTES
 
         used_bytes = sum(post.size_bytes + POST_OVERHEAD_BYTES for post in posts)
         is_worthwhile = 2 * used_bytes >= ROOM_BYTES and len(posts) >= POSTS_MIN
         if is_worthwhile or any(abs(now_ms - post.put_ms) >= AGE_MS_MAX for post in posts):
-            async with open_client(self._session.home) as client:  # the daemon's own session does not know the ledger
+            async with self._session.client() as client:
                 try:
                     await client.pack()
                 except NotFoundError:  # the log has expired

@@ -6,8 +6,9 @@ They are opened on first use, and again after a failure. This part starts before
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING
 
 from dds.client.find.network import Network
 from dds.node.part import Part
@@ -19,6 +20,9 @@ from dds.storage.homes.home import ClientConfig, Home, NodeConfig, parse_host_po
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
+
+if TYPE_CHECKING:
+    from dds.client.client import Client
 
 
 class HomeSession(Part):
@@ -68,6 +72,15 @@ class HomeSession(Part):
             await network.refresh()
         network.learn(self._peers())
         return network
+
+    @asynccontextmanager
+    async def client(self) -> AsyncIterator[Client]:
+        """For one job that needs logs or heads, and so a session that knows the ledger. The node's bandwidth limits apply."""
+        from dds.client.client import open_client
+
+        async with open_client(self.home) as client:
+            client.network.client.share_limits(self._bandwidth)
+            yield client
 
     def ledger(self, network: Network) -> LedgerClient | None:
         """Where this home pays; config.toml is read each time, so that a change holds at once."""

@@ -13,7 +13,6 @@ from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part
 from dds.runtime.logs import event
 from dds.storage.homes.catalog_mode import catalog_mode
-from dds.storage.homes.home import Home
 
 SYNC_EVERY_MS: Final = 5 * 60_000  # if this home has changes
 IDLE_SYNC_EVERY_MS: Final = 3_600_000
@@ -33,14 +32,13 @@ class Syncing(Part):
         home = self._session.home
         if not (home.config_file.exists() and catalog_mode(home).is_on):
             return
-        from dds.client.client import open_client
         from dds.storage.client_state.sync_notes import SyncNotes
 
         notes = SyncNotes((await self._session.catalog()).database)
         is_due = abs(now_ms - self._synced_ms) >= IDLE_SYNC_EVERY_MS
         if not await asyncio.to_thread(lambda: (is_due and notes.root()) or notes.unchecked() or notes.pending()):
             return
-        async with open_client(home) as client:  # heads need a session that knows the ledger, and the daemon's does not
+        async with self._session.client() as client:
             result = await client.catalog_sync.sync()
         self._synced_ms = now_ms
         if result.received or result.sent or result.spent:
@@ -50,12 +48,10 @@ class Syncing(Part):
 
 
 @asynccontextmanager
-async def releasing(home: Home) -> AsyncIterator[None]:
+async def releasing(session: HomeSession) -> AsyncIterator[None]:
     """See `CatalogSync.releasing`."""
-    if not catalog_mode(home).is_on:
+    if not catalog_mode(session.home).is_on:
         yield
         return
-    from dds.client.client import open_client
-
-    async with open_client(home) as client, client.catalog_sync.releasing():
+    async with session.client() as client, client.catalog_sync.releasing():
         yield

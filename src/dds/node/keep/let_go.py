@@ -37,6 +37,7 @@ from dds.node.part import Job, Part
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
 from dds.protocol.letting_go import Fate, grace_epochs
+from dds.protocol.rollback import Rollback
 from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
@@ -70,6 +71,7 @@ class Kept:
     bytes: Counter[Fate] = field(default_factory=Counter)
     without_ledger_bytes: int = 0  # there is no evidence that it was ever the ledger's
     protected_bytes: int = 0  # because of a ledger rollback
+    rollback: Rollback | None = None  # the last that was known when the count began
     until_ms: int | None = None  # when the first of what has ended is let go, if nothing comes between
 
     def summary(self) -> dict[str, object]:
@@ -167,8 +169,8 @@ class LetGo(Part):
         Raises:
             DDSError: the ledger cannot be asked. What was looked at before counts.
         """
-        await self.fates.meet()  # known before anything is committed for it
-        released, kept = 0, Kept()
+        now = await self.fates.meet()  # known before anything is committed for it
+        released, kept = 0, Kept(rollback=now.rollback)
         after = first = await asyncio.to_thread(self._notes.cursor)
         while True:
             held, trashed = await asyncio.to_thread(self._store.shares_after, after, SEGMENTS_PER_STEP)

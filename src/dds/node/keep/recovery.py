@@ -87,7 +87,9 @@ class Recovery(Part):
         return None
 
     def _protected_bytes(self) -> int | None:
-        return None if self._let_go.kept is None else self._let_go.kept.protected_bytes
+        """None until they have been counted since the alarm."""
+        kept = self._let_go.kept
+        return None if kept is None or self._alarm() not in (None, kept.rollback) else kept.protected_bytes
 
     def health(self) -> Mapping[str, object]:
         alarm = self._alarm()

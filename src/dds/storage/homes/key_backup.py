@@ -13,7 +13,7 @@ import io
 import os
 import re
 import tarfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -80,10 +80,17 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
 
 
 def restore_keys(
-    home: Path, source: Path, passphrase: str, *, replace: bool = False, former: Sequence[str] = ()
+    home: Path,
+    source: Path,
+    passphrase: str,
+    *,
+    replace: bool = False,
+    former: Sequence[str] = (),
+    on_opened: Callable[[str], None] = lambda passphrase: None,
 ) -> list[KeyOf]:
     """Put the keys of a backup into `home`; either all or, where one would replace another and `replace` is not said, none.
-    `former`: other spellings of the passphrase. A home that has no configuration gets the backup's.
+    `former`: other spellings of the passphrase; `on_opened` is told which one fits. A home that has no configuration gets the
+    backup's.
 
     Raises:
         InputError: another passphrase; keys that are there and differ.
@@ -92,7 +99,8 @@ def restore_keys(
     """
     with disk_errors(f"reading {source}"), source.open("rb") as file:
         raw = file.read(2 * FILE_BYTES_MAX)
-    packed = _opened(raw, [passphrase, *former])
+    packed, fitting = _opened(raw, [passphrase, *former])
+    on_opened(fitting)
     seeds, network, target = unpack(packed), _network_of(packed), Home(home)
     present = {name: load_key(home / name).seed for name in seeds if os.path.lexists(home / name)}
     others = [name for name, seed in present.items() if seed != seeds[name]]
@@ -141,11 +149,11 @@ def _network_of(packed: bytes) -> _Network | None:
     return None
 
 
-def _opened(raw: bytes, passphrases: Sequence[str]) -> bytes:
+def _opened(raw: bytes, passphrases: Sequence[str]) -> tuple[bytes, str]:
     for each in passphrases[:-1]:
         with suppress(InputError):
-            return decrypt(raw, each)
-    return decrypt(raw, passphrases[-1])
+            return decrypt(raw, each), each
+    return decrypt(raw, passphrases[-1]), passphrases[-1]
 
 
 def unpack(packed: bytes) -> dict[str, bytes]:

@@ -21,6 +21,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
+    from dds.primitives.ids import NodeID
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home
 
@@ -238,9 +239,27 @@ def check_bootstrap(config: ClientConfig, *, is_joined: bool = False) -> Check:
     found = f"{len(said) - len(bad)} of {len(said)} nodes respond"
     if not bad:
         return Check("bootstrap", "ok", found)
+    down = [node for (node, *_), answer in zip(targets, said, strict=True) if isinstance(answer, DDSError)]
+    if len(bad) < len(said) and set(down) <= run_async(_departed(config, down)):
+        return Check("bootstrap", "ok", f"{found}; the others have left the network")
     first = next(answer.message for answer in said if isinstance(answer, DDSError))
     grade: Grade = "warn" if is_joined or len(bad) < len(said) else "fail"
     return Check("bootstrap", grade, f"{found}; {bad[0]}: {first}", "start them, or remove them from config.toml")
+
+
+async def _departed(config: ClientConfig, nodes: list[NodeID]) -> set[NodeID]:
+    """None of them if the ledger does not tell."""
+    import asyncio
+    from contextlib import suppress
+
+    from dds.runtime.ledger_client import open_ledger
+    from dds.runtime.registered_nodes import departed_nodes
+
+    if config.ledger:
+        with suppress(DDSError, TimeoutError):
+            async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
+                return await departed_nodes(ledger, nodes)
+    return set()
 
 
 def check_lan(config: ClientConfig) -> Check:

@@ -18,7 +18,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.protocol.connectivity import knows_too_few
-from dds.runtime.registered_nodes import SAMPLE_MAX, registered_nodes
+from dds.runtime.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.storage.homes.home import ClientConfig, Home
 from dds.storage.homes.known_nodes import load_known_nodes
 from dds.transport.dht import KEY_BYTES, ValueType
@@ -46,13 +46,21 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     ]
 
 
+async def _expected_nodes(network: Network, config: ClientConfig) -> list[NodeID]:
+    """Raises as `registered_nodes`."""
+    ledger = network.ledger(config.ledger_access)
+    registered = await registered_nodes(ledger)
+    departed = await departed_nodes(ledger, registered)
+    return [node for node in registered if node not in departed]
+
+
 async def check_nodes(network: Network, config: ClientConfig) -> Check:
     """The nodes that this home hears of, against those on the ledger."""
     known = set(network.known_nodes())
     if not config.ledger or len(known) >= PEERS_MAX:  # one exchange names no more
         return Check("nodes", "ok", f"{len(known)} known")
     try:
-        registered = await registered_nodes(network.ledger(config.ledger_access))
+        registered = await _expected_nodes(network, config)
     except DDSError as error:
         found = f"{len(known)} known, but cannot be compared with the ledger: {error.message}"
         return Check("nodes", "warn", found, "reading works; storing needs a running ledger host")
@@ -76,7 +84,7 @@ async def check_responding(network: Network, config: ClientConfig) -> list[Check
     nodes = network.storing_nodes()[:SAMPLE_MAX]
     if config.ledger and len(network.known_nodes()) < PEERS_MAX:
         with suppress(DDSError):  # check_nodes reports that
-            nodes = await registered_nodes(network.ledger(config.ledger_access))
+            nodes = await _expected_nodes(network, config)
 
     async def responds(node: NodeID) -> bool:
         try:

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
 from dds.apps.cli.common.ledger_text import table
+from dds.apps.cli.common.passphrases import WEAK, is_weak, new_passphrase, spellings
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore, refresh_catalog
 from dds.apps.cli.content.own_contents import newest_private, private_contents
-from dds.primitives.edited import unmarked
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import id_text
-
-PASSPHRASE_CHARS_MIN: Final = 10
-PASSPHRASE_BYTES_MAX: Final = 4096
 
 PassphraseOption = Annotated[
     Path | None,
@@ -83,8 +79,7 @@ def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOpti
     from dds.storage.homes.key_backup import back_up_keys
 
     home = session.open_home()
-    passphrase = _passphrases(session, passphrase_file, is_new=True)[0]
-    keys = back_up_keys(home.root, file, passphrase)
+    keys = back_up_keys(home.root, file, new_passphrase(session, passphrase_file))
     rows = [(key.name, id_text(key.public)) for key in keys]
     session.result({"file": str(file), "keys": [fields(key) for key in keys]}, table(("key", "public key"), rows))
     session.say(f"keep {file} on another machine and the passphrase separately; you need both to restore the keys")
@@ -110,35 +105,14 @@ def restore(
     if not file.is_file():
         raise InputError(f"{file} does not exist or is not a file")
     home = session.open_home(create=True)
-    passphrase, *former = _passphrases(session, passphrase_file, is_new=False)
-    keys = restore_keys(home.root, file, passphrase, replace=replace, former=former)
+    (passphrase, *former), used = spellings(session, passphrase_file), list[str]()
+    keys = restore_keys(home.root, file, passphrase, replace=replace, former=former, on_opened=used.append)
     rows = [(key.name, key.state, id_text(key.public)) for key in keys]
-    session.result({"home": str(home.root), "keys": [fields(key) for key in keys]}, table(("key", "state", "public key"), rows))
+    data = {"home": str(home.root), "keys": [fields(key) for key in keys], "weak_passphrase": is_weak(used[0])}
+    session.result(data, table(("key", "state", "public key"), rows))
+    if data["weak_passphrase"]:
+        session.say(f"warning: {WEAK}")
     if any(key.state == "replaced" for key in keys):
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
         after_restore(session)
-
-
-def _passphrases(session: Session, file: Path | None, *, is_new: bool) -> list[str]:
-    """The passphrase; of a file with a byte-order mark also what earlier releases took it for.
-
-    Raises:
-        InputError: nobody is there to ask, or one that is soon guessed.
-    """
-    if file is not None:
-        with file.open("rb") as source:
-            raw = source.read(PASSPHRASE_BYTES_MAX)
-        found = ["".join(each.decode(errors="replace").splitlines()[:1]) for each in dict.fromkeys((unmarked(raw), raw))]
-    elif session.json or not sys.stdin.isatty():
-        raise InputError(
-            "cannot prompt for the passphrase without a terminal or with --json", hint="pass --passphrase-file FILE"
-        )
-    else:
-        found = [typer.prompt("passphrase", hide_input=True, confirmation_prompt=is_new, err=True)]
-    if is_new and len(found[0]) < PASSPHRASE_CHARS_MIN:
-        raise InputError(
-            f"a passphrase of {len(found[0])} characters is too easy to guess",
-            hint=f"use at least {PASSPHRASE_CHARS_MIN} characters; several unrelated words work well",
-        )
-    return found

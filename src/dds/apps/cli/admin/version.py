@@ -31,11 +31,13 @@ def version(session: Session) -> None:
         lines.append(f"fragment hashing: {KERNEL.name}")
     extra = {"hashing": KERNEL.name}
     if session.json or session.verbose:
+        from dds.content.chunking import is_fastcdc_compiled
         from dds.transport.tls_records import describe
 
+        extra["fastcdc"] = "compiled" if is_fastcdc_compiled() else "pure Python"
         extra["tls"] = describe()
     if session.verbose:
-        lines.append(f"TLS: {extra['tls']}")
+        lines += [f"fastcdc: {extra['fastcdc']}", f"TLS: {extra['tls']}"]
     session.result(data | extra, "\n".join(lines))
 
 

@@ -1,12 +1,17 @@
-"""Lists commands in `--help`: under headings, each with its whole first sentence."""
+"""Lists commands in `--help`: under headings, each with its whole first sentence. The program's page fits one screen."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 from typer.core import TyperGroup
+
+CLOSING: Final = (
+    "Try it with 'dds devnet up', then 'dds put DIR' and 'dds get CONTENTID'.",
+    "See 'dds COMMAND --help'; 'dds --help-all' has all commands and options.",
+)
 
 
 def summary_of(help_text: str | None) -> str:
@@ -30,3 +35,25 @@ class CommandGroup(TyperGroup):
         for title, names in self.by_section().items():
             with formatter.section(title):
                 formatter.write_dl([(name, summary_of(self.commands[name].help)) for name in names])
+
+
+class ProgramGroup(CommandGroup):
+    """`dds` itself. Its help describes the daily commands, and only names the others."""
+
+    daily: ClassVar[Sequence[str]] = ()
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        self.format_usage(ctx, formatter)
+        with formatter.section("Daily commands"):
+            formatter.write_dl([(name, summary_of(self.commands[name].help)) for name in self.daily if name in self.commands])
+        with formatter.section("Other commands"):
+            others = ((title, [name for name in names if name not in self.daily]) for title, names in self.by_section().items())
+            formatter.write_dl([(title, " ".join(names)) for title, names in others])
+        formatter.write_paragraph()
+        for line in CLOSING:
+            formatter.write_text(line)
+
+    def whole_help(self, ctx: Any) -> str:
+        formatter = ctx.make_formatter()
+        super().format_help(ctx, formatter)
+        return str(formatter.getvalue()).rstrip("\n")

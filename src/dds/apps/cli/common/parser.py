@@ -10,7 +10,7 @@ import typer
 
 from dds import __version__
 from dds.apps.cli.common.declarations import parameters_of
-from dds.apps.cli.common.help_pages import CommandGroup
+from dds.apps.cli.common.help_pages import CommandGroup, ProgramGroup
 
 F = TypeVar("F", bound=Callable[..., None])
 CommonOptions = Callable[..., object]  # (the session so far or None, the options) -> the session
@@ -26,11 +26,13 @@ class Command(Protocol):
     def run(self, outer: Any, values: Mapping[str, Any], given: frozenset[str]) -> None: ...
 
 
-def program(help_text: str, epilog: str, headings: Mapping[str, Sequence[str]], common: CommonOptions) -> typer.Typer:
-    """Without commands yet. `headings`: their names by section of the help."""
+def program(
+    help_text: str, epilog: str, headings: Mapping[str, Sequence[str]], common: CommonOptions, first: Sequence[str] = ()
+) -> typer.Typer:
+    """Without commands yet. `headings`: their names by section of the help. `first`: those that its short form describes."""
 
-    class Program(CommandGroup):
-        sections = headings
+    class Program(ProgramGroup):
+        sections, daily = headings, first
 
     made = typer.Typer(
         name="dds",
@@ -42,7 +44,7 @@ def program(help_text: str, epilog: str, headings: Mapping[str, Sequence[str]], 
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )
-    _take_common_options(made, common, *parameters_of(_version_option, typer))
+    _take_common_options(made, common, *parameters_of(_program_options, typer))
     return made
 
 
@@ -71,6 +73,7 @@ def commands_of(app: typer.Typer) -> dict[str, Any]:
 def _take_common_options(app: typer.Typer, common: CommonOptions, *others: inspect.Parameter) -> None:
     def callback(ctx: typer.Context, **values: Any) -> None:
         values.pop("version", None)
+        values.pop("help_all", None)
         root = ctx.find_root()
         root.obj = common(root.obj, **values)
 
@@ -97,9 +100,18 @@ def _print_version(wanted: bool) -> None:
         raise typer.Exit
 
 
-def _version_option(
+def _print_whole_help(ctx: typer.Context, wanted: bool) -> None:
+    if wanted and isinstance(ctx.command, ProgramGroup):
+        print(ctx.command.whole_help(ctx))
+        raise typer.Exit
+
+
+def _program_options(
     session: object,
     version: Annotated[
         bool, typer.Option("--version", help="Print the version and exit.", callback=_print_version, is_eager=True)
+    ] = False,
+    help_all: Annotated[
+        bool, typer.Option("--help-all", help="Describe all commands and exit.", callback=_print_whole_help, is_eager=True)
     ] = False,
 ) -> None: ...

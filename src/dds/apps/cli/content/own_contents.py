@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.links import whole_content
+from dds.apps.cli.common.links import resolved, whole_content
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
 from dds.apps.cli.content.catalog import refresh_catalog
 from dds.apps.cli.content.cid import STDIN
-from dds.primitives.cid import CID, cid_text
+from dds.client.links import parse_link
+from dds.client.named_links import find_name
+from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import valid_name
 
@@ -45,17 +47,31 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
 
 
 def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = False) -> list[str]:
-    """`named`, with each name of a site replaced by the ContentIDs of its live version, which comes first, and its address;
-    with `old_versions`, by those of all that this home has of it. An object of the same name takes precedence."""
+    """`named`, with each name or address of this home's sites replaced by the ContentIDs of its live version (first) and its
+    address; with `old_versions`, by those of all that this home has of it. An object's name takes precedence."""
     from dds.client.sites.sites import site_contents
 
     notes, found = _notes(session, with_held=True), list[str]()
-    for text in named:
+    for text in (_site_at(notes, each) or each for each in named):
         parts = [note.cid for note in _site_notes(notes, text)]
         if parts and not old_versions:
             parts = with_client(replace(session, quiet=True), partial(site_contents, name=text))
         found += [cid_text(each) for each in parts] or [text]
     return found
+
+
+def _site_at(notes: Sequence[ContentNote], text: str) -> str:
+    """The name of this home's site whose address that is; empty if there is none."""
+    from dds.client.heads.anchors import ANCHOR_ENDING
+    from dds.client.sites.site_head import LABEL_ENDING
+    from dds.primitives.ipns_names import ed25519_public
+    from dds.wire.heads import anchor_of
+
+    named, ending = find_name(text), LABEL_ENDING + ANCHOR_ENDING
+    if named is None or (public := ed25519_public(named.name)) is None or parse_link(named.at(cid_text(cid_of(b"")))).path:
+        return ""
+    anchor = anchor_of(public).content
+    return next((note.name.removesuffix(ending) for note in notes if note.cid == anchor and note.name.endswith(ending)), "")
 
 
 def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
@@ -122,7 +138,7 @@ def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
     found: list[CID] = []
     for text in texts:
         try:
-            found.append(whole_content(text))
+            found.append(whole_content(resolved(session, text)))
         except InputError:
             found += own_contents(session, [text])
     return list(dict.fromkeys(found))
@@ -148,7 +164,7 @@ def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
 
     wanted, not_a_link = None, None
     try:
-        wanted = whole_content(text)
+        wanted = whole_content(resolved(session, text))
     except InputError as error:
         not_a_link = error
     found = [note for note in notes if note.cid == wanted] or [note for note in notes if note.name == text.rstrip("/")]

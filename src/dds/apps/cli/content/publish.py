@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -58,16 +59,18 @@ def publish(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
     quiet: QuietOption = False,
     index: IndexOption = False,
+    allow_empty: Annotated[bool, typer.Option("--allow-empty", help="Replace the site even if DIR is empty.")] = False,
 ) -> None:
     """Publish a site at an address that never changes.
 
-    Stores DIR as the newest version of NAME and prints its /ipns/ address. See also: dds site --help.
+    Stores DIR as the newest version of NAME and prints its /ipns/ address. If DDS_BUILD_KEY is set, publishes with that
+    key. See also: dds site --help.
     """
     options = put_options(class_name, k, m, "fixed", "all", hidden=hidden, dedup="network")
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()), private=False if public else None)
     options = replace(options, term=term, price_max=parse_price_max(max_price))
     ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
-    session = replace(session, quiet=quiet)
+    session = _with_build_key(replace(session, quiet=quiet))
     confirm = quote_prompt(session, accept=yes, question="Publish it?")
 
     async def work(client: Client) -> Publication:
@@ -76,7 +79,16 @@ def publish(
 
         with progress_on(session) as report:
             done = await sites.publish(
-                client, path, name, options, report, keep=keep, ttl_s=ttl_s, confirm=confirm, index=index
+                client,
+                path,
+                name,
+                options,
+                report,
+                keep=keep,
+                ttl_s=ttl_s,
+                confirm=confirm,
+                index=index,
+                allow_empty=allow_empty,
             )
         if done.stored is not None:
             await allow_after_put(session, client, done.stored.content)
@@ -88,6 +100,15 @@ def publish(
     tell_publication(session, done)
     if is_first and done.stored is not None and done.stored.payment is not None:
         offer_auto_renewal(session, done.stored.payment.total, yes=yes)
+
+
+def _with_build_key(session: Session) -> Session:
+    """An empty variable is an error too: CI systems set that where a job may not have the secret."""
+    from dds.storage.homes.build_home import VARIABLE, parse_secret
+
+    if (text := os.environ.get(VARIABLE)) is None:
+        return session
+    return replace(session, home=parse_secret(text).home_below(session.open_home(create=True)).root)
 
 
 def tell_publication(session: Session, done: Publication) -> None:

@@ -71,9 +71,15 @@ def rm(
         "refund": plan.refund,
         "refund_from": plan.refund_from,
         "unread": plan.unread,
+        "readable_in_log": plan.in_log,
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
     }
     session.result(data, "\n".join(f"removed {cid_text(note.cid)}  {printable(note.name)}" for note in plan.contents))
+    if plan.in_log:
+        session.say(
+            f"note: {contents_text(plan.in_log)} will stay readable by ContentID until the append log is packed; "
+            f"to pack it now, run: {command_hint('compact', session)}"
+        )
     if plan.compaction is not None:
         if plan.compaction.segments_before:
             session.say(summary(plan.compaction, "repacked"))
@@ -88,12 +94,16 @@ def describe(plan: RemovalPlan) -> list[str]:
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if plan.segments:
         lines.append(
-            f"rent stops for {segments_text(plan.segments)} and nodes will delete the data; downloaded copies are not affected"
+            f"rent stops for {segments_text(plan.segments)} and nodes will delete the data, which stays readable until then; "
+            "downloaded copies are not affected"
         )
     if plan.others_pay:
         lines.append(f"{segments_text(plan.others_pay)} will stay on the network because others also pay for the data")
     if plan.shared:
-        lines.append(f"you keep paying for {segments_text(plan.shared)} that your other objects still use")
+        lines.append(
+            f"you keep paying for {segments_text(plan.shared)} that your other objects still use; "
+            "nodes keep all of that, and may serve it, until it is compacted"
+        )
     if plan.refund_ms is not None:
         names = ", ".join(plan.contracts)
         lines.append(

@@ -13,6 +13,7 @@ from dds.apps.cli.content.publish import dnslink_line, site_fields, tell_publica
 from dds.apps.cli.content.renew import quote_prompt
 from dds.apps.cli.content.renew import renew as renew_contents
 from dds.primitives.cid import CID, cid_text
+from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
@@ -110,20 +111,30 @@ def renew(
 def key(
     session: Session,
     name: NameArgument,
-    out: Annotated[Path, typer.Option("--out", "-o", metavar="DIR", help="A new directory: the build server's home.")],
+    out: Annotated[
+        Path | None,
+        typer.Option("--out", "-o", metavar="DIR", help="Write a home for the build server instead of printing the key."),
+    ] = None,
     budget: Annotated[str, typer.Option(metavar="AMOUNT", help="Tokens to move to its account; it can spend no more.")] = "0",
 ) -> None:
     """Make a key that lets a build server publish this site.
 
-    The key cannot touch your other sites, your content or your account. 'dds site revoke' ends it.
+    Prints one line, for the CI secret DDS_BUILD_KEY. The key cannot touch your other sites, your content or your account.
+    'dds site revoke' ends it.
     """
     from dds.client.sites.build_keys import create_build_key
 
     units, config = parse_tokens(budget), session.open_home().client_config()
     made = with_client(session, lambda client: create_build_key(client, name, units, config, out))
-    session.result({**site_fields(made.site), "home": str(out), "account": made.account, "budget": units}, str(out))
-    session.say(f"{out} can publish {name}" + (f" and spend {format_tokens(units)}" if units else "") + "; keep it secret")
-    session.say(f"copy it to the build server, and run there: dds publish DIR --name {name} --home {out}")
+    home, secret = (None, made.secret.text()) if out is None else (str(out), None)
+    data = {**site_fields(made.site), "home": home, "key": secret, "account": made.account, "budget": units}
+    session.result(data, home or secret or "")
+    spending = f" and spend {format_tokens(units)} from the account {id_text(made.account)}" if units else ""
+    session.say(f"{home or 'this key'} can publish {name}{spending}; keep it secret")
+    if out is None:
+        session.say(f"save it on the build server as the secret DDS_BUILD_KEY, and run there: dds publish DIR --name {name}")
+    else:
+        session.say(f"copy it to the build server, and run there: dds publish DIR --name {name} --home {out}")
 
 
 def revoke(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from dds.apps.cli.common import ledger_session
+from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
 from dds.apps.cli.content.get import split_content
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, quote_prompt
@@ -72,7 +73,7 @@ def move(
 
     The new copy is verified before the old one is released. The ContentID does not change.
     """
-    root, path = split_content(content)
+    root, path = split_content(resolved(session, content))
     if path:
         raise InputError(
             "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(root)} --to {to}"

@@ -66,10 +66,10 @@ def auto(
     They archive unread objects and restore those that are read, also while this machine is off. Objects keep their ContentIDs,
     contracts and end dates. The command reads each object once, and exits with status 1 if it cannot; run it again to continue.
     """
-    from dds.apps.cli.content.get import split_content
+    from dds.apps.cli.common.links import resolved, split_content
 
     ledger_session.ledger_home(session)
-    named = [split_content(text) for text in contents or ()]
+    named = [split_content(resolved(session, text)) for text in contents or ()]
     if any(path for _, path in named):
         raise InputError("only whole objects can be moved, not a path inside one", hint="remove the path")
     chosen = [root for root, _ in named]

@@ -15,7 +15,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import Desk, with_ledger
 from dds.apps.cli.common.ledger_text import facts, table
-from dds.apps.cli.common.links import whole_content
+from dds.apps.cli.common.links import resolved, whole_content
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
@@ -82,7 +82,7 @@ def _segments(session: Session, what: str) -> list[bytes]:
     """Segment ids: the one named, or those of the content."""
     if len(what) == ID_TEXT_CHARS:
         return [parse_id(what, "segment")]
-    return [each.segment for each in _stats(session, whole_content(what))]
+    return [each.segment for each in _stats(session, whole_content(resolved(session, what)))]
 
 
 def _stats(session: Session, content: CID) -> list[SegmentStat]:
@@ -304,7 +304,7 @@ def _explain_unpaid(session: Session, what: str) -> None:
     note = (
         "selected by the uploading client, weighted by free space; its seed is not public, so the selection cannot be verified"
     )
-    content = whole_content(what)
+    content = whole_content(resolved(session, what))
     for each in _stats(session, content):
         regions, operators = Counter(h.region for h in each.holders), Counter(h.operator for h in each.holders)
         rows = [

@@ -1,0 +1,71 @@
+"""The home of a build server, and the one line of text from which it is made. Source: docs/spec/heads.md, "Build keys"."""
+
+from __future__ import annotations
+
+import base64
+import zlib
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from dds.primitives.errors import InputError
+from dds.primitives.keys import SEED_BYTES, SigningKey
+from dds.primitives.units import KIB
+from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.homes.home import ClientConfig, Home, write_client_config
+from dds.storage.homes.keyfile import create_key
+
+VARIABLE: Final = "DDS_BUILD_KEY"
+PREFIX: Final = "dds-build-1."
+SECRET_BYTES_MAX: Final = 256 * KIB  # decompressed
+SITE_FILE: Final = "build-site"  # in the home: the name of the only site that it publishes
+
+
+class BuildSecret(msgspec.Struct, frozen=True):
+    site: str
+    seed: Annotated[bytes, msgspec.Meta(min_length=SEED_BYTES, max_length=SEED_BYTES)]
+    config: ClientConfig
+
+    def __repr__(self) -> str:
+        return f"BuildSecret({self.site})"
+
+    def text(self) -> str:
+        """zlib's checksum notices damage. The alphabet needs no quoting, and CI systems can mask it."""
+        packed = zlib.compress(msgspec.json.encode(self))
+        return PREFIX + base64.urlsafe_b64encode(packed).decode().rstrip("=")
+
+    def make_home(self, directory: Path) -> Home:
+        """The key is written last, so a home that has it is complete."""
+        home = Home.open(directory)
+        if not home.identity_file.exists():
+            write_client_config(home.config_file, self.config)
+            write_atomic(home.root / SITE_FILE, self.site.encode())
+            create_key(home.identity_file, self.seed)
+        return home
+
+    def home_below(self, home: Home) -> Home:
+        """Its own, whatever else the machine's home has."""
+        return self.make_home(home.root / "build-keys" / SigningKey(self.seed).public.hex()[:16])
+
+
+def parse_secret(text: str) -> BuildSecret:
+    """
+    Raises:
+        InputError: not one, or not whole. The message never quotes it.
+    """
+    bare, inflater = "".join(text.split()).strip("\"'"), zlib.decompressobj()
+    try:
+        raw = inflater.decompress(base64.urlsafe_b64decode(bare.removeprefix(PREFIX) + "=="), SECRET_BYTES_MAX)
+        if bare.startswith(PREFIX) and inflater.eof:
+            return msgspec.json.decode(raw, type=BuildSecret)
+    except (ValueError, zlib.error, msgspec.DecodeError):
+        pass
+    raise InputError(f"{VARIABLE} is not a build key, or is incomplete", hint="set it to the line that 'dds site key' printed")
+
+
+def build_site_of(home: Home) -> str:
+    """Empty if it is no build server's home, or one from an earlier release."""
+    path = home.root / SITE_FILE
+    with disk_errors(f"reading {path}"):
+        return path.read_text(errors="replace").strip() if path.exists() else ""
