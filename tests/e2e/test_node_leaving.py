@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from dds.apps.cli.admin.doctor import check_network
 from dds.storage.homes.home import Home, write_client_config
 from tests.e2e.devnet_cli import Program, running_devnet, wait_until, write_random
 
@@ -45,8 +45,8 @@ def test_a_killed_node_goes_on_leaving_and_its_stake_is_free(tmp_path: Path) -> 
         dds.run("devnet", "kill", name)
         every = tuple(f"{row['id']}@{row['address']}" for row in dds.nodes())
         write_client_config(Home(dds.home).config_file, replace(Home(dds.home).client_config(), bootstrap=every))
-        checks = json.loads(dds.attempt("--json", "doctor").stdout)["checks"]
-        assert {each["grade"] for each in checks if each["name"] in ("nodes", "bootstrap")} == {"ok"}, checks
+        checks = list(check_network(Home(dds.home)))
+        assert {each.grade for each in checks if each.name in ("nodes", "bootstrap")} == {"ok"}, checks
         whole = partial(dds.json_when, lambda told: told["segments"][0]["live"] == 4, "stat")
         for told in pool.map(whole, contents):  # each waits for the dead node in the DHT
             (segment,) = told["segments"]
