@@ -39,6 +39,8 @@ def test_founding_and_joining_can_be_repeated_and_money_moves_once(tmp_path: Pat
         assert "install -o root" in copy and "/" not in enable, "a linked unit could be edited by the account that it runs as"
         assert 's3 run --hide-keys --domain "s3.$$a b"' in Path(units[2]).read_text()
         assert '100%% $$mine" node run' in Path(units[1]).read_text()
+        for wrong in ("--bogus", "--term banana", "--abort-uploads-after soon", "--request-log here.log", "'open"):
+            founder.error(*install, "--system", "--force", "--s3-options", wrong, code=2)
         assert "differs" in founder.error(*install, "--user", code=2)["message"]
         if analyze := shutil.which("systemd-analyze"):
             verified = subprocess.run([analyze, "verify", *units], capture_output=True, text=True, check=True)

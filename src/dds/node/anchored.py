@@ -19,11 +19,10 @@ from dds.client.find.holders import LEDGER_TIMEOUT_S
 from dds.client.heads.holders import ledger_group
 from dds.node.keep.service import NodeService, Receipted, own_encoding
 from dds.node.part import Part
-from dds.node.peers.host import wait_for_event
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import FIRST, Group
-from dds.runtime.tasks import cancel_all, gather_all
+from dds.runtime.tasks import cancel_all, gather_all, wait_for_event
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.node_state.anchored_store import Due
 from dds.storage.node_state.head_store import HeadStore

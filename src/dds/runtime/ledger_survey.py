@@ -18,7 +18,7 @@ from dds.protocol.rollback import Lineage, compare
 from dds.runtime.ledger_failover import READ_TIMEOUT_S, Failover, HostLink, is_missing, is_stale
 from dds.runtime.ledger_heads import FORK_HINT, Dispute, LedgerFork, TrustedHeads
 from dds.runtime.logs import TOLD
-from dds.runtime.tasks import cancel_all, gather_all, within
+from dds.runtime.tasks import cancel_all, gather_all, wait_for_event
 from dds.transport.client import PeerClient
 from dds.wire.ledger_api import Head
 
@@ -80,8 +80,7 @@ class Survey:
         return await gather_all([self._graded(report, top) for report in reports])
 
     async def _overheard(self, host: NodeID) -> HostReport:
-        with suppress(TimeoutError):
-            await within(self.answered.wait(), READ_TIMEOUT_S)
+        await wait_for_event(self.answered, READ_TIMEOUT_S)
         head = self._heads.latest.get(host)
         if head is None:
             return await self._poll(host)

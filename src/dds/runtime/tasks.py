@@ -49,3 +49,9 @@ async def gather_all(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     except BaseException:
         await cancel_all(tasks)
         raise
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> None:
+    """Return when it is set, or after `timeout_s`."""
+    with suppress(TimeoutError):
+        await within(event.wait(), timeout_s)

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Final, NoReturn
 
 from aiohttp import web
@@ -146,7 +147,7 @@ class Hosted:
             except DDSError as error:
                 warnings.append(f"changes to access keys are not yet saved on the network: {error.message}")
             if time.monotonic() >= expire_at:
-                expire_at = time.monotonic() + EXPIRE_EVERY_S
+                expire_at = time.monotonic() + min(EXPIRE_EVERY_S, (self.stores.settings.upload_idle_ms or inf) / 1000)
                 await self.abort_abandoned(warn)
             for warning in warnings:
                 if warning not in reported:

@@ -107,20 +107,23 @@ class S3Server:
     async def handle(self, http: web.BaseRequest) -> web.StreamResponse:
         exchange = _Exchange(RequestBody(http, self._stalled_s), self._keys, self._files, self._active)
         self._active.add(exchange)
+        request_id, path, status, code = secrets.token_hex(8).upper(), http.raw_path.partition("?")[0], 0, ""
         try:
-            request_id, path, code = secrets.token_hex(8).upper(), http.raw_path.partition("?")[0], ""
             headers = {"Server": "DDS", "x-amz-request-id": request_id, "Vary": VARY}
             try:
                 reply = await self._reply(http, exchange, headers)
             except Exception as failure:
                 error = _as_s3_error(failure)
                 reply, code = Reply(error.status, {**XML, **error.headers}, error_document(error, path, request_id)), error.code
-            response = await self._send(http, reply, headers | dict(reply.headers), exchange)
-            if _requests_log.isEnabledFor(logging.INFO):
-                self._log_request(http, exchange, id=request_id, path=path, status=reply.status, code=code)
-            return response
+            status = reply.status
+            return await self._send(http, reply, headers | dict(reply.headers), exchange)
+        except asyncio.CancelledError:
+            code = "Aborted"
+            raise
         finally:
             self._active.remove(exchange)
+            if _requests_log.isEnabledFor(logging.INFO):
+                self._log_request(http, exchange, id=request_id, path=path, status=status, code=code)
 
     def _log_request(self, http: web.BaseRequest, exchange: _Exchange, **outcome: object) -> None:
         """Without the query, which may hold a signature."""

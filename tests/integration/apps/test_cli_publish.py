@@ -259,7 +259,10 @@ def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.Captu
                 assert "not a build key" in str(world.publish(runner, "damaged", status=2))
             patch.setenv("DDS_BUILD_KEY", f"{secret}\r\n")
             assert "only the site blog" in str(world.publish(runner, "typo", "--name", "blgo", status=2))
-            assert world.publish(runner, "from a secret")["address"] == address
+            built = world.publish(runner, "from a secret")
+            assert built["address"] == address and world.dds(runner, "site", "history", "blog")["content"] == built["content"]
+        world.dds(home, "renew", "blog", "--yes")
+        assert "--auto" in str(world.dds(home, "renew", "--keep", address, status=2))
         (tmp_path / "empty" / "assets").mkdir(parents=True)
         (tmp_path / "empty" / ".cache").write_text("hidden")
         empty = "publish", str(tmp_path / "empty"), "--name", "blog", "--yes"
@@ -269,6 +272,7 @@ def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.Captu
         world.dds(home, "site", "revoke", "blog", "--yes")
         assert "the site goes offline" in world.said(home, "rm", address, "--yes", "--force")
         assert world.dds(home, "site", "list")["sites"] == []
+        assert built["content"] not in {each["content"] for each in world.dds(home, "list")["contents"]}
 
         write_client_config(home.config_file, replace(home.client_config(), archive_after_days=30))
         world.thread.run(world.paid.ledger.submit(CREATOR, SetMoveBudget(TOKEN, 0)))

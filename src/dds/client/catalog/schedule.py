@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final
 
-from dds.runtime.tasks import cancel_all, within
+from dds.runtime.tasks import cancel_all, wait_for_event
 
 BATCH_S: Final = 30.0
 
@@ -26,8 +25,7 @@ class Batching:
 
     async def _run(self) -> None:
         while self._is_due:
-            with suppress(TimeoutError):
-                await within(self._closing.wait(), BATCH_S)
+            await wait_for_event(self._closing, BATCH_S)
             self._is_due = False
             await self._sync()
 

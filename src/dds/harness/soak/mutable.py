@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from io import BytesIO
 from itertools import count
@@ -23,7 +23,7 @@ from dds.harness.soak.record import Record
 from dds.harness.soak.s3_client import Bucket, served
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.runtime.tasks import gather_all, within
+from dds.runtime.tasks import gather_all, wait_for_event
 from dds.storage.homes.home import Home, write_client_config
 from dds.wire.log import LOGGED_CLASS
 
@@ -81,8 +81,7 @@ class Mutable:
             if self.over.is_set():
                 return
             await work(number)
-            with suppress(TimeoutError):
-                await within(self.over.wait(), pause_s)
+            await wait_for_event(self.over, pause_s)
 
     @asynccontextmanager
     async def _writing(self, what: str) -> AsyncIterator[None]:

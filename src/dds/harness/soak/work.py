@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from io import BytesIO
 from random import Random
@@ -21,7 +20,7 @@ from dds.client.results import PutOptions
 from dds.harness.soak.record import Record
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.runtime.tasks import gather_all, within
+from dds.runtime.tasks import gather_all, wait_for_event
 from dds.storage.homes.home import Home
 
 KEPT_MAX: Final = 40  # contents at a time
@@ -74,8 +73,7 @@ class Work:
             await self._rest(pause_s or _rest_after(began))
 
     async def _rest(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            await within(self.over.wait(), seconds)
+        await wait_for_event(self.over, seconds)
 
     # -- putting ----------------------------------------------------------------------------------------------------------
 

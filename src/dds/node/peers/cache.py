@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from dds.node.part import Job, Part
-from dds.node.peers.host import PeerHost, wait_for_event
+from dds.node.peers.host import PeerHost
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
+from dds.runtime.tasks import wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, load_known_nodes, save_known_nodes
 from dds.wire.discovery import NODE, open_record

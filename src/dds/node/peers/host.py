@@ -36,6 +36,7 @@ from dds.protocol.addresses import (
 )
 from dds.protocol.connectivity import Connectivity
 from dds.protocol.peers import FROM_CALLER, FROM_DHT, REFRESH_MS_MIN, Health, PeerTable, Verdict
+from dds.runtime.tasks import wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
 from dds.transport.dht_contact import PINGED_MAX, DhtContact
@@ -441,12 +442,6 @@ class PeerHost(Part):
 def _jitter() -> float:
     """A factor around 1, so that nodes that started together do not act together."""
     return 0.75 + secrets.randbelow(1024) / 2048
-
-
-async def wait_for_event(event: asyncio.Event, timeout_s: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
 
 
 def _log_failure(task: asyncio.Task[None]) -> None:

@@ -18,13 +18,13 @@ from math import inf
 from typing import Final
 
 from dds.node.part import Job, Part
-from dds.node.peers.host import PeerHost, wait_for_event
+from dds.node.peers.host import PeerHost
 from dds.node.peers.index_node import IndexNode
 from dds.primitives.cid import CODEC_NAMES, cid_from_digest, digest_of
 from dds.primitives.errors import DDSError, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.protocol.providers import Delivery, Outbox
-from dds.runtime.tasks import gather_all
+from dds.runtime.tasks import gather_all, wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import catch_up

@@ -37,7 +37,7 @@ from dds.protocol.repair.queue import Entry
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.logs import event
-from dds.runtime.tasks import within
+from dds.runtime.tasks import wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.holder_files import DIRECTORY
 from dds.storage.node_state.repair_notes import Outcome, RepairBook
@@ -198,8 +198,7 @@ class NodeRepair(Part):
             await self.hand_on_supplied()
             next_ms = self.queue.next_ms()
             wait_s = None if next_ms is None else max(1.0, (next_ms - wall_clock_ms()) / 1000)
-            with suppress(TimeoutError):
-                await within(self._more.wait(), wait_s)
+            await wait_for_event(self._more, wait_s)
 
     async def repair(self, entry: Entry) -> SegmentReport | None:
         """None: it is not due any more, or could not even be inspected."""

@@ -19,7 +19,7 @@ from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
 from dds.apps.cli.content.publish import tell_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
-from dds.primitives.amounts import parse_duration_ms
+from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
@@ -66,6 +66,30 @@ def _options(class_name: str, k: int | None, m: int | None, term: str, max_price
     return replace(options, term=term, price_max=parse_price_max(max_price))
 
 
+def _idle_ms(text: str) -> int | None:
+    return None if text.lower() == "never" else parse_duration_ms(text)
+
+
+def check_run_options(words: Sequence[str]) -> None:
+    """For a unit, which would otherwise fail and restart for ever.
+
+    Raises:
+        InputError
+    """
+    from typer.main import get_group
+
+    try:
+        given = get_group(app()).commands["run"].make_context("dds s3 run", list(words)).params
+    except typer.TyperException as error:
+        raise InputError(f"not options of 'dds s3 run': {getattr(error, 'format_message', error.__str__)()}") from None
+    _options(given["class_name"], given["k"], given["m"], given["term"], given["max_price"])
+    _idle_ms(given["abort_uploads_after"])
+    if given["term"]:
+        parse_epochs(given["term"], 1)
+    if (log := given["request_log"]) and not (Path(log).is_absolute() and Path(log).parent.is_dir()):
+        raise InputError(f"a unit cannot write its request log to {log}", hint="give an absolute path in an existing directory")
+
+
 def run(
     session: Session,
     host: HostOption = "127.0.0.1",
@@ -99,7 +123,7 @@ def run(
     server with the same identity stops the first, unless it has --read-only.
     """
     options = _options(class_name, k, m, term, max_price)
-    idle_ms = None if abort_uploads_after.lower() == "never" else parse_duration_ms(abort_uploads_after)
+    idle_ms = _idle_ms(abort_uploads_after)
 
     def warn(warning: str) -> None:
         if session.json:
@@ -308,9 +332,9 @@ def add(
         list[str] | None, typer.Option("--bucket", metavar="BUCKET", help="Limit the key to this bucket; repeatable.")
     ] = None,
 ) -> None:
-    """Create an access key and print it. A running server accepts it at once.
+    """Create an access key and print it.
 
-    Warns if a bucket does not exist.
+    Run it in the home of the server that writes, which accepts the key at once. Warns if a bucket does not exist.
     """
     from dds.s3.core.rights import Rights
     from dds.storage.disk.clock import wall_clock_ms
@@ -370,7 +394,8 @@ def revoke(session: Session, name: NameArgument) -> None:
     is_saved = key.id not in keys.unsaved()
     session.result({**_fields(key), "revoked": True, "on_network": is_saved}, f"revoked {key.name} ({key.id})")
     if not is_saved:
-        todo = "keep the server here running until it has saved it" if keys.is_served() else "run 'dds s3 run' here to save it"
+        todo = "if your server runs on another machine, revoke the key there; otherwise run 'dds s3 run' here to save it"
+        todo = "keep the server here running until it has saved it" if keys.is_served() else todo
         session.say(f"warning: the network does not have this revocation yet, so other machines accept the key; {todo}")
 
 

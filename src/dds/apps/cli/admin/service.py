@@ -102,10 +102,14 @@ def _user_steps(units: list[Path], *, is_elsewhere: bool) -> list[str]:
 
 
 def _words(options: str) -> list[str]:
+    from dds.apps.cli.admin.s3 import check_run_options
+
     try:
-        return shlex.split(options)
+        words = shlex.split(options)
     except ValueError as error:
         raise InputError(f"cannot read --s3-options: {error}", hint="write them as you would in a shell") from None
+    check_run_options(words)
+    return words
 
 
 def _write(units: dict[Path, str], *, force: bool) -> None:

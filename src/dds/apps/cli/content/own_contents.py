@@ -17,7 +17,7 @@ from dds.apps.cli.content.cid import STDIN
 from dds.client.links import parse_link
 from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_of, cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import valid_name
 
 if TYPE_CHECKING:
@@ -56,8 +56,24 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
         parts = [note.cid for note in _site_notes(notes, text)]
         if parts and not old_versions:
             parts = with_client(replace(session, quiet=True), partial(site_contents, name=text))
+        elif parts:
+            parts += _adopted_versions(session, notes, text)
         found += [cid_text(each) for each in parts] or [text]
     return found
+
+
+def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str) -> list[CID]:
+    """Those from a build server that this home has renewed: the catalog knows them only by their ContentIDs."""
+    from dds.client.sites.sites import show_site
+
+    if not (unnamed := {note.cid for note in notes if note.name == cid_text(note.cid)}):
+        return []
+    try:
+        site = with_client(replace(session, quiet=True), partial(show_site, name=name))
+    except DDSError as error:
+        session.say(f"note: versions of {name} from a build server may stay in your list: {error.message}")
+        return []
+    return [CID(each.content) for each in site.versions if each.content in unnamed]
 
 
 def _site_at(notes: Sequence[ContentNote], text: str) -> str:

@@ -70,7 +70,7 @@ def publish(
     options = replace(options, follow_symlinks=follow_symlinks, exclude=tuple(exclude or ()), private=False if public else None)
     options = replace(options, term=term, price_max=parse_price_max(max_price))
     ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
-    session = _with_build_key(replace(session, quiet=quiet))
+    session = with_build_key(replace(session, quiet=quiet))
     confirm = quote_prompt(session, accept=yes, question="Publish it?")
 
     async def work(client: Client) -> Publication:
@@ -102,7 +102,7 @@ def publish(
         offer_auto_renewal(session, done.stored.payment.total, yes=yes)
 
 
-def _with_build_key(session: Session) -> Session:
+def with_build_key(session: Session) -> Session:
     """An empty variable is an error too: CI systems set that where a job may not have the secret."""
     from dds.storage.homes.build_home import VARIABLE, parse_secret
 

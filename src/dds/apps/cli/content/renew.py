@@ -11,6 +11,7 @@ from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.auto_renew import set_auto_renewal
 from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents, with_sites
+from dds.client.named_links import find_name
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
 
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from dds.client.client import Client
     from dds.client.pay.renewal import RenewalOffer, RenewalResult, Renewed
     from dds.primitives.cid import CID
-
 
 SHARED: Final = "others also pay for some of it: you prepay the full rent, and their part is refunded to you"
 
@@ -66,6 +66,8 @@ def renew(
         return
     if everything == bool(contents):
         raise InputError("give either the objects to renew or --all", hint="list your objects with: dds list")
+    if keep is not None and any(map(find_name, contents or ())):
+        raise InputError("--keep marks single objects, and a site has several", hint="keep sites with: dds renew --auto AMOUNT")
     if contents and keep is None:
         contents = with_sites(session, contents)
     others = {} if keep is not None else foreign_contents(session, contents or [])

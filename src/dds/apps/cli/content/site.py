@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.session import Session, command, command_hint, group, with_client
-from dds.apps.cli.content.publish import dnslink_line, site_fields, tell_publication
+from dds.apps.cli.content.publish import dnslink_line, site_fields, tell_publication, with_build_key
 from dds.apps.cli.content.renew import quote_prompt
 from dds.apps.cli.content.renew import renew as renew_contents
 from dds.primitives.cid import CID, cid_text
@@ -61,7 +61,7 @@ def history(session: Session, name: NameArgument) -> None:
         site = await show_site(client, name)
         return site, [each.number for each in site.versions if client.catalog.content(CID(each.content)) is None]
 
-    site, elsewhere = with_client(session, work)
+    site, elsewhere = with_client(with_build_key(session), work)
     rows = [
         f"{each.number:>5}  {date_text(each.published_ms)}  {human_bytes(each.size_bytes):>10}  {cid_text(CID(each.content))}"
         + ("  live" if each is site.versions[0] else "")
@@ -91,6 +91,7 @@ def rollback(
     """
     from dds.client.sites import sites
 
+    session = with_build_key(session)
     confirm = quote_prompt(session, "Renew it and roll back?", accept=yes)
     tell_publication(session, with_client(session, lambda client: sites.rollback(client, name, to, confirm=confirm)))
 
