@@ -40,7 +40,7 @@ async def test_a_writer_goes_on_when_whoever_opened_its_log_does_not_take_over(t
         await put(store, "post", b"post")
         cut = await store._journal.cut()
         await other.logs.open(key)
-        await store._journal.truncate(cut._replace(position=store._journal._start, stamp=0), cut.root)
+        await store._journal.truncate(cut._replace(position=store._journal.start, stamp=0), cut.root)
         async with machine(paid, "reader", read_only=True) as (_, snapshot):
             assert await everything(snapshot) == {"post": b"post"} and snapshot.turn == 1
 
