@@ -42,10 +42,16 @@ from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.node_sites import sites
 
 PAGE = 4096
+
+
+def page_of(data: bytes) -> int:
+    return int.from_bytes(data[16:18])
+
+
 DAMAGES: dict[str, Callable[[bytes], bytes]] = {
-    "zeroed after 4 KiB": lambda data: data[:PAGE].ljust(len(data), b"\0"),
-    "noise after 4 KiB": lambda data: data[:PAGE] + random.Random(1).randbytes(len(data) - PAGE),
-    "truncated": lambda data: data[: PAGE + 100],
+    "zeroed after the first page": lambda data: data[: page_of(data)].ljust(len(data), b"\0"),
+    "noise after the first page": lambda data: data[: page_of(data)] + random.Random(1).randbytes(len(data) - page_of(data)),
+    "truncated": lambda data: data[: page_of(data) + 100],
     "header overwritten": lambda data: b"x" * 100 + data[100:],
     "no database": lambda data: b"a letter to somebody" * 100,
 }
@@ -59,7 +65,7 @@ OPENERS = {
 NOTES = [ContentNote(cid_of(b"%d" % number), f"name {number}", number, "hot", "file", number, NODES) for number in range(200)]
 
 
-def damage(path: Path, how: str = "zeroed after 4 KiB") -> bytes:
+def damage(path: Path, how: str = "zeroed after the first page") -> bytes:
     damaged = DAMAGES[how](path.read_bytes())
     path.write_bytes(damaged)
     return damaged
@@ -68,9 +74,9 @@ def damage(path: Path, how: str = "zeroed after 4 KiB") -> bytes:
 def zero_page_of(path: Path, marker: bytes) -> None:
     """Every page that has these bytes."""
     data = path.read_bytes()
-    pages = [data[at : at + PAGE] for at in range(0, len(data), PAGE)]
+    pages = [data[at : at + page_of(data)] for at in range(0, len(data), page_of(data))]
     assert any(marker in page for page in pages)
-    path.write_bytes(b"".join(bytes(PAGE) if marker in page else page for page in pages))
+    path.write_bytes(b"".join(bytes(len(page)) if marker in page else page for page in pages))
 
 
 def filled_catalog(path: Path) -> None:
@@ -129,7 +135,7 @@ def test_a_catalog_keeps_its_readable_rows_and_every_connection_follows_the_rebu
     with Catalog(path) as catalog, closing(PurseBook(path, "net", b"payer")) as purse:
         catalog.compaction.retire(add(catalog, "lost"), 1)
         purse.set_cover(100, 1, {b"node": 7})
-    zero_page_of(path, b"name 77Mhot")  # its name, size and class
+    zero_page_of(path, b"name 78Nhot")  # its name, size and class, on a leaf page
     zero_page_of(path, b"encoding lost")
     with Catalog(path) as catalog, Catalog(path) as other, closing(PurseBook(path, "net", b"payer")) as purse:
         purse.add_bytes({b"node": 5})  # only in the write-ahead log

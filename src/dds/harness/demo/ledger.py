@@ -1,6 +1,6 @@
 """The demonstration's part about money: a quote, what was charged, who was paid for what he proved, and who was not.
 
-Everything is read from the ledger with its proofs, and every claim is checked: a node whose disk was emptied passes no audit
+Everything is read from the ledger with its proofs, and every claim is checked: a node whose disk was emptied proves no share
 from then on and is paid for no epoch after; what an account earned is the sum of its events; all blocks applied anew give the
 same root, and no unit of money is lost or made.
 """
@@ -121,6 +121,12 @@ async def _holds_shares(client: Client, node: NodeID) -> bool:
     return bool(read_page(page.decode())["dds_store_holds"])
 
 
+async def _last_replaced(scene: Scene, number: int) -> int:
+    """The last epoch in which the ledger took a share from this node. It is neither audited nor paid for that share then."""
+    async with _ledger(scene) as ledger:
+        return max([row.event.epoch async for row in ledger.all_events(node=number) if row.event.name == "freed"], default=0)
+
+
 def watch_pay(scene: Scene, busiest: Emptied) -> None:
     """Wait until audits were judged, and compare what the ledger says of everybody."""
     scene.stage.step("Nodes that prove their storage are paid; the node with the empty disk is not")
@@ -131,9 +137,10 @@ def watch_pay(scene: Scene, busiest: Emptied) -> None:
         scene.stage.fact(row.name, f"passed {row.passed} of {last - first + 1}; earned {format_tokens(row.balance)} so far")
     emptied = next(row for row in rows if row.name == busiest.name)
     is_mended = with_client(scene.reader, partial(_holds_shares, node=NodeID(emptied.account)))
+    unowed = max(0, asyncio.run(_last_replaced(scene, emptied.number)) - first + 1)
     why = "repairs have given it shares again" if is_mended else "nothing earned in these epochs"
     scene.stage.fact(busiest.name, f"passed {emptied.passed} of {last - first + 1}: {why}")
-    claim(emptied.passed == 0 or is_mended, f"{busiest.name} holds nothing and passed {emptied.passed} audits")
+    claim(emptied.passed <= unowed or is_mended, f"{busiest.name} holds nothing and passed {emptied.passed} audits")
     claim(any(row.passed >= EPOCHS_WATCHED and row.balance for row in paid), "nobody was paid")
     scene.stage.good(f"{len(paid)} nodes proved their storage and are paid; the emptied node is not")
 

@@ -32,7 +32,7 @@ from dds.storage.client_state.term_notes import TABLES as TERM_TABLES
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.read_only import add_table, not_writable, open_read_only, refusal
-from dds.storage.disk.sqlite_file import Durability
+from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.wire.segment import decode_index
 
 CATALOG_VERSION = 1
@@ -107,6 +107,7 @@ _LAYOUT = Layout(
     CACHE_KIB,
     is_shared=True,
     after_salvage=AFTER_SALVAGE,
+    page_bytes=SMALL_PAGE_BYTES,  # each of its fifty tables and indexes takes a page
     log_bytes=LOG_BYTES,
 )
 

@@ -22,6 +22,7 @@ from dds.primitives.errors import ConfigError
 
 T = TypeVar("T")
 PAGE_BYTES: Final = 4096  # SQLite's default
+SMALL_PAGE_BYTES: Final = 1024  # where most commits change a few small rows
 BUSY_TIMEOUT_S: Final = 30.0
 SQLITE_VERSION_MIN: Final = (3, 35)  # RETURNING, and ON CONFLICT without a target
 

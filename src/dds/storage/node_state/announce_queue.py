@@ -20,7 +20,7 @@ from dds.primitives.errors import FormatError
 from dds.protocol.announce import ANNOUNCEMENTS_MAX, REPEAT_MS, Announcement, Lane, Turn
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.disk.sqlite_file import Durability
+from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.wire.codec import Message, decode
 from dds.wire.discovery import SIGNED_RECORD_BYTES_MAX
 
@@ -52,6 +52,7 @@ _LAYOUT: Final = Layout(
     _SCHEMA,
     cache_kib=CACHE_KIB,
     is_derived=True,
+    page_bytes=SMALL_PAGE_BYTES,
 )
 
 

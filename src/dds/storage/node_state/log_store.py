@@ -17,7 +17,7 @@ from dds.primitives.errors import FormatError, LimitError, LogBehind, LogSealed
 from dds.primitives.ids import SegmentID
 from dds.protocol.log import NO_FENCE, NO_MARK, Marks, Progress, is_behind
 from dds.storage.disk.database import Database, Layout
-from dds.storage.disk.sqlite_file import Durability
+from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.storage.node_state.anchored_store import FORGET_SEATS, AnchoredStore, Due, add_seats
 from dds.wire.codec import decode
 from dds.wire.log import (
@@ -40,7 +40,6 @@ from dds.wire.signed import Signed
 FILE_NAME: Final = "logs.sqlite"
 STORE_VERSION: Final = 1
 CACHE_KIB: Final = 1024
-PAGE_BYTES: Final = 1024  # most commits change a few small rows
 
 _SCHEMA = """
 CREATE TABLE logs(id INTEGER PRIMARY KEY AUTOINCREMENT, anchor BLOB UNIQUE NOT NULL, due_ms INT NOT NULL,
@@ -67,7 +66,7 @@ _LAYOUT: Final = Layout(
     Durability.DURABLE,
     STORE_VERSION,
     _SCHEMA,
-    page_bytes=PAGE_BYTES,
+    page_bytes=SMALL_PAGE_BYTES,
     cache_kib=CACHE_KIB,
     extend=_extend,
     after_salvage=(

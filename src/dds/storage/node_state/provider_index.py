@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.database import Database, Layout
-from dds.storage.disk.sqlite_file import Durability
+from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.wire.providers import BUCKET_BYTES, LIST_LIFETIME_MS, ProviderKey, ProviderList, bucket_of, indices_in
 
 INDEX_VERSION: Final = 1
@@ -45,6 +45,7 @@ _LAYOUT: Final = Layout(
     cache_kib=CACHE_KIB,
     is_derived=True,
     is_salvaged=False,
+    page_bytes=SMALL_PAGE_BYTES,
 )
 
 

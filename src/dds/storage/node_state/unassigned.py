@@ -23,7 +23,7 @@ from dds.primitives.ids import SegmentID, SegmentRoot
 from dds.protocol.letting_go import Noted
 from dds.protocol.rollback import Paid
 from dds.storage.disk.database import Database, Layout
-from dds.storage.disk.sqlite_file import Durability
+from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.storage.fragments.reader import HoldKey
 
 VERSION: Final = 1
@@ -54,6 +54,7 @@ _LAYOUT: Final = Layout(
     _SCHEMA,
     extend=lambda db: db.executescript(_SCHEMA),  # tables that a later release of the same version has added
     is_derived=True,
+    page_bytes=SMALL_PAGE_BYTES,
     is_salvaged=False,  # a share whose commit is lost would look abandoned
 )
 
