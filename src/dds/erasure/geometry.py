@@ -52,11 +52,15 @@ HOT: Final = Geometry(10, 10)
 ARCHIVE: Final = Geometry(16, 16)
 ARCHIVE_SMALL: Final = Geometry(6, 6)  # archive on a network with fewer than 32 archive nodes, a devnet above all
 SMALL_GEOMETRIES: Final = (Geometry(1, 2), *(Geometry(half, half) for half in range(2, STANDARD.m + 1)))  # weakest first
+WIDE_LADDER: Final = (Geometry(12, 8), Geometry(18, 12), Geometry(24, 16), Geometry(30, 20))  # narrowest first; all 1.67x
+WIDE_SHORT: Final = Geometry(10, 10)  # for little data: more parity instead of more nodes
 
 SMALL_CLASS: Final = "small"  # the default on a network with too few nodes for standard; upgraded as the network grows
+WIDE_CLASS: Final = "wide"  # the default on a network with nodes to spare beyond standard
 CUSTOM_CLASS: Final = "custom"
 ARCHIVE_CLASS: Final = "archive"
 CLASSES: Final = {"standard": STANDARD, "hot": HOT, ARCHIVE_CLASS: ARCHIVE}
+SIZED_CLASSES: Final = {SMALL_CLASS: SMALL_GEOMETRIES, WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER)}  # the network's size chooses
 ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # as a network's configuration names them
 
 
@@ -74,12 +78,18 @@ def custom_geometry(k: int, m: int) -> Geometry:
 
 
 def contract_class(name: str, k: int, m: int) -> str:
-    """What the contract is called that pays for this class: each custom or small geometry has its own."""
-    return f"{name}-{k}-{m}" if name in (CUSTOM_CLASS, SMALL_CLASS) else name
+    """What the contract is called that pays for this class: each custom, small or wide geometry has its own."""
+    return f"{name}-{k}-{m}" if name == CUSTOM_CLASS or name in SIZED_CLASSES else name
+
+
+def built_in_contracts() -> list[str]:
+    """The names of all contracts that puts can open, except those of custom geometries."""
+    sized = (contract_class(name, *each) for name, geometries in SIZED_CLASSES.items() for each in geometries)
+    return [*CLASSES, *sized]
 
 
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:
-    """The geometry of a storage class; `k` and `m` belong to "custom" and "small", and to "archive", which has one of two.
+    """The geometry of a storage class; `k` and `m` belong to "custom", "small", "wide" and "archive", which has one of two.
 
     Raises:
         InputError: no such class, or k and m where they do not belong or are out of bounds.
@@ -88,7 +98,7 @@ def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geo
         if k is None or m is None:
             raise InputError("class custom needs both k and m")
         return custom_geometry(k, m)
-    if name == SMALL_CLASS and k and m and (k, m) in SMALL_GEOMETRIES:
+    if k and m and (k, m) in SIZED_CLASSES.get(name, ()):
         return Geometry(k, m)
     if name == ARCHIVE_CLASS and (k, m) in ARCHIVES.values():
         return Geometry(*ARCHIVES[f"{k}+{m}"])

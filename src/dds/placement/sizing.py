@@ -1,21 +1,56 @@
 """Which geometry a network of a given size gets by default, and which one stored content can be upgraded to.
 
 Below the 16 nodes of class standard, the default leaves one node spare where it can: puts, repair and graceful exit then work
-while a node is down. Source: docs/manual/network.md, "Small networks".
+while a node is down. Above them, it is the widest geometry that leaves a fifth of the nodes spare, so that the same holds while
+one of five regions is down. Source: docs/manual/classes.md, "The default", and docs/manual/network.md, "Small networks".
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
-from dds.erasure.geometry import SMALL_GEOMETRIES, STANDARD, Geometry, stripe_shapes
+from dds.erasure.geometry import (
+    SMALL_CLASS,
+    SMALL_GEOMETRIES,
+    STANDARD,
+    WIDE_CLASS,
+    WIDE_LADDER,
+    WIDE_SHORT,
+    Geometry,
+    stripe_shapes,
+)
 from dds.placement.draw import SPARES
+from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
+HOLDERS_PER_SPARE_MAX: Final = 4  # in class wide
+WIDE_BYTES_MIN: Final = MIB  # less is not worth a connection, a receipt and a ledger entry for each of 50 nodes
+
+
+class DefaultClass(NamedTuple):
+    name: str  # "small", "standard" or "wide"
+    geometry: Geometry
+
+
+def default_class(nodes: int, data_bytes: int | None = None) -> DefaultClass | None:
+    """What a put that names no class gets on so many storage nodes; None if they are too few for any.
+
+    `data_bytes` None: the size is unknown, and taken to be large.
+    """
+    if fitting := [each for each in WIDE_LADDER if nodes >= nodes_for_wide(each)]:
+        is_short = data_bytes is not None and data_bytes < WIDE_BYTES_MIN
+        return DefaultClass(WIDE_CLASS, WIDE_SHORT if is_short else fitting[-1])
+    geometry = default_geometry(nodes)
+    return None if geometry is None else DefaultClass("standard" if geometry == STANDARD else SMALL_CLASS, geometry)
+
+
+def nodes_for_wide(geometry: Geometry) -> int:
+    """The smallest network on which a geometry of class wide is the default."""
+    return geometry.n + -(-geometry.n // HOLDERS_PER_SPARE_MAX)
 
 
 def default_geometry(nodes: int) -> Geometry | None:
-    """For so many registered storage nodes; None if they are too few for any."""
+    """The default up to class standard, for so many registered storage nodes; None if they are too few for any."""
     if nodes >= STANDARD.n:
         return STANDARD
     if nodes < NODES_MIN:
