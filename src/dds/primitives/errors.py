@@ -5,6 +5,7 @@
     |  |- InputError         a bad argument, path or identifier (exit code 2)
     |  |  |- PrivateError     a private content without its key
     |  |  |- InsufficientBalance the account has too little
+    |  |  |- OverLimit        a payment would exceed the accepted quote
     |  |  `- NoEntryError     a path that leads nowhere in a content
     |  |- LimitError         a named limit of ours was exceeded
     |  |  `- LogFull         an append log must be truncated first
@@ -110,6 +111,12 @@ class NoEntryError(InputError):
 
 class InsufficientBalance(InputError):
     """Its code is that of an InputError too."""
+
+
+class OverLimit(InputError):
+    """A transaction was not signed, because it would exceed a spending limit."""
+
+    code = "over-limit"
 
 
 class PrivateError(InputError):

@@ -43,6 +43,7 @@ from dds.runtime.ledger_results import LedgerEvent as LedgerEvent
 from dds.runtime.ledger_results import TxDone as TxDone
 from dds.runtime.ledger_sender import AccountSender
 from dds.runtime.logs import TOLD
+from dds.runtime.spending import note_events
 from dds.storage.homes.addresses import LedgerAccess, parse_node_address
 from dds.transport.client import PeerClient
 from dds.wire.ledger import AnyBody
@@ -111,23 +112,29 @@ class LedgerClient(LedgerReader):
         self.journal_dir: Path | None = None  # where what is sent is remembered
         self._journals: list[Journal] = []
 
-    async def submit(self, key: SigningKey, body: AnyBody) -> TxDone:
-        """Send one transaction; returns when it is final and durable.
+    async def submit(self, key: SigningKey, body: AnyBody, *, escrow_max: int | None = None) -> TxDone:
+        """Send one transaction; returns when it is final and durable. `escrow_max`: the most that it takes from an escrow,
+        which a body that pays rent must state under a spending limit.
 
         Raises:
-            LedgerRefused: the rules say no; `refusal` is their code.
+            LedgerRefused: the rules say no; `refusal` is their code. OverLimit: it was not sent.
         """
-        (outcome,) = await self.submit_many(key, [body])
+        (outcome,) = await self.submit_many(key, [body], escrow_max=None if escrow_max is None else [escrow_max])
         if isinstance(outcome, LedgerRefused):
             raise outcome
         return outcome
 
-    async def submit_many(self, key: SigningKey, bodies: Sequence[AnyBody]) -> list[TxDone | LedgerRefused]:
-        """Send transactions in this order; a refused one does not hold up those behind it. Each is done once at most."""
+    async def submit_many(
+        self, key: SigningKey, bodies: Sequence[AnyBody], *, escrow_max: Sequence[int] | None = None
+    ) -> list[TxDone | LedgerRefused]:
+        """Send transactions in this order; a refused one does not hold up those behind it. Each is done once at most.
+        `escrow_max`: as in `submit`, for each body."""
         done: list[TxDone | LedgerRefused] = []
         sender = self._sender_of(key)
         for start in range(0, len(bodies), SUBMIT_TXS_MAX):
-            done += [self._outcome(raw, outcome) for raw, outcome in await sender.send(bodies[start : start + SUBMIT_TXS_MAX])]
+            part = slice(start, start + SUBMIT_TXS_MAX)
+            done += [self._outcome(*sent) for sent in await sender.send(bodies[part], escrow_max and escrow_max[part])]
+        note_events(event for each in done if isinstance(each, TxDone) for event in each.events)
         return done
 
     async def repeat(self, key: SigningKey, is_same: Callable[[AnyBody], bool]) -> TxDone | None:

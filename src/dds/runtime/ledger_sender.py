@@ -17,6 +17,8 @@ since that transaction was included; it then counts as a new transaction.
 The transactions of one call are applied in order. If one arrived too late and a later one was refused, both are sent again,
 because the later one may depend on the first.
 
+Before anything is signed, it is charged to the caller's spending limits (spending.py).
+
 Source: docs/spec/ledger.md, "Transactions".
 """
 
@@ -32,6 +34,7 @@ from typing import Final, Protocol
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_journal import Journal
+from dds.runtime.spending import Charges
 from dds.wire.ledger import TX_BYTES_MAX, TX_SALT_BYTES_MAX, AnyBody, Transfer, Tx, open_tx, sign_tx
 from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, SUBMIT_TXS_MAX, TxOutcome
 from dds.wire.seal import plain_name
@@ -109,21 +112,26 @@ class AccountSender:
     def forget_nonce(self) -> None:
         self._nonce = None
 
-    async def send(self, bodies: Sequence[AnyBody]) -> list[Sent]:
+    async def send(self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None) -> list[Sent]:
         """Returns when all of them are final. Who is cancelled does not learn what becomes of those under way; those that
-        still waited are not sent.
+        still waited are not sent. `escrow_max`: for each body, the most that it takes from an escrow.
 
         Raises:
+            OverLimit: they exceed a spending limit, and none is sent.
             RemoteError, UnavailableError: the ledger cannot be had, or settles nothing; nobody can say what became of those
                 that were under way.
         """
+        charges = Charges(bodies, escrow_max)
         loop, call = asyncio.get_running_loop(), object()
         items = [_Item(body, call, loop.create_future()) for body in bodies]
         self._waiting += items
         if items and self._task is None:
             self._task = loop.create_task(self._run(), name="ledger-sender")
         try:
-            return [await item.done for item in items]
+            sent = [await item.done for item in items]
+            for at, (_, outcome) in enumerate(sent):
+                charges.settle(at, is_refused=outcome.code not in ("", OUTCOME_PRUNED))
+            return sent
         finally:
             for item in items:  # one has failed, or the caller is cancelled: nobody waits for the others
                 if not item.done.cancel() and not item.done.cancelled():

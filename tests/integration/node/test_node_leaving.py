@@ -226,8 +226,8 @@ async def test_a_leaving_node_that_is_killed_in_any_phase_goes_on(
 def killed_after(submit: Callable[..., Awaitable[object]], name: str) -> Callable[..., Awaitable[object]]:
     """The ledger has done it, and nobody hears that."""
 
-    async def submitting(key: object, bodies: list[object]) -> object:
-        done = await submit(key, bodies)
+    async def submitting(key: object, bodies: list[object], **named: object) -> object:
+        done = await submit(key, bodies, **named)
         if any(type(body).__name__ == name for body in bodies):
             raise Killed
         return done
