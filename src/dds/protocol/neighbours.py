@@ -13,7 +13,7 @@ import struct
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from dds.ledger import rent
+from dds.ledger.danger import needed_shape
 from dds.ledger.records import Holding, Segment
 from dds.ledger.turns import losers
 from dds.primitives.ids import ID_BYTES, SegmentID
@@ -32,6 +32,7 @@ class Row(NamedTuple):
     k: int
     holders: tuple[int, ...]
     losers: tuple[int, ...] = ()  # lost an index or hand one over: the ledger pays no node of their operators for a repair
+    is_room: bool = False  # not stored: a worker reads the entry again before it repairs
 
     @property
     def named(self) -> set[int]:
@@ -42,10 +43,9 @@ def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
     """None where nobody pays for the segment, so that nobody repairs it. Indices that nobody needs any more are left out."""
     if entry is None or not entry.sponsors:
         return None
-    kept = [run for number, run in rent.shapes(entry.stripes) if not entry.released >> number & 1]
-    needed = entry.assignments[: rent.width(kept)] if kept else ()
-    holders = tuple([each.node if each.state in _HOLDING else NOBODY for each in needed])
-    return Row(segment_id, max(run.k for run in entry.stripes), holders, tuple(sorted(losers(entry)))) if holders else None
+    k, width = needed_shape(entry)
+    holders = tuple([each.node if each.state in _HOLDING else NOBODY for each in entry.assignments[:width]])
+    return Row(segment_id, k, holders, tuple(sorted(losers(entry))), entry.room is not None) if holders else None
 
 
 class Buckets(Protocol):

@@ -68,6 +68,25 @@ async def test_who_is_away_for_long_is_replaced_by_whom_the_ledger_draws(tmp_pat
         assert await read(paid.network, content, tmp_path / "out") == (tmp_path / "file").read_bytes()
 
 
+async def test_a_holder_repairs_an_endangered_segment_after_one_missed_audit(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 6) as paid:
+        content, segment = await stored(paid)
+        await paid.pass_epochs(2)
+        left = await lose(paid.nodes, segment, 1, 3)
+        gone = [node for node in paid.nodes if node not in left]
+        await paid.pass_epochs(3, without=gone)  # until the first is closed
+        holder = next(node for node in left if node.number == paid.segment(segment).assignments[0].node)
+        async with reader(left, holder.key) as network:
+            await gone[0].start(left)
+            network.learn([gone[0].record()])
+            assert not (await repair_segment(network, paid.ledger, segment)).made, "one is back, whatever the ledger says"
+            await gone[0].stop()
+            result = await repair_segment(network, paid.ledger, segment)
+        assert result.is_whole and set(result.made) == {1, 3} and not paid.segment(segment).lost
+        assert {each.node for each in paid.segment(segment).assignments} == {node.number for node in left}
+        assert await read(paid.network, content, tmp_path / "out") == (tmp_path / "file").read_bytes()
+
+
 async def test_who_was_away_and_is_back_with_his_share_keeps_his_place(tmp_path: Path) -> None:
     """The ledger would give it to others until it has seen him pass; one that only says that he has it loses it."""
     async with paid_network(tmp_path, 8, down_epochs=AWAY, reservation_epochs=EXPIRES) as paid:

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dds.ledger.params import EPOCHS_PER_YEAR, Params
+from dds.ledger.params import EPOCHS_PER_YEAR, ROOMS, UNATTENDED, Params
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
 from dds.node.repair.workers import drain
 from dds.primitives.hashing import sha256
@@ -39,8 +39,8 @@ def node_id(number: int) -> NodeID:
 class Network:
     """What a ledger says of nodes that all hold something, and one view of it. A silent node is audited until `gone_epochs`."""
 
-    def __init__(self, nodes: int, policy: Policy | None = None, params: Params = PARAMS) -> None:
-        self.params, self.nodes, self.epoch = params, nodes, 0
+    def __init__(self, nodes: int, policy: Policy | None = None, params: Params = PARAMS, rules: int = ROOMS) -> None:
+        self.params, self.nodes, self.epoch, self.rules = params, nodes, 0, rules
         self.missed: dict[int, int] = {}  # of the silent
         self.absences, self.asked = Absences(policy or Policy()), 0
 
@@ -60,7 +60,7 @@ class Network:
     def look(self, holders: int = 16) -> None:
         wanted = self.absences.wanted(set(range(min(holders, self.nodes))))
         self.asked = len(wanted)
-        self.absences.learn({number: self._entries(number) for number in wanted}, self.params)
+        self.absences.learn({number: self._entries(number) for number in wanted}, self.params, self.rules)
 
     def _entries(self, number: int) -> tuple[Node, Standing]:
         missed, name = self.missed.get(number, 0), str(number)
@@ -106,6 +106,27 @@ def test_an_outage_holds_back_what_is_only_due_for_three_days_and_nothing_urgent
     assert not network.is_braked and network.queued(*two_lost) == [Urgency.DUE]
     network.pass_epochs(1)
     assert network.asked == 2, "of those long gone, only its own segments' holders"
+
+
+@pytest.mark.parametrize(
+    ("silent", "rules", "queued"),
+    [(3, ROOMS, []), (4, ROOMS, [Urgency.URGENT]), (6, ROOMS, [Urgency.AT_ONCE]), (7, ROOMS, []), (6, UNATTENDED, [])],
+)
+def test_an_endangered_segment_is_queued_after_one_missed_audit_by_a_holder_that_passed(
+    silent: int, rules: int, queued: list[Urgency]
+) -> None:
+    network = Network(20, rules=rules)
+    network.silence(range(silent))
+    network.pass_epochs(1)
+    for _ in range(PARAMS.down_epochs - 2):
+        checkers = [Checker(node_id(number), network.absences) for number in range(silent, 16)]
+        row = Row(segment(0), 10, tuple(range(16)))
+        assert [task.urgency for each in checkers for task in each.check([row], network.epoch, 0)] == queued
+        assert checkers[0].is_due(row) == bool(queued) and not checkers[0].is_due(row._replace(is_room=True))
+        network.pass_epochs(1)
+    network.missed.clear()
+    network.pass_epochs(1)
+    assert not network.queued(*range(16))
 
 
 def test_the_brake_comes_off_when_the_nodes_return_and_one_or_two_losses_are_no_outage() -> None:

@@ -23,10 +23,10 @@ from dds.protocol.repair.assigned import Assigned as Assigned
 from dds.protocol.repair.assigned import assigned_of, named_by
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.node_entries import node_entries
-from dds.wire.ledger import Redraw
+from dds.wire.ledger import HandOver, Redraw
 
 NO_NODES: Final = "not-enough-nodes"
-HELD: Final = "index-held"
+OVERTAKEN: Final = ("index-held", "successor-awaited", "not-held", "not-the-holder", "holder-proves")  # the entry has changed
 NO_ACCOUNT: Final = "no-such-account"
 
 
@@ -89,7 +89,10 @@ async def paid_places(
     """
     places = Places()
     if wanted := known.to_draw(holdings):
-        places.why = await _redraw(network, ledger, known.segment_id, sorted(wanted))
+        places.why = await _select(network, ledger, Redraw, known.segment_id, sorted(wanted))
+        known = await assigned(ledger, known.segment_id)
+    if wanted := known.to_hand_over(holdings):
+        places.why = await _select(network, ledger, HandOver, known.segment_id, sorted(wanted)) or places.why
         known = await assigned(ledger, known.segment_id)
     _, ticket = await ledger.proven([(SEGMENTS, known.segment_id)])
     waiting: list[int] = []
@@ -107,7 +110,9 @@ async def paid_places(
     return places
 
 
-async def _redraw(network: Network, ledger: LedgerClient, segment_id: SegmentID, indices: Sequence[int]) -> str:
+async def _select(
+    network: Network, ledger: LedgerClient, request: type[Redraw | HandOver], segment_id: SegmentID, indices: Sequence[int]
+) -> str:
     """Have nodes drawn for as many of the indices as there are nodes; why not for all, in words.
 
     Raises:
@@ -116,9 +121,9 @@ async def _redraw(network: Network, ledger: LedgerClient, segment_id: SegmentID,
     wanted = list(indices)
     while wanted:
         try:
-            await ledger.submit(network.key, Redraw(segment_id, wanted))
+            await ledger.submit(network.key, request(segment_id, wanted))
         except LedgerRefused as refusal:
-            if refusal.refusal == HELD:  # somebody else repairs it too: whoever was drawn for him will do
+            if refusal.refusal in OVERTAKEN:  # a holder is back, or another repairer has had nodes selected, which will do
                 return ""
             if refusal.refusal == NO_ACCOUNT:
                 raise UnavailableError(

@@ -38,11 +38,11 @@ class Checkers:
         rows = [row for segment_id in segments if (row := self.row(segment_id)) is not None]
         if self._is_stale:
             self._named, self._is_stale = {number for row in rows for number in row.named}, False
-        absences.learn(self._entries(absences.wanted(self._named)), ledger.params)
-        lost = {*absences.gone, NOBODY}
+        absences.learn(self._entries(absences.wanted(self._named)), ledger.params, ledger.rules)
+        silent, lost = {*absences.silent, NOBODY}, {*absences.gone, NOBODY}
         held: dict[int, list[Row]] = {number: [] for number in self._checkers}
         for row in rows:
-            if not lost.isdisjoint(row.holders) and self._anybody.is_due(row):
+            if not silent.isdisjoint(row.holders) and self._anybody.is_due(row):
                 for number in row.holders:
                     if number not in lost:
                         held.setdefault(number, []).append(row)

@@ -3,17 +3,21 @@
 Decides who may request a successor and who may take back a lost index. A successor is selected like any holder, but never from
 the leaving operator. Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
 selection is open at a time, and the next is allowed after it expires, so nobody can repeat the selection until a favoured node
-comes up.
+comes up. From rules 8 on anybody may request successors for the silent holders of an endangered segment (ledger/danger.py).
 Source: docs/spec/ledger.md, "Leaving, losing, coming back".
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
+from dds.ledger.danger import replaceable_at_once
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.params import ROOMS
 from dds.ledger.records import CONTRACTS, OPERATORS, Assignment, Holding, Node, NodeStatus, Segment, Successor
 from dds.ledger.rules.holding import could_have_passed, end_pending, hold, promise, touch_living
 from dds.ledger.rules.losses import ask, find
@@ -25,6 +29,8 @@ from dds.ledger.state import State
 from dds.placement.explain import Drawing
 from dds.wire.ledger import HandOver, Loss, TakeUp, Tx
 
+ENDANGERED: Final = "the segment is close to its limit, and the last audit was missed"
+
 
 def hand_over(state: State, tx: Tx, body: HandOver) -> None:
     handed_over(state, tx, body)
@@ -34,23 +40,33 @@ def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False
     """What `hand_over` does; how it was drawn, for whoever explains it: then with every node that was not."""
     require_ascending(body.indices, "indices")
     segment = touch_living(state, body.segment_id)
-    forced = {index: _is_forced(state, tx.sender, segment, index) for index in body.indices}
-    leaving = {state.node(segment.assignments[index].node).operator for index in body.indices}
+    urgent = _urgent(state, segment).intersection(body.indices)
+    forced = {index: _is_forced(state, tx.sender, segment, index, is_urgent=index in urgent) for index in body.indices}
+    leaving = {state.node(segment.assignments[index].node).operator for index in body.indices if index not in urgent}
     barred = {number for operator in leaving if (found := state.find(OPERATORS, operator)) for number in found.nodes}
+    barred |= {segment.assignments[index].node for index in urgent}  # a lost region may have a node of every operator
     segment, drawing, drawn = draw_anew(
         state, body.segment_id, segment, body.indices, leaving=body.indices, barred=barred, explained=explained
     )
     new = [Successor(index, pending, forced[index]) for index, pending in drawn.items()]
     for index in body.indices:
-        why = "a sponsor wants it: the last audit was missed" if forced[index] else "as its holder wants"
+        forced_by = ENDANGERED if index in urgent else "a sponsor wants it: the last audit was missed"
+        why = forced_by if forced[index] else "as its holder wants"
         state.emit("handing-over", node=segment.assignments[index].node, segment=body.segment_id, index=index, detail=why)
     successors = tuple(sorted([*segment.successors, *new], key=lambda each: each.index))
     keep(state, body.segment_id, replace(segment, successors=successors))
     return drawing
 
 
-def _is_forced(state: State, sender: bytes, segment: Segment, index: int) -> bool:
-    """Whether it is a sponsor who wants another holder, and not the holder.
+def _urgent(state: State, segment: Segment) -> set[int]:
+    if state.rules < ROOMS:
+        return set()
+    held = {index: each.node for index, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE}
+    return replaceable_at_once(segment, {index: standing_of(state, node).missed_in_row for index, node in held.items()})
+
+
+def _is_forced(state: State, sender: bytes, segment: Segment, index: int, *, is_urgent: bool) -> bool:
+    """Whether somebody else than the holder wants another holder.
 
     Raises:
         Refused: nobody holds the index, a successor is awaited, or the sender has no say in it.
@@ -66,7 +82,7 @@ def _is_forced(state: State, sender: bytes, segment: Segment, index: int) -> boo
     if sender in (node.operator, node.node_id):
         return False
     require(
-        _sponsors(state, sender, segment),
+        is_urgent or _sponsors(state, sender, segment),
         "not-the-holder",
         f"index {index} is held by node {node.number}: only that node, its operator or a sponsor of the segment can request a "
         "successor",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
-from dds.ledger.records import CHAIN, EPOCHS, PARAMS, number_key
+from dds.ledger.records import CHAIN, EPOCHS, PARAMS, UPGRADE, Upgrade, number_key
 from dds.primitives.errors import UnavailableError
 from dds.protocol.repair.absence import Absences
 from dds.runtime.ledger_watch import LedgerPort
@@ -32,7 +32,9 @@ class AbsenceWatcher:
 
     async def look(self, holders: AbstractSet[int]) -> None:
         """Learn which of these nodes are gone now."""
-        (params,) = await self.ledger.find_many([(PARAMS, b"")])
+        params, upgrade = await self.ledger.find_many([(PARAMS, b""), (UPGRADE, b"")])
         if params is None:
             raise UnavailableError("the ledger has no genesis state")
-        self.absences.learn(await node_entries(self.ledger, self.absences.wanted(holders)), params)
+        self.absences.learn(
+            await node_entries(self.ledger, self.absences.wanted(holders)), params, (upgrade or Upgrade()).version
+        )

@@ -17,7 +17,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.ledger.params import Params
+from dds.ledger.params import UNATTENDED, Params
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
 from dds.ledger.rules.witnesses import quorum
 from dds.protocol.repair.health import Member, member_of
@@ -36,6 +36,7 @@ class Absences:
     params: Params = field(default_factory=Params)
     members: dict[int, Member] = field(default_factory=dict)
     gone: dict[int, int] = field(default_factory=dict)  # others may take their places; epochs missed in a row
+    silent: dict[int, int] = field(default_factory=dict)  # the same in an endangered segment; has all that are gone
     silent_ppm: int = 0  # what the brake goes by: recently silent nodes among the live ones; 0 if they are few
     _wants_all: bool = True
     _deaf_epochs: int = 0  # in a row, whose votes were not heard
@@ -64,17 +65,19 @@ class Absences:
         """Whose entries `learn` needs now. `holders`: all nodes that the rows of this node's segments name."""
         if self._wants_all:
             return sorted(holders)
-        doubtful = {each for each in holders if each in self._suspects or each in self.gone or each not in self.members}
+        doubtful = {each for each in holders if each in self._suspects or each in self.silent or each not in self.members}
         return sorted(doubtful | self._failed if self._silent_ppm(len(self._failed)) >= MASS_PPM else doubtful)
 
-    def learn(self, entries: NodeEntries, params: Params) -> None:
-        """The ledger's entries of all nodes that were `wanted`."""
+    def learn(self, entries: NodeEntries, params: Params, rules: int = UNATTENDED) -> None:
+        """The ledger's entries of all nodes that were `wanted`. `rules`: the version that it follows."""
         nodes = {number: node for number, (node, _) in entries.items() if node is not None}
         standings = {number: None if number in self._passed else standing for number, (_, standing) in entries.items()}
         missed = {number: 0 if standing is None else standing.missed_in_row for number, standing in standings.items()}
         self.params = params
-        self.members |= {number: self.members[number]._replace(is_gone=False) for number in self.gone if number in self.members}
-        self.members |= {number: member_of(node, standings[number], params) for number, node in nodes.items()}
+        for number in self.silent.keys() & self.members.keys():
+            self.members[number] = self.members[number]._replace(is_gone=False, is_silent=False)
+        self.members |= {number: member_of(node, standings[number], params, rules) for number, node in nodes.items()}
+        self.silent = {number: missed[number] for number in nodes if self.members[number].is_silent}
         self.gone = {number: missed[number] for number in nodes if self.members[number].is_gone}
 
         silent = {number for number in nodes if missed[number]}

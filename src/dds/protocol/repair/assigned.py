@@ -1,7 +1,8 @@
 """What the ledger has of a segment, index by index: which indices need a new node, and who is to receive which.
 
 A node that is pending already is used and not replaced. A holder that answers and has lost its share gets it back. A silent
-holder is waited for until the ledger lets others take its place, and keeps the place if it returns with its share.
+holder is waited for until the ledger lets others take its place, and keeps the place if it returns with its share. In an
+endangered segment it gets a successor at once.
 Source: docs/spec/repair.md, "Repairing a segment".
 """
 
@@ -13,7 +14,8 @@ from typing import Final, Protocol
 
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
-from dds.ledger.params import Params
+from dds.ledger.danger import is_endangered, needed_shape, replaceable_at_once
+from dds.ledger.params import ROOMS, Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, receipt_contract, room_of
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.repair.absence import NodeEntries
@@ -21,6 +23,7 @@ from dds.wire.ledger import stripes_hash
 from dds.wire.rooms import room_terms
 
 AWAY_SINCE_RULES: Final = 2  # from these on the ledger lets others take the place of a node that has been offline for long
+JUDGED_AFTER_EPOCHS: Final = 3  # from a holder's first paid epoch until a missed audit says anything about that share
 
 
 class Claims(Protocol):
@@ -40,6 +43,7 @@ class Assigned:
     free: frozenset[int]  # other nodes may be selected for them
     away: dict[int, NodeID]  # of the free ones: who would lose its place
     waits_ms: dict[int, int]  # by index, until another node may have it if this one stays offline; absent: not known
+    urgent: frozenset[int] = frozenset()  # of the active ones: anybody may request a successor
 
     def missing(self, holdings: Claims) -> list[int]:
         """Indices that no assigned node holds, or that are to be handed over."""
@@ -49,6 +53,11 @@ class Assigned:
     def to_draw(self, holdings: Claims) -> set[int]:
         """The indices to name in a `Redraw`: a holder that has returned with its share keeps it."""
         return {index for index in self.free if index not in self.away or not holdings.has(index, self.away[index])}
+
+    def to_hand_over(self, holdings: Claims) -> set[int]:
+        """The indices to name in a `HandOver`. The ledger's verdicts are two epochs old, so what holders answer now decides."""
+        there = {index for index, node in (self.active | self.away).items() if holdings.has(index, node)}
+        return set(self.urgent - there - self.pending.keys()) if is_endangered(*needed_shape(self.entry), len(there)) else set()
 
     def receiver(self, index: int) -> NodeID | None:
         """Where a missing index goes; None until a node has been selected."""
@@ -80,7 +89,9 @@ def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Param
     waits_ms = {index: epochs * params.epoch_ms for index, epochs in left.items()}
     known = Assigned(segment_id, entry, active, _live(waits, nodes), frozenset(), away, waits_ms)
     needed = {index for index in range(len(entry.assignments)) if rent.stripes_bytes(entry.stripes, index, entry.released) > 0}
-    return replace(known, free=frozenset(needed - known.active.keys() - known.pending.keys()))
+    silent = replaceable_at_once(entry, {index: missed[held[index].node] for index in there}) if rules >= ROOMS else set()
+    urgent = frozenset(index for index in silent & active.keys() if held[index].first_epoch + JUDGED_AFTER_EPOCHS <= epoch)
+    return replace(known, free=frozenset(needed - known.active.keys() - known.pending.keys()), urgent=urgent)
 
 
 def _held(entry: Segment) -> dict[int, Assignment]:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final, NamedTuple
 
+from dds.ledger.danger import is_endangered
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.neighbours import NOBODY, Row
 from dds.protocol.repair.absence import Absences
@@ -58,9 +59,9 @@ class Checker:
 
     def select(self, rows: Iterable[Row], epoch: int) -> Findings:
         """Changes nothing, so it may run in a thread beside the workers."""
-        found, lost, verdict = Findings(), {*self.absences.gone, NOBODY}, cache(self._verdict)
+        found, silent, verdict = Findings(), {*self.absences.silent, NOBODY}, cache(self._verdict)
         for row in rows:
-            missing = 0 if lost.isdisjoint(row.holders) else sum(map(lost.__contains__, row.holders))
+            missing = 0 if silent.isdisjoint(row.holders) else len(self._lost(row))
             health, is_due = verdict(row.k, len(row.holders), missing)
             found.health[health] += 1
             if is_due and (task := self._own_task(row, epoch)) is not None:
@@ -92,8 +93,7 @@ class Checker:
         """Whether a segment with these holders is worth a repair now. Rows age: another node may have repaired it since."""
         if row is None:
             return False
-        missing = sum(number == NOBODY or number in self.absences.gone for number in row.holders)
-        return self._verdict(row.k, len(row.holders), missing)[1]
+        return self._verdict(row.k, len(row.holders), len(self._lost(row)))[1]
 
     def finish(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
         """A worker has finished the entry that it took. `problem`: why the segment still needs repair, if it does."""
@@ -104,18 +104,25 @@ class Checker:
         if (task := self.findings.tasks.get(segment_id)) is not None:
             self._finished[segment_id] = task.occasion
 
+    def _lost(self, row: Row) -> list[int]:
+        """The holders that may be replaced, and NOBODY for each free index."""
+        silent = [number for number in row.holders if number == NOBODY or number in self.absences.silent]
+        if not row.is_room and is_endangered(row.k, len(row.holders), len(row.holders) - len(silent)):
+            return silent
+        return [number for number in silent if number == NOBODY or number in self.absences.gone]
+
     def _verdict(self, k: int, width: int, missing: int) -> tuple[Urgency, bool]:
         health = urgency(k, width - k, width - missing)
         return health, self.absences.policy.is_due(health, missing, self.absences.silent_ppm)
 
     def _own_task(self, row: Row, epoch: int) -> Task | None:
         """None too for a row that names a node whose entry has not been read yet: the next check has it."""
-        members, gone = self.absences.members, self.absences.gone
+        members, missed = self.absences.members, self.absences.silent
         if not members.keys() >= row.named:
             return None
         lack = judge(row, members, epoch, self.absences.params.repair_turn_epochs)
         if lack.repairer != self.node_id:
             return None
-        lost = tuple(number for number in row.holders if number in gone)
+        lost = tuple(number for number in self._lost(row) if number != NOBODY)
         occasion = hash((row.holders, row.losers, lost, lack.until_epoch))
-        return Task(max(lack.urgency, Urgency.DUE), lack.risk, max((gone[each] for each in lost), default=0), occasion)
+        return Task(max(lack.urgency, Urgency.DUE), lack.risk, max((missed[each] for each in lost), default=0), occasion)

@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from dds.ledger.params import Params
+from dds.ledger.danger import is_endangered
+from dds.ledger.params import ROOMS, UNATTENDED, Params
 from dds.ledger.records import Node, NodeStatus, Standing
 from dds.placement.turns import whose_turn
 from dds.primitives.ids import NodeID, SegmentID
@@ -29,12 +30,15 @@ class Member(NamedTuple):
     region: str
     subnet: str
     is_gone: bool = False  # others may take its place
+    is_silent: bool = False  # they may in an endangered segment
 
 
-def member_of(node: Node, standing: Standing | None, params: Params) -> Member:
+def member_of(node: Node, standing: Standing | None, params: Params, rules: int = UNATTENDED) -> Member:
     missed = 0 if standing is None else standing.missed_in_row
     is_gone = node.status == NodeStatus.FAULTED or missed >= params.down_epochs
-    return Member(NodeID(node.node_id), node.operator, node.region, node.subnet, is_gone)
+    return Member(
+        NodeID(node.node_id), node.operator, node.region, node.subnet, is_gone, is_gone or (rules >= ROOMS and missed > 0)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,9 +59,13 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
     """`members`: all that the row names. `turn_epochs`: the ledger's `repair_turn_epochs`."""
     holders = [members[number] for number in row.holders if number != NOBODY]
     left = [each for each in holders if not each.is_gone]
+    heard = [each for each in left if not each.is_silent]
+    is_hurried = not row.is_room and is_endangered(row.k, len(row.holders), len(heard))
+    left = heard if is_hurried else left
     losers = {each.operator for each in holders if each.is_gone}
     able = [each.node_id for each in left if each.operator not in losers]
     unpaid = losers | {members[number].operator for number in row.losers}
+    unpaid |= {each.operator for each in holders if is_hurried and each.is_silent}  # they are about to get successors
     paid = [each.node_id for each in left if each.operator not in unpaid]  # as ledger/turns.py has them
     places = [place for each in left for place in ((0, each.region), (1, each.operator), (2, each.subnet))]
     return Lack(

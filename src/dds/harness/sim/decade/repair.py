@@ -10,8 +10,9 @@ from dds.harness.sim.repair import Checkers
 from dds.ledger.awaited import awaited
 from dds.ledger.records import receipt_contract
 from dds.primitives.ids import NodeID
+from dds.protocol.repair.assigned import Assigned
 from dds.protocol.repair.checker import Checker
-from dds.wire.ledger import AddReceipts, Redraw
+from dds.wire.ledger import AddReceipts, HandOver, Redraw
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,11 +55,12 @@ class Repairs:
         assert known is not None, "it is due"
         if len(stored.indices(online=True)) < STANDARD.k:
             return "too few shares are online"
-        if wanted := sorted(known.to_draw(answers)):
-            result = network.send(repairer.key, Redraw(stored.segment_id, wanted))
-            if not result.ok:
-                return result.code
-            known = self.checkers.assigned(stored.segment_id) or known
+        for request, indices in ((Redraw, Assigned.to_draw), (HandOver, Assigned.to_hand_over)):
+            if wanted := sorted(indices(known, answers)):
+                result = network.send(repairer.key, request(stored.segment_id, wanted))
+                if not result.ok:
+                    return result.code
+                known = self.checkers.assigned(stored.segment_id) or known
         missing, waiting = known.missing(answers), awaited(known.entry)
         receipts = [
             network.receipt(stored, host, index, receipt_contract(known.entry.reservation, waiting[index].draw))

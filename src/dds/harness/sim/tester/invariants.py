@@ -15,8 +15,9 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.world import HOUR_S, Host, World
 from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
-from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, Holding, Node, number_key
+from dds.ledger.records import NODES, RESERVATIONS, SEGMENTS, STANDINGS, Holding, Node, number_key
 from dds.ledger.rules.holding import AWAY
+from dds.ledger.rules.succession import ENDANGERED
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.wire.codec import decode
 
@@ -66,6 +67,7 @@ class Invariants:
             "slash",
             "redrawn",
             "segment-reencoded",
+            "segment-moved",
             "rules-hold",
         )
         if event.name in ("slash", "slash-bond"):
@@ -74,7 +76,9 @@ class Invariants:
             self._spent(event)
         elif event.name in ("reserved", "redrawn"):
             self._selected(event)
-        elif event.name == "segment-reencoded":
+        elif event.name == "handing-over" and event.detail == ENDANGERED:
+            self._hurried(event)
+        elif event.name in ("segment-reencoded", "segment-moved"):
             segment = self._replica.find(SEGMENTS, event.segment)
             if segment is not None and any(each.state != Holding.ACTIVE for each in segment.assignments):
                 raise Violation("a segment's former holders are free before every new one has it")
@@ -97,6 +101,18 @@ class Invariants:
         if event.segment:
             self._forfeits[event.segment, event.index] += event.amount
             self._failed[event.segment, event.index] = event.node
+
+    def _hurried(self, event: Event) -> None:
+        """The one case in which a short absence gets a node replaced. It must still cost no collateral (`_slashed`)."""
+        self._world.history.counts["ledger: replaced at once"] += 1
+        host, segment = self._host(event.node), self._replica.find(SEGMENTS, event.segment)
+        assert segment is not None
+        held = [
+            self._replica.find(STANDINGS, number_key(each.node)) for each in segment.assignments if each.state == Holding.ACTIVE
+        ]
+        missing = len(segment.assignments) - sum(each is None or not each.missed_in_row for each in held)
+        if host not in self._faults.ever_struck or missing < max(2, 2 * segment.loss_tolerance // 3):
+            raise Violation(f"{host.name} is replaced after a short absence, and its segment lacks only {missing} fragments")
 
     def _spent(self, event: Event) -> None:
         place, amount = (event.segment, event.index), event.amount or event.delta

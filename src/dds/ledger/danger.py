@@ -1,0 +1,34 @@
+"""When a segment is so close to its limit that silent holders are replaced without the usual wait (rules 8).
+
+Pure, so that the rules, the nodes' checkers and repairers agree. Source: docs/spec/repair.md, "Endangered segments".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from dds.ledger import rent
+from dds.ledger.records import Segment
+
+MISSING_MIN: Final = 2  # fragments: the absence of a single node never endangers a segment, however narrow it is
+
+
+def is_endangered(k: int, width: int, left: int) -> bool:
+    """Whether at most a third of the parity is `left`. Below k nothing can be rebuilt, so replacing holders would not help."""
+    return k <= left <= min(k + max(1, (width - k) // 3), width - MISSING_MIN)
+
+
+def needed_shape(segment: Segment) -> tuple[int, int]:
+    """k and the number of indices of the stripes that are still paid for."""
+    kept = [run for number, run in rent.shapes(segment.stripes) if not segment.released >> number & 1]
+    return (max(run.k for run in kept), rent.width(kept)) if kept else (0, 0)
+
+
+def replaceable_at_once(segment: Segment, missed: Mapping[int, int]) -> set[int]:
+    """The indices whose holders anybody may replace now. `missed`: by index, the audits that each holder has missed in a row.
+
+    Rooms always wait: their silent holders may be the only ones with the latest write, which no repair can rebuild.
+    """
+    silent = {index for index, epochs in missed.items() if epochs}
+    return silent if segment.room is None and is_endangered(*needed_shape(segment), len(missed) - len(silent)) else set()
