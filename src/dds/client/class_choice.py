@@ -18,10 +18,10 @@ from dds.client.pay.contract_desk import NO_NODES
 from dds.client.pay.offers import Offer
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
-from dds.erasure.geometry import SMALL_CLASS, STANDARD, Geometry, class_geometry, loss_probability
+from dds.erasure.geometry import SMALL_CLASS, STANDARD, WIDE_CLASS, Geometry, class_geometry, loss_probability
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
-from dds.placement.sizing import NODES_MIN, default_geometry
+from dds.placement.sizing import NODES_MIN, class_within, default_geometry
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.storage.homes.policy_file import is_built_in
@@ -155,6 +155,17 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
         "that class standard needs. As it grows, the home's daemon or 'dds tier upgrade' re-encodes the content"
     )
     return replace(choice, options=replace(options, class_name=SMALL_CLASS, k=small.k, m=small.m), sized=sized)
+
+
+def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) -> Choice:
+    """A default that came to class standard, on a network of `nodes` of which `available` can take data now."""
+    usual, (name, geometry) = class_within(nodes, nodes, data_bytes), class_within(nodes, available, data_bytes)
+    if geometry != usual.geometry:
+        sized = f"stored as {geometry} instead of {usual.geometry}, because too few nodes can take data now"
+        choice = replace(choice, sized=sized)
+    if name != WIDE_CLASS:
+        return choice
+    return replace(choice, options=replace(choice.options, class_name=name, k=geometry.k, m=geometry.m))
 
 
 async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:

@@ -12,16 +12,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, TypeVar
 
-from dds.client.class_choice import Choice, Explanation, choose_class, explain_put, fit_network
+from dds.client.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, widen
 from dds.client.find.network import Network
 from dds.client.links import link_text
 from dds.client.pay.auto_renewal import fund_renewals
 from dds.client.pay.contract_desk import NO_NODES, ContractDesk, open_desk
 from dds.client.pay.escrow_claims import EscrowClaims
 from dds.client.pay.offers import Confirm, accept
-from dds.client.pay.registry import NodeCounts
+from dds.client.pay.registry import NodeCounts, Supply
 from dds.client.repair.segment import repair_for_put
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.anchor_source import Filler, has_rooms
@@ -36,9 +36,10 @@ from dds.client.write.stoppable_input import read_ahead
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.private import Keys
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, STANDARD, class_geometry
-from dds.placement.policy import AUTO, Facts
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, STANDARD, WIDE_CLASS, WIDE_LADDER, class_geometry
+from dds.placement.policy import AUTO, FALLBACK_CLASS, Facts
 from dds.placement.roles import storage_role
+from dds.placement.sizing import WIDE_BYTES_MIN, widest_geometry
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
@@ -50,6 +51,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.home import Home
 from dds.storage.homes.policy_file import load_policy
+from dds.storage.trees.car_file import CarDag
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_stream, measure_dag
 from dds.wire.log import POST_BYTES_MAX
 from dds.wire.rooms import Room
@@ -59,6 +61,9 @@ OUTAGE_HINT: Final = (
     "--class custom -k K -m M"
 )
 
+WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"
+
+T = TypeVar("T")
 PutPost = Callable[[Path | KeptSource, PutOptions, ContractDesk, Confirm, Private | None], Awaitable[PutResult | None]]
 ExplainPost = Callable[[Path, PutOptions, ContractDesk, Explanation], Awaitable[Explanation]]
 
@@ -90,16 +95,50 @@ class Storing:
     ) -> PutResult:
         """`salt`: of the content that `options.key_of` names. `post` may take a put of the default class into the log."""
         self._catalog.check_writable()
-        put = partial(self._put, source, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt, post=post)
+        put = partial(self._put, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt, post=post)
+        if not isinstance(source, Path):
+            return await self._put_stream(source, options, put)
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
             if len(self.network.storing_nodes()) >= STANDARD.n:  # counting them costs a round trip; reserving checks it too
                 try:
-                    return await put(await self._choose(source, options, counting=False))
+                    return await self._fitted(partial(self._choose, source, options, counting=False), partial(put, source))
                 except LedgerRefused as refusal:
                     if refusal.refusal != NO_NODES:
                         raise
-        return await put(await self._choose(source, options))
+        return await self._fitted(partial(self._choose, source, options), partial(put, source))
+
+    async def _put_stream(
+        self, stream: BinaryIO, options: PutOptions, put: Callable[[BinaryIO, Choice], Awaitable[PutResult]]
+    ) -> PutResult:
+        """In class wide its first bytes tell whether it is short. Only then can it be sent again in a narrower geometry."""
+        choice = await self._choose(stream, options)
+        if not _may_narrow(choice):
+            return await put(stream, choice)
+        data, stream = await read_ahead(stream, WIDE_BYTES_MIN)
+        if data is None:
+            return await self._fitted(partial(self._choose, stream, options), partial(put, stream), is_repeatable=False)
+        choose = partial(self._choose, stream, options, data_bytes=len(data))
+        return await self._fitted(choose, lambda choice: put(io.BytesIO(data), choice))
+
+    async def _fitted(
+        self, choose: Callable[[], Awaitable[Choice]], store: Callable[[Choice], Awaitable[T]], *, is_repeatable: bool = True
+    ) -> T:
+        """Store as chosen. A wide default that finds too few nodes, before it has paid for anything, is chosen again narrower:
+        down to class standard, a put never fails because of its width."""
+        for _ in WIDE_LADDER:
+            if not _may_narrow(choice := await choose()):
+                return await store(choice)
+            try:
+                return await store(choice)
+            except (NotEnoughNodes, LedgerRefused) as error:
+                if isinstance(error, LedgerRefused) and error.refusal != NO_NODES:
+                    raise
+                self._counts.note_too_wide(class_geometry(WIDE_CLASS, choice.options.k, choice.options.m).n)
+                if not is_repeatable or error.fields.get("segments_paid"):
+                    error.hint = WIDE_HINT
+                    raise
+        return await store(await choose())
 
     async def put_bytes(self, name: str, data: bytes, options: PutOptions) -> PutResult:
         """A file under any name in the catalog. Its quote is accepted unasked."""
@@ -107,27 +146,33 @@ class Storing:
 
     async def put_blocks(self, name: str, blocks: Blocks, size: int, options: PutOptions, leaves_max: int = 0) -> PutResult:
         """The same of a file that the caller has cut into blocks. With `leaves_max` a lack of money is found up front."""
-        options = (await self._choose(Facts(name, "file", "application/octet-stream", size), options)).options
-        geometry, count = (
-            class_geometry(options.class_name, options.k, options.m),
-            leaves_max + leaves_max // FILE_LINKS_MAX + 2,
-        )
-        packed_bytes = packed_bytes_max(geometry, size + count * LINK_BYTES_MAX, count) if leaves_max else None
-        source = KeptSource(blocks, name, os.urandom(ID_BYTES), packed_bytes)  # never resumed
-        return await self._store(source, options, lambda progress: None, size, accept)
+        count = leaves_max + leaves_max // FILE_LINKS_MAX + 2
+
+        async def store(choice: Choice) -> PutResult:
+            geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
+            packed_bytes = packed_bytes_max(geometry, size + count * LINK_BYTES_MAX, count) if leaves_max else None
+            source = KeptSource(blocks, name, os.urandom(ID_BYTES), packed_bytes)  # never resumed
+            return await self._store(source, choice.options, lambda progress: None, size, accept)
+
+        return await self._fitted(partial(self._choose, Facts(name, "file", "application/octet-stream", size), options), store)
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
         """The same of the anchor of a head or log. From rules 8 on nothing is uploaded."""
         self._catalog.check_writable()
         size = anchor_bytes(room.log_bytes)
-        options = (await self._choose(Facts(name, "file", "application/octet-stream", size), options)).options
         with surviving_outages():
             is_room = await has_rooms(self.network.configured_ledger())
         anchor = await asyncio.to_thread(find_anchor, room)
-        geometry = class_geometry(options.class_name, options.k, options.m)
-        packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
-        source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
-        return await self._store(source, options, lambda progress: None, size, accept)
+
+        async def store(choice: Choice) -> PutResult:
+            geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
+            packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
+            source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
+            return await self._store(source, choice.options, lambda progress: None, size, accept)
+
+        facts = Facts(name, "file", "application/octet-stream", size)
+        choose = partial(self._choose, facts, options, with_rules=not room.log_bytes, data_bytes=0)  # holders keep copies
+        return await self._fitted(choose, store)
 
     async def _put(
         self,
@@ -181,7 +226,7 @@ class Storing:
         packed_bytes = None if desk is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
             put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=repair_for_put)
-            with self._watching_size(options):
+            with self._watching_size(options, desk):
                 result = await put.run(source, total_bytes, packed_bytes)
             result = replace(result, notes=[*result.notes, *await self.fund_renewals()])
         else:
@@ -201,8 +246,15 @@ class Storing:
 
     async def in_default_class(self, size: int, options: PutOptions) -> PutOptions:
         """For what holds many objects: the default that fits the network, whatever the home's rules say of files."""
+        return (await self._choose_default(size, options)).options
+
+    async def with_default_class(self, size: int, options: PutOptions, store: Callable[[PutOptions], Awaitable[T]]) -> T:
+        """Run `store` with `in_default_class`, and again with a narrower geometry if it finds too few nodes."""
+        return await self._fitted(partial(self._choose_default, size, options), lambda choice: store(choice.options))
+
+    async def _choose_default(self, size: int, options: PutOptions) -> Choice:
         facts = Facts("", "file", "application/octet-stream", size)
-        return (await self._choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)).options
+        return await self._choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)
 
     def new_put(self, options: PutOptions) -> Put:
         """Of content that has its class, whose quote was accepted before, and that nobody waits to read."""
@@ -257,15 +309,28 @@ class Storing:
                 if may_shrink and (unchanged := await stored_already(self.network, self._catalog, dag)) is not None:
                     yield ImportedRoot(dag.root, unchanged, dag.source, dag.blocks)
                     continue
-                choice = await self._choose(facts_of_dag(dag), replace(options, ack="all"))
-                kept = kept_source(dag, choice.options, self.network.key.public)
-                result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
-                notes = [*notes_of(dag, is_last=dag is dags[-1]), *choice.notes, *result.notes]
+                choose = partial(self._choose, facts_of_dag(dag), replace(options, ack="all"))
+                result = await self._fitted(choose, partial(self._store_dag, dag, progress, confirm))
+                notes = [*notes_of(dag, is_last=dag is dags[-1]), *result.notes]
                 yield ImportedRoot(dag.root, replace(result, notes=notes), dag.source, dag.blocks)
 
+    async def _store_dag(
+        self, dag: CarDag, progress: Callable[[Progress], None], confirm: Confirm, choice: Choice
+    ) -> PutResult:
+        kept = kept_source(dag, choice.options, self.network.key.public)
+        result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
+        return replace(result, notes=[*choice.notes, *result.notes])
+
     async def _choose(
-        self, source: Path | BinaryIO | Facts, options: PutOptions, *, counting: bool = True, with_rules: bool = True
+        self,
+        source: Path | BinaryIO | Facts,
+        options: PutOptions,
+        *,
+        counting: bool = True,
+        with_rules: bool = True,
+        data_bytes: int | None = None,
     ) -> Choice:
+        """`data_bytes`: what chooses the geometry in class wide, if not the source's size."""
         await self.network.keep_current()
         policy = await asyncio.to_thread(load_policy, self._home)
         policy = policy if with_rules else replace(policy, rules=())
@@ -273,23 +338,33 @@ class Storing:
         has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
         choice = await choose_class(source, options, policy, has_archive=has_archive)
         choice = replace(choice, options=on_network(choice.options, config))
+        data_bytes = choice.facts.size_bytes if data_bytes is None else data_bytes
         if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
-            return choice
+            known = len(self.network.candidates(FALLBACK_CLASS))
+            return self._widened(choice, Supply(known, known), data_bytes)
         name, k, m = choice.options.class_name, choice.options.k, choice.options.m
+        ledger, supply = self.network.ledger(config.ledger_access), None
         with surviving_outages():
-            nodes = await self._counts.count(
-                self.network.ledger(config.ledger_access), storage_role(name), class_geometry(name, k, m).n
-            )
+            nodes = await self._counts.count(ledger, storage_role(name), class_geometry(name, k, m).n)
+            if choice.is_default and nodes >= STANDARD.n:
+                supply = await self._counts.supply(ledger, widest_geometry(data_bytes))
         with self._watching_size(choice.options):
-            return await fit_network(source, choice, nodes)
+            return self._widened(await fit_network(source, choice, nodes), supply, data_bytes)
+
+    def _widened(self, choice: Choice, supply: Supply | None, data_bytes: int | None) -> Choice:
+        if supply is None or not choice.is_default:
+            return choice
+        return widen(choice, supply.nodes, self._counts.at_most(supply.available - len(choice.options.avoid)), data_bytes)
 
     @contextmanager
-    def _watching_size(self, options: PutOptions) -> Iterator[None]:
+    def _watching_size(self, options: PutOptions, desk: ContractDesk | None = None) -> Iterator[None]:
         """After a failure for lack of nodes, the next put counts them again."""
         try:
             yield
         except (NotEnoughNodes, LedgerRefused) as error:
             self._counts.forget()
+            if options.class_name == WIDE_CLASS and desk is not None:
+                error.fields["segments_paid"] = desk.spent.segments + desk.spent.sponsored
             if options.class_name == SMALL_CLASS and isinstance(error, NotEnoughNodes):
                 error.hint = OUTAGE_HINT
             raise
@@ -301,6 +376,11 @@ class Storing:
         if not address:
             return None
         return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+
+
+def _may_narrow(choice: Choice) -> bool:
+    """Not what the daemon sends: it keeps trying by itself."""
+    return choice.is_default and choice.options.class_name == WIDE_CLASS and choice.options.ack == "all"
 
 
 async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:

@@ -139,6 +139,11 @@ def draw(
     return Draw(tuple(c.node_id for c in chosen), tuple(rest), _bends([*held, *chosen], caps), aim, region_limit)
 
 
+def spares_for(n: int) -> int:
+    """Enough that a put succeeds just after a region of five went down, before anybody knows of it."""
+    return max(SPARES, n // 2)
+
+
 def _canonical(candidates: Sequence[Candidate], held: Set[NodeID]) -> list[Candidate]:
     """One entry a node, in NodeID order; of several the least by region, operator, subnet, weight."""
     by_id = {c.node_id: c for c in candidates if c.node_id not in held}

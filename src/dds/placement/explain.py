@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from dds.placement.draw import RULES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, Rules, draw
+from dds.placement.draw import RULES, SPARES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, Rules, draw
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 
@@ -149,8 +149,8 @@ def redo(drawing: Drawing) -> Draw:
     Raises:
         NotEnoughNodes: it cannot have been drawn from these.
     """
-    rules = Rules.for_loss_tolerance(drawing.loss_tolerance)
-    return draw(drawing.pool, drawing.n, rules, drawing.seed, held=drawing.held, regions=drawing.regions)
+    rules, spares = Rules.for_loss_tolerance(drawing.loss_tolerance), max(SPARES, len(drawing.found.spares))
+    return draw(drawing.pool, drawing.n, rules, drawing.seed, spares=spares, held=drawing.held, regions=drawing.regions)
 
 
 def explain(drawing: Drawing) -> Explanation:

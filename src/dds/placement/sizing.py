@@ -24,6 +24,7 @@ from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
 HOLDERS_PER_SPARE_MAX: Final = 4  # in class wide
+HOLDERS_PER_PRICED_SPARE: Final = 10
 WIDE_BYTES_MIN: Final = MIB  # less is not worth a connection, a receipt and a ledger entry for each of 50 nodes
 
 
@@ -37,11 +38,30 @@ def default_class(nodes: int, data_bytes: int | None = None) -> DefaultClass | N
 
     `data_bytes` None: the size is unknown, and taken to be large.
     """
-    if fitting := [each for each in WIDE_LADDER if nodes >= nodes_for_wide(each)]:
-        is_short = data_bytes is not None and data_bytes < WIDE_BYTES_MIN
-        return DefaultClass(WIDE_CLASS, WIDE_SHORT if is_short else fitting[-1])
+    if nodes >= STANDARD.n:
+        return class_within(nodes, nodes, data_bytes)
     geometry = default_geometry(nodes)
-    return None if geometry is None else DefaultClass("standard" if geometry == STANDARD else SMALL_CLASS, geometry)
+    return None if geometry is None else DefaultClass(SMALL_CLASS, geometry)
+
+
+def class_within(nodes: int, available: int, data_bytes: int | None = None) -> DefaultClass:
+    """The default of a network of `nodes`, 16 or more, of which only `available` can take data now: the widest that leaves
+    one of those spare, and never less than standard."""
+    fitting = [each for each in WIDE_LADDER if nodes >= nodes_for_wide(each) and available > each.n]
+    if not fitting:
+        return DefaultClass("standard", STANDARD)
+    return DefaultClass(WIDE_CLASS, min(fitting[-1], widest_geometry(data_bytes), key=lambda each: each.k))
+
+
+def widest_geometry(data_bytes: int | None) -> Geometry:
+    """The default for so much data on the largest network."""
+    return WIDE_SHORT if data_bytes is not None and data_bytes < WIDE_BYTES_MIN else WIDE_LADDER[-1]
+
+
+def asks_needed(nodes: int) -> int:
+    """How many of so many nodes the market's price must include, so that a default put finds its holders and some spares."""
+    name, geometry = class_within(nodes, nodes)
+    return geometry.n + (geometry.n // HOLDERS_PER_PRICED_SPARE if name == WIDE_CLASS else 0)
 
 
 def nodes_for_wide(geometry: Geometry) -> int:

@@ -28,7 +28,6 @@ from dds.client.storing import Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError
 from dds.protocol.log import marks_of, tail_of
-from dds.protocol.log_anchor import anchor_bytes
 from dds.wire.rooms import Room
 
 ANCHOR_ENDING: Final = ".log"  # of its name in the catalog, after the label
@@ -67,8 +66,6 @@ class Logs:
             if (like.k or 0) > STANDARD.k:
                 raise InputError(f"a log needs k of at most {STANDARD.k}: its holders' shares would not pay for it")
             options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
-        else:
-            options = await self._storing.in_default_class(anchor_bytes(key.room_bytes), options)
         result = await self._storing.put_anchor(name, Room(key.signer.public, key.room_bytes), options)
         with suppress(NotEnoughNodes, LogFenced):  # the caller's own `open` says so
             await self._drop_remains(key)

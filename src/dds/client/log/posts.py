@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
@@ -329,8 +330,14 @@ class Posts:
         anchor = await asyncio.to_thread(self._catalog.terms.end, await self.anchor())  # listings show the posts with its term
         until_ms = max(0 if anchor is None else anchor.ends_ms, *(each.entry.ends_ms for each in posts))
         blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
-        size, options = sum(each.packed_bytes for each in blocks), PutOptions(dedup=HOME)
-        options = await self._storing.in_default_class(size, replace(options, until_ms_min=until_ms))
+        size, options = sum(each.packed_bytes for each in blocks), PutOptions(dedup=HOME, until_ms_min=until_ms)
+        spent, refused_now = await self._storing.with_default_class(size, options, partial(self._store_pack, posts, blocks))
+        return spent, [*refused, *refused_now]
+
+    async def _store_pack(
+        self, posts: Sequence[LoggedPost], blocks: Sequence[PostBlocks], options: PutOptions
+    ) -> tuple[int, list[LoggedPost]]:
+        size, refused = sum(each.packed_bytes for each in blocks), list[LoggedPost]()
         geometry = bytes(class_geometry(options.class_name, options.k, options.m))
         key = tagged_hash(b"dds/post-pack/v1", self._network.key.public, geometry, *(each.content for each in posts))
         pack = self._storing.new_put(options)

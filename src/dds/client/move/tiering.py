@@ -37,7 +37,15 @@ from dds.client.write.placing import Placing, Wanted
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.content.anchors import find_anchor
 from dds.erasure.compression import StoredBlock
-from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, SMALL_CLASS, Geometry, contract_class, stored_bytes, stripe_shapes
+from dds.erasure.geometry import (
+    ARCHIVE_CLASS,
+    CUSTOM_CLASS,
+    SIZED_CLASSES,
+    Geometry,
+    contract_class,
+    stored_bytes,
+    stripe_shapes,
+)
 from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
@@ -72,7 +80,7 @@ class Target:
     @property
     def is_named(self) -> bool:
         """Whether the class's name says its geometry."""
-        return self.class_name not in (CUSTOM_CLASS, SMALL_CLASS, ARCHIVE_CLASS)
+        return self.class_name not in (CUSTOM_CLASS, *SIZED_CLASSES, ARCHIVE_CLASS)
 
     @property
     def contract_name(self) -> str:

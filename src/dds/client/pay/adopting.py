@@ -24,7 +24,7 @@ from dds.client.pay.renewal import RenewalResult
 from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
-from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
+from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger.records import CONTRACTS, Holding, Segment
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID, cid_text
@@ -184,7 +184,7 @@ async def take_over(network: Network, catalog: Catalog, adopted: Adopted, contra
     note = adopted.note
     if adopted.manifest.publisher != network.key.public:
         note = replace(note, holders=tuple(await publish_manifest(network, adopted, network.key, contract.m)))
-    tier = TierNote(contract.k, contract.m) if note.class_name in (CUSTOM_CLASS, SMALL_CLASS) else None
+    tier = TierNote(contract.k, contract.m) if note.class_name in (CUSTOM_CLASS, *SIZED_CLASSES) else None
     if adopted.is_known:
         tier = await asyncio.to_thread(catalog.tier, note.cid)
     await asyncio.to_thread(catalog.care.note_partial, note.cid, note.put_ms if adopted.is_partial else None)

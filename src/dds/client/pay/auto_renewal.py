@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SMALL_CLASS, SMALL_GEOMETRIES, contract_class
+from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, contract_id
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.keys import SigningKey
@@ -41,7 +41,7 @@ async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog,
     Raises:
         RemoteError, UnavailableError: the ledger does not answer. LedgerRefused.
     """
-    names = [*CLASSES, CUSTOM_CLASS, *(contract_class(SMALL_CLASS, *each) for each in SMALL_GEOMETRIES)]
+    names = [*built_in_contracts(), CUSTOM_CLASS]
     names += [contract_class(CUSTOM_CLASS, *each) for each in sorted(await asyncio.to_thread(catalog.geometries))]
     identifiers = [contract_id(key.public, name) for name in names]
     params, chain, account = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (ACCOUNTS, key.public)])

@@ -11,9 +11,10 @@ from dds.client.pay.offers import Confirm, Offer, accept
 from dds.client.pay.put_terms import PRICE_SLACK_PPM
 from dds.client.results import PutOptions
 from dds.client.sites.site_head import SiteHead, anchors_of
-from dds.erasure.geometry import CUSTOM_CLASS, SMALL_GEOMETRIES, STANDARD, class_geometry
+from dds.erasure.geometry import CUSTOM_CLASS, SMALL_GEOMETRIES, STANDARD, WIDE_SHORT, class_geometry
 from dds.ledger.records import CHAIN, PARAMS
 from dds.placement.roles import storage_role
+from dds.placement.sizing import nodes_for_wide
 from dds.primitives.errors import InsufficientBalance
 from dds.primitives.money import format_tokens, share_ppm
 from dds.protocol.quote import packed_bytes_max, put_quote
@@ -35,7 +36,8 @@ async def with_address(client: Client, head: SiteHead, options: PutOptions, conf
     ends = await asyncio.to_thread(lambda: [client.catalog.terms.end(each) for each in anchors_of(head)])
     price, is_custom = chain.lane(storage_role("standard")).price, options.class_name == CUSTOM_CLASS
     price += share_ppm(price, PRICE_SLACK_PPM)
-    geometries = [class_geometry(CUSTOM_CLASS, options.k, options.m)] if is_custom else DEFAULT_GEOMETRIES
+    defaults = DEFAULT_GEOMETRIES if chain.nodes < nodes_for_wide(WIDE_SHORT) else (*DEFAULT_GEOMETRIES, WIDE_SHORT)
+    geometries = [class_geometry(CUSTOM_CLASS, options.k, options.m)] if is_custom else defaults
 
     def confirm_both(offer: Offer) -> bool:
         quote = offer.quote

@@ -35,7 +35,7 @@ from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
 from dds.client.write.stored_segments import Stored, StoredSegments
-from dds.erasure.geometry import Geometry
+from dds.erasure.geometry import WIDE_CLASS, WIDE_SHORT, Geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
@@ -475,9 +475,11 @@ class Reuse:
         return is_paid and await follow_move(self._network, self._catalog, desk.ledger, segment_id, entry)
 
     def _is_strong(self, record: EncodingRecord) -> bool:
-        """Survives as many losses as what is asked for, and as large a share of its holders."""
+        """Survives as many losses as what is asked for, and as large a share of its holders. Within class wide, more holders
+        make up for a smaller share."""
         k, m = self._geometry
-        return record.loss_tolerance >= m and record.loss_tolerance * (k + m) >= m * record.width
+        is_wide = self._geometry == WIDE_SHORT and record.class_name == WIDE_CLASS
+        return record.loss_tolerance >= m and (is_wide or record.loss_tolerance * (k + m) >= m * record.width)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.create_task(work)

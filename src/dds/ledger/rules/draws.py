@@ -15,12 +15,13 @@ from dataclasses import replace as replace_fields
 from typing import Final
 
 from dds.ledger.faults import Refused
+from dds.ledger.params import ROOMS
 from dds.ledger.rules.roster import EVERYBODY_MAX, SINCE_RULES, deal, least_limit, regions_listed, shares_ppm
 from dds.ledger.rules.standing import is_vetted
 from dds.ledger.rules.weights import Screened, Wanted, candidate_of, refusal, screen
 from dds.ledger.rules.witnesses import beacon_of
 from dds.ledger.state import State
-from dds.placement.draw import SPARES, Candidate, Draw, Rules, draw
+from dds.placement.draw import SPARES, Candidate, Draw, Rules, draw, spares_for
 from dds.placement.explain import Drawing, LeftOut, Reason, count_left_out
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
@@ -78,13 +79,18 @@ class Draws:
             if node.capacity_bytes - node.promised_bytes < size or node.pool_free < need * (times + 1):
                 yield NodeID(node.node_id)
 
+    def _spares(self, count: int) -> int:
+        return spares_for(count) if self._state.rules >= ROOMS else SPARES
+
     # -- among everybody ------------------------------------------------------------------------------------------------------
 
     def _among_all(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing:
         screened = self._everybody()
         pool, role = screened.candidates, self._wanted.role
         try:
-            found = draw(pool, count, Rules.for_loss_tolerance(loss_tolerance), seed, held=self._held)
+            found = draw(
+                pool, count, Rules.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
+            )
         except NotEnoughNodes:
             others = count_left_out(screened.left_out)
             text = f"{count} {role} nodes are needed, but only {len(pool)} are eligible" + (
@@ -102,12 +108,13 @@ class Draws:
 
     def _among_dealt(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing | None:
         """None: they do not do."""
-        words, role = WORDS_A_SEAT * (count + SPARES), self._wanted.role
+        spares, role = self._spares(count), self._wanted.role
+        words = WORDS_A_SEAT * (count + spares)
         regions, rules = regions_listed(self._state, role), Rules.for_loss_tolerance(loss_tolerance)
         for dealt in (words, words * MORE_WORDS):
             pool, unvetted = self._fitting(deal(self._state, role, tagged_hash(DEAL_TAG, seed), dealt))
-            if len(pool) >= count + SPARES:
-                found = draw(pool, count, rules, seed, held=self._held, regions=regions)
+            if len(pool) >= count + spares:
+                found = draw(pool, count, rules, seed, spares=spares, held=self._held, regions=regions)
                 if not self._bends_more_than_all(found, count):
                     drawing = Drawing(pool, (), count, loss_tolerance, seed, found, role, self._held, unvetted, regions)
                     return self._with_reasons(drawing) if self._explained else drawing

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from dds.erasure.geometry import CLASSES
+from dds.erasure.geometry import built_in_contracts
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
 from dds.ledger.records import (
@@ -219,7 +219,7 @@ class Admission:
         now_ms = self._now_ms()
         if now_ms - self._without.get(key, -ASK_AGAIN_MS) < ASK_AGAIN_MS:
             return False
-        found = await self._ledger.find_many([(CONTRACTS, contract_id(key, name)) for name in CLASSES])
+        found = await self._ledger.find_many([(CONTRACTS, contract_id(key, name)) for name in built_in_contracts()])
         if any(contract is not None and contract.reserved > 0 for contract in found):
             return True
         self._without[key] = now_ms

@@ -174,18 +174,18 @@ class Desk:
         return found
 
     async def contract(self, text: str) -> tuple[bytes, Contract]:
-        """A contract: its id, or the class of one of the wallet's own; "custom" or "small" will do for its only such one.
+        """A contract: its id, or the class of one of the wallet's own; "custom" and the like do for the only such one.
 
         Raises:
             InputError: neither, or the class of several.
             NotFoundError: there is none.
         """
-        from dds.erasure.geometry import CUSTOM_CLASS, SMALL_CLASS
+        from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
         from dds.ledger.records import CONTRACTS, contract_id
 
         identifier = parse_id(text, "contract") if len(text) == ID_TEXT_CHARS else contract_id(self.key.public, text)
         found = await self.client.find(CONTRACTS, identifier)
-        if found is None and text in (CUSTOM_CLASS, SMALL_CLASS) and (only := await self._only_contract(text)) is not None:
+        if found is None and text in (CUSTOM_CLASS, *SIZED_CLASSES) and (only := await self._only_contract(text)) is not None:
             return only
         if found is None:
             raise NotFoundError(
@@ -213,12 +213,12 @@ class Desk:
     async def contract_ids(self, publisher: bytes) -> list[bytes]:
         """The contracts that this account may have: of each class, of the geometries that this home has stored in, those that
         it has opened, and what the ledger's host still tells that it paid into."""
-        from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SMALL_CLASS, SMALL_GEOMETRIES, contract_class
+        from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
         from dds.ledger.records import contract_id
         from dds.storage.client_state.catalog import Catalog
         from dds.storage.client_state.standing_terms import StandingTerms
 
-        names = [*CLASSES, CUSTOM_CLASS, *(contract_class(SMALL_CLASS, *each) for each in SMALL_GEOMETRIES)]
+        names = [*built_in_contracts(), CUSTOM_CLASS]
         if self.home.catalog_file.exists():
             with Catalog(self.home.catalog_file) as catalog:
                 names += [contract_class(CUSTOM_CLASS, k, m) for k, m in sorted(catalog.geometries())]

@@ -92,11 +92,11 @@ def endow(
 def _content_named(session: Session, text: str) -> CID | None:
     """A ContentID is longer than a contract's ID, and than the name of any class. An object's name comes last."""
     from dds.apps.cli.common.links import objects_named
-    from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SMALL_CLASS
+    from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SIZED_CLASSES
 
     if len(text) > ID_TEXT_CHARS and text.startswith(("baf", "/ipfs/", "ipfs://")):
         return parse_cid(text)
-    is_class = re.sub(r"-\d+-\d+$", "", text) in (*CLASSES, CUSTOM_CLASS, SMALL_CLASS)
+    is_class = re.sub(r"-\d+-\d+$", "", text) in (*CLASSES, CUSTOM_CLASS, *SIZED_CLASSES)
     if is_class or (len(text) == ID_TEXT_CHARS and text.isalnum()):
         return None
     named = objects_named(session, text)
