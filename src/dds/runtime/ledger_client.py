@@ -134,7 +134,7 @@ class LedgerClient(LedgerReader):
         for start in range(0, len(bodies), SUBMIT_TXS_MAX):
             part = slice(start, start + SUBMIT_TXS_MAX)
             done += [self._outcome(*sent) for sent in await sender.send(bodies[part], escrow_max and escrow_max[part])]
-        note_events(event for each in done if isinstance(each, TxDone) for event in each.events)
+            note_events(event for each in done[start:] if isinstance(each, TxDone) for event in each.events)
         return done
 
     async def repeat(self, key: SigningKey, is_same: Callable[[AnyBody], bool]) -> TxDone | None:

@@ -130,7 +130,9 @@ class AccountSender:
         try:
             sent = [await item.done for item in items]
             for at, (_, outcome) in enumerate(sent):
-                charges.settle(at, is_refused=outcome.code not in ("", OUTCOME_PRUNED))
+                charges.settle(
+                    at, is_refused=outcome.code not in ("", OUTCOME_PRUNED), is_reported=outcome.whole and not outcome.code
+                )
             return sent
         finally:
             for item in items:  # one has failed, or the caller is cancelled: nobody waits for the others

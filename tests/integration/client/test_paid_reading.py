@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -351,5 +352,30 @@ def test_a_batch_with_a_bad_voucher_pays_the_others(desk: LedgerDesk, tmp_path: 
             await asyncio.to_thread(desk.send, OPERATOR, Deposit(1))  # a block of a later epoch
             await site.meter.redeemer._submit(held)
             assert balance(desk, CREATOR.public) and TOKEN - deposit_of(desk, CREATOR.public) == 4 * BLOCK_COST
+
+    run(work())
+
+
+def test_a_read_limit_pays_without_a_configured_deposit_and_holds_across_restarts(desk: LedgerDesk, tmp_path: Path) -> None:
+    limit, day_ms = 10 * BLOCK_COST, 86_400_000
+
+    async def session(amount: int, day: int) -> tuple[int, str]:
+        async with (
+            paid_site(desk, tmp_path / "node") as site,
+            reading(desk, tmp_path / "reader", site, deposit=0) as (client, purse),
+        ):
+            purse.pay_up_to(amount, lambda: (20_000 + day) * day_ms)
+            with suppress(PeerRefused):
+                for _ in range(40):
+                    await site.read(client)
+            return await purse.settle(), str(purse.hint())
+
+    async def work() -> None:
+        paid, hint = await session(0, 0)
+        assert (paid, deposit_of(desk, CREATOR.public)) == (0, 0) and "--read-limit" in hint
+        paid, hint = await session(limit, 0)
+        assert paid == deposit_of(desk, CREATOR.public) == limit and "is used up" in hint
+        assert (await session(limit, 30))[0] == 0
+        assert (await session(limit, 31))[0] == limit
 
     run(work())

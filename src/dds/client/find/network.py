@@ -81,6 +81,10 @@ class Purse(Payer, Protocol):
         """Pay over these connections."""
         ...
 
+    def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
+        """Pay unasked, at most `amount` base units in any 30 days."""
+        ...
+
     def lied(self, node: NodeID) -> None:
         """What came from it was wrong: it is not paid."""
         ...

@@ -5,7 +5,8 @@ pays all but negligible debts at the end of a session, and periodically in a dae
 alike, but never a node that sent corrupt data. The ledger is not contacted for reads within a node's allowance, or for a
 voucher that the deposit is known to cover.
 
-Decides when to pay and when to top up the deposit: by `reading_deposit` at a time, and only if config.toml sets it.
+Decides when to pay and when to top up the deposit: by `reading_deposit` at a time, and only if config.toml sets it or
+the program has set a read limit.
 protocol/reading_purse.py computes voucher amounts, and storage/client_state/purse_book.py stores them.
 Source: docs/spec/retrieval.md, "Paying for reads".
 """
@@ -19,14 +20,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dds.primitives.errors import ConfigError, DDSError, LedgerRefused, PaymentRequired, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, LedgerRefused, OverLimit, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import format_tokens
+from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
 from dds.protocol.reading_purse import SETTLED_BYTES_MIN, Step, Tab, is_worth_settling, next_promise
+from dds.runtime.spending import paying_for_reads
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state.purse_book import PurseBook
+from dds.storage.client_state.purse_book import PurseBook, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
@@ -48,6 +50,7 @@ HUNG_TIMEOUT_S: Final = 1.0  # after the others, for nodes that left a read unan
 UNSETTLED_S: Final = 10.0  # who was waited for in vain is not asked again for so long: a read settles, and then its session
 NOTED_BYTES: Final = 8 * MIB  # read from a node, and it is written down: what a crash may forget
 POOR_S: Final = 10.0  # the ledger refused a deposit: it is not tried again for so long
+LIMITED_DEPOSIT: Final = TOKEN // 100  # at a time under a read limit, without reading_deposit: about 5 GiB of reads
 ROUNDS_MAX: Final = 3  # of asking and promising: a promise short of money is made again once there is some
 
 
@@ -88,6 +91,7 @@ class Purse:
         name = grant_name(self._grant) if self._grant else b""
         self._payer, self._grant_name = (self._grant.sponsor if self._grant else key.public), name
         self._book = PurseBook(catalog, network, self._payer + name)
+        self._limit: ReadLimit | None = None
         self._client: PeerClient | None = None
         self._asked_ledger: Callable[[], LedgerPort] | LedgerPort | None = None
         self._read: dict[bytes, int] = {}  # since it was written down
@@ -106,6 +110,12 @@ class Purse:
     def start(self, client: PeerClient, ledger: Callable[[], LedgerPort] | LedgerPort | None = None) -> None:
         """`ledger`, or a function that gives it: one that signs with the same key already, for a key has one nonce counter."""
         self._client, self._asked_ledger = client, ledger
+
+    def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
+        """Pay whether or not `reading_deposit` is set, but at most `amount` base units in any 30 days. What earlier sessions of
+        this home paid under such a limit counts."""
+        self._limit = ReadLimit(amount, now_ms)
+        self._terms = PurseTerms((self._terms.deposit or LIMITED_DEPOSIT) if amount else 0, self._terms.price_max)
 
     @property
     def is_willing(self) -> bool:
@@ -249,6 +259,8 @@ class Purse:
             return f"cannot record vouchers because the home is not writable: {self._book.refusal}"
         if not self._ledger:
             return "set ledger and reading_deposit in config.toml"
+        if self._limit is not None:
+            return "start the server with a higher --read-limit"
         return "set reading_deposit in config.toml to the number of base units to deposit for paid reads"
 
     async def _pay(self, node: NodeID, terms: ReadingTerms) -> None:
@@ -258,7 +270,7 @@ class Purse:
             DDSError: the node or the ledger cannot be had.
         """
         for round_ in range(ROUNDS_MAX):
-            step = await asyncio.to_thread(self._book.promise, node, self._decide(terms))
+            step = await asyncio.to_thread(self._book.promise, node, self._decide(terms), self._limit)
             self.paid += step.amount
             if step.amount or (step.tab.promised and not step.short):
                 before, terms = terms, await self._send(node, step.tab.promised)
@@ -314,16 +326,26 @@ class Purse:
         if not self._ledger:
             raise PaymentRequired("the grant is used up, according to this home's records", hint=self._how_to_pay())
         async with self._topping_up:
-            ledger = self._ledger_client()
-            if await self._count_cover(ledger, node) >= missing:
+            ledger, amount = self._ledger_client(), self._terms.deposit
+            left = None if self._limit is None else await asyncio.to_thread(self._book.left, self._limit)
+            if self._limit is not None and left is not None and left < missing:
+                message = f"the read limit of {format_tokens(self._limit.amount)} in 30 days is used up"
+                raise PaymentRequired(message, hint=self._how_to_pay())
+            if (cover := await self._count_cover(ledger, node)) >= missing:
                 return
+            if left is not None:
+                amount = min(max(amount, missing), left - cover)
             if self._grant is not None:
                 raise PaymentRequired("the sponsor's grant or deposit is used up", hint="ask for another one")
             loop = asyncio.get_running_loop()
             if loop.time() < self._poor_until:
                 raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
             try:
-                await ledger.submit(self._key, Deposit(self._terms.deposit))
+                with paying_for_reads():
+                    await ledger.submit(self._key, Deposit(amount))
+            except OverLimit as error:
+                message = f"a deposit for reads was not made: {error.message}"
+                raise PaymentRequired(message, hint="make it first: dds wallet deposit AMOUNT") from None
             except LedgerRefused as refusal:
                 self._poor_until = loop.time() + POOR_S
                 raise PaymentRequired(

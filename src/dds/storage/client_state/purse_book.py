@@ -3,6 +3,7 @@
     reading_tabs     one row a (network, payer, node): the cumulative promise, and the bytes read that none was made for
     reading_cover    one row a (network, payer): the money of its deposit that no promise counts on, and the ledger's last epoch
     reading_names    one row a network: the name that vouchers are signed for
+    reading_spent    one row a (network, payer, hour): what was promised under a read limit
 
 Each promise is made in one transaction that sees those of other processes, and is written before the voucher is signed, so
 cumulative amounts never decrease. protocol/reading_purse.py computes the amounts.
@@ -11,6 +12,7 @@ cumulative amounts never decrease. protocol/reading_purse.py computes the amount
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -19,12 +21,17 @@ from dds.storage.client_state.catalog import AFTER_SALVAGE
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import connect_scratch
 
+HOUR_MS: Final = 3_600_000
+LIMIT_HOURS: Final = 30 * 24  # over which a read limit counts
+
 _TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS reading_tabs(network TEXT, payer BLOB, node BLOB, promised INT, bytes INT, "
     "PRIMARY KEY(network, payer, node)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS reading_cover(network TEXT, payer BLOB, cover INT, epoch INT, "
     "PRIMARY KEY(network, payer)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS reading_names(network TEXT PRIMARY KEY, name TEXT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS reading_spent(network TEXT, payer BLOB, hour INT, amount INT, "
+    "PRIMARY KEY(network, payer, hour)) WITHOUT ROWID",
 )
 _LAYOUT: Final = Layout(
     "the record of read payments",
@@ -33,6 +40,14 @@ _LAYOUT: Final = Layout(
     is_shared=True,
     after_salvage=AFTER_SALVAGE,  # the file may be a catalog
 )
+
+
+@dataclass(frozen=True, slots=True)
+class ReadLimit:
+    """At most `amount` base units are promised in any LIMIT_HOURS."""
+
+    amount: int
+    now_ms: Callable[[], int]
 
 
 class PurseBook:
@@ -73,8 +88,9 @@ class PurseBook:
         rows = [(self._network, self._payer, node, count) for node, count in sorted(read.items())]
         self._db.write("recording reads", lambda: self._db.executemany(statement, rows))
 
-    def promise(self, node: bytes, decide: Callable[[Tab, int, int], Step]) -> Step:
-        """Make a promise: `decide(tab, money at hand, what other payers promised this node)` says which.
+    def promise(self, node: bytes, decide: Callable[[Tab, int, int], Step], limit: ReadLimit | None = None) -> Step:
+        """Make a promise: `decide(tab, money at hand, what other payers promised this node)` says which. With a
+        `limit`, only what that leaves is at hand.
 
         Raises:
             what `decide` raises; then nothing has changed.
@@ -83,7 +99,15 @@ class PurseBook:
 
         def act() -> Step:
             self._db.check_intact()
-            step = decide(self._tab(node), self._cover()[0], self._others(node))
+            at_hand = self._cover()[0] if limit is None else min(self._cover()[0], self._left(limit))
+            step = decide(self._tab(node), at_hand, self._others(node))
+            if limit is not None and step.amount:
+                hour = limit.now_ms() // HOUR_MS
+                self._db.execute("DELETE FROM reading_spent WHERE hour < ?", (hour - 2 * LIMIT_HOURS,))
+                self._db.execute(
+                    "INSERT INTO reading_spent VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET amount = amount + excluded.amount",
+                    (self._network, self._payer, hour, step.amount),
+                )
             self._db.execute(
                 "INSERT OR REPLACE INTO reading_tabs VALUES (?, ?, ?, ?, ?)",
                 (self._network, self._payer, node, step.tab.promised, step.tab.bytes),
@@ -95,6 +119,16 @@ class PurseBook:
             return step
 
         return self._db.write("recording a voucher", act)
+
+    def left(self, limit: ReadLimit) -> int:
+        """What may still be promised now."""
+        return self._db.run("reading the payment channels", lambda: self._left(limit))
+
+    def _left(self, limit: ReadLimit) -> int:
+        """Later hours count too: setting the clock back frees nothing."""
+        query = "SELECT coalesce(sum(amount), 0) FROM reading_spent WHERE network = ? AND payer = ? AND abs(hour - ?) <= ?"
+        spent: int = self._db.execute(query, (self._network, self._payer, limit.now_ms() // HOUR_MS, LIMIT_HOURS)).fetchone()[0]
+        return max(0, limit.amount - spent)
 
     def cover(self) -> tuple[int, int]:
         """Money that no promise counts on, as far as is known here; the ledger's epoch when it was last asked."""

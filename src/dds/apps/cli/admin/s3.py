@@ -21,6 +21,7 @@ from dds.apps.cli.content.publish import tell_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError
+from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 PORT: Final = 8090  # not the usual 9000, which PeerTube takes
 REGION: Final = "us-east-1"
+READ_LIMIT: Final = "2"  # tokens in 30 days: about 1 TiB at the nodes' default price
 SAVE_WAIT_S: Final = 30.0  # for a running server to put a revocation on the network
 SAVE_POLL_S: Final = 0.1
 LINES_SHOWN_MAX: Final = 50  # of each list in a repair's report; --json has all
@@ -84,6 +86,7 @@ def check_run_options(words: Sequence[str]) -> None:
         raise InputError(f"not options of 'dds s3 run': {getattr(error, 'format_message', error.__str__)()}") from None
     _options(given["class_name"], given["k"], given["m"], given["term"], given["max_price"])
     _idle_ms(given["abort_uploads_after"])
+    parse_tokens(given["read_limit"])
     if given["term"]:
         parse_epochs(given["term"], 1)
     if (log := given["request_log"]) and not (Path(log).is_absolute() and Path(log).parent.is_dir()):
@@ -116,6 +119,9 @@ def run(
         Path | None, typer.Option(metavar="FILE", help="Append a line of JSON for each request. The file is rotated.")
     ] = None,
     trusted_proxy: ProxyOption = None,
+    read_limit: Annotated[
+        str, typer.Option(metavar="AMOUNT", help="The most to pay for reads in any 30 days, in tokens; 0: only free reads.")
+    ] = READ_LIMIT,
 ) -> None:
     """Serve the S3 API until interrupted.
 
@@ -123,7 +129,7 @@ def run(
     server with the same identity stops the first, unless it has --read-only.
     """
     options = _options(class_name, k, m, term, max_price)
-    idle_ms = _idle_ms(abort_uploads_after)
+    idle_ms, read_units = _idle_ms(abort_uploads_after), parse_tokens(read_limit)
 
     def warn(warning: str) -> None:
         if session.json:
@@ -136,14 +142,18 @@ def run(
         from dds.runtime.proxies import LOOPBACK
         from dds.s3.hosting import Settings, hosting
 
+        if client.network.purse is not None:
+            client.network.purse.pay_up_to(read_units, client.network.now_ms)
         settings = Settings(host, (port,), domain or (), options, trusted_proxies=trusted_proxy or LOOPBACK, drain_s=DRAIN_S)
         async with hosting(client, replace(settings, is_replica=read_only, upload_idle_ms=idle_ms)) as hosted:
             endpoint, key = f"http://{browser_name(host)}:{hosted.port}", None if hide_keys else hosted.default_key
             data = {"endpoint": endpoint, "host": host, "port": hosted.port, "region": REGION}
-            data |= {"access_key_id": key and key.id, "secret_access_key": key and key.secret}
+            data |= {"access_key_id": key and key.id, "secret_access_key": key and key.secret, "read_limit": read_units}
             lines = [f"AWS_ENDPOINT_URL={endpoint}", f"AWS_DEFAULT_REGION={REGION}", *(_credentials(key) if key else ())]
             session.result(data, lines)
             session.say(f"serving the S3 API{' for reading only' if read_only else ''}; press Ctrl-C to stop")
+            if client.network.configured_ledger() is not None:
+                session.say(_paying_for_reads(read_units))
             if hosted.store.is_writer and hosted.store.turn > 1:
                 session.say("took over the existing buckets; any other server with this identity now stops")
             if not is_loopback(host):
@@ -162,6 +172,12 @@ def run(
         if UNIT_VARIABLE not in os.environ:
             raise
         warn(error.message)  # status 0: after a restart by systemd the two servers would take over from each other for ever
+
+
+def _paying_for_reads(limit: int) -> str:
+    if not limit:
+        return "not paying for reads: they fail beyond the nodes' free allowance (--read-limit)"
+    return f"paying for reads beyond the nodes' free allowance: at most {format_tokens(limit)} in any 30 days (--read-limit)"
 
 
 def list_buckets(
