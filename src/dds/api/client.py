@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, Self, TypedDict, Unpack
 
 from dds.api import patrons
+from dds.api.costs import accepting
 from dds.api.ending import abandon
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, local_path
@@ -56,7 +57,6 @@ from dds.content.names import default_name
 from dds.primitives.amounts import minutes_warning, parse_rate
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError, InputError, PrivateError
-from dds.primitives.money import format_tokens, parse_tokens
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
@@ -176,7 +176,8 @@ class Client:
             options.setdefault("private", False)
         chosen = _put_options(options)
         async with as_path(source, home.spool_dir, name) as path:
-            return stored_of(await client.put(path, chosen, progress, confirm=self._accepts(max_cost, "storing")))
+            with accepting(home, max_cost, "storing") as confirm:
+                return stored_of(await client.put(path, chosen, progress, confirm=confirm))
 
     async def publish(
         self,
@@ -202,14 +203,13 @@ class Client:
         """
         from dds.client.sites.sites import publish
 
-        client, _ = self._opened()
-        chosen, confirm = _put_options({**options, "segment": True}), self._accepts(max_cost, "publishing")
-        path = local_path(source)
-        return published_of(
-            await publish(
+        client, home = self._opened()
+        chosen, path = _put_options({**options, "segment": True}), local_path(source)
+        with accepting(home, max_cost, "publishing") as confirm:
+            done = await publish(
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
             )
-        )
+        return published_of(done)
 
     async def quote(self, source: Source, **options: Unpack[Options]) -> Quote:
         """The size and the highest cost of a `put`. Stores nothing, but consumes a stream.
@@ -231,9 +231,10 @@ class Client:
         Raises:
             InputError: the network is unpaid, or the price is not accepted.
         """
-        client, _ = self._opened()
+        client, home = self._opened()
         wanted = [_whole(text) for text in contents]
-        result = await client.renew(wanted, _term(term), confirm=self._accepts(max_cost, "renewing"), adopt=True)
+        with accepting(home, max_cost, "renewing") as confirm:
+            result = await client.renew(wanted, _term(term), confirm=confirm, adopt=True)
         return [renewed_of(row) for row in result.contents]
 
     async def remove(self, *contents: str, force: bool = False) -> None:
@@ -326,31 +327,9 @@ class Client:
             InputError: this home did not store it, others also pay for it, or the price is not accepted.
             UnavailableError: nodes or the ledger failed. The content is intact; repeat the move to resume it.
         """
-        client, _ = self._opened()
-        confirm, term = self._accepts(max_cost, "moving"), _term(term)
-        return moved_of(await client.move(_whole(content), class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
-
-    def _accepts(self, max_cost: str | int | None, what: str) -> Callable[[Any], bool]:
-        """A callback that accepts a quote, or raises an error that states the price."""
-        _, home = self._opened()
-        if isinstance(max_cost, bool) or not isinstance(max_cost, str | int | None):
-            raise InputError("max_cost must be a string or an integer", hint='max_cost="0.5" (tokens), or max_cost=quote.cost')
-        limit = parse_tokens(max_cost) if isinstance(max_cost, str) else max_cost
-
-        def confirm(offer: Any) -> bool:
-            cost: int = offer.quote.total if hasattr(offer, "quote") else offer.total
-            if cost <= limit if limit is not None else home.client_config().accept_quotes:
-                return True
-            price = format_tokens(cost)
-            unit = "an integer is in base units (10^-12 token) and a string in tokens: " if isinstance(max_cost, int) else ""
-            raise InputError(
-                f"{what} it costs at most {price}" + ("" if limit is None else f", and max_cost is {format_tokens(limit)}"),
-                hint=f'{unit}max_cost="{price.split()[0]}" accepts that; '
-                "accept_quotes = true in config.toml accepts every price",
-                cost=cost,
-            )
-
-        return confirm
+        (client, home), cid, term = self._opened(), _whole(content), _term(term)
+        with accepting(home, max_cost, "moving") as confirm:
+            return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 

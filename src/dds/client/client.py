@@ -38,6 +38,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, PrivateError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
+from dds.runtime.spending import quoted
 from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
@@ -360,12 +361,13 @@ class Client(Reader):
         config, key = self._home.client_config(), self.network.key
         options = on_network(PutOptions(class_name=class_name, k=k, m=m), config)
         target, address = Target(class_name, class_geometry(class_name, options.k, options.m)), config.ledger
-        desk = None
-        if address:
-            name, ledger = target.contract_name, self.network.ledger(address)
-            desk = ContractDesk(ledger, key, name, target.geometry, term, price_max, confirm, self._claims, self._standing)
-        move = Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress)
-        return self._changed(await move.run())
+        with quoted(confirm, may_pay_for_reads=True) as limiting:
+            desk = None
+            if address:
+                name, ledger = target.contract_name, self.network.ledger(address)
+                desk = ContractDesk(ledger, key, name, target.geometry, term, price_max, limiting, self._claims, self._standing)
+            moved = await Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress).run()
+        return self._changed(moved)
 
     async def stat(self, content: CID) -> ContentStat:
         return await self._log.with_term(await super().stat(content))

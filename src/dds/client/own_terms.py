@@ -23,6 +23,7 @@ from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotF
 from dds.primitives.ids import SegmentID
 from dds.protocol.compaction import CompactionResult
 from dds.runtime.ledger_client import LedgerClient
+from dds.runtime.spending import quoted
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.homes.home import Home
 from dds.storage.node_state.origin_jobs import HeldPut
@@ -36,7 +37,8 @@ class OwnTerms:
         self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
     ) -> RenewalResult:
         async with using_segments(self._catalog):
-            return await self._renew(contents, term, confirm, adopt=adopt)
+            with quoted(confirm) as limiting:
+                return await self._renew(contents, term, limiting, adopt=adopt)
 
     async def _renew(
         self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
@@ -69,7 +71,8 @@ class OwnTerms:
             contents = [cid for cid, each in found.terms.items() if each.is_unregistered]
         known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
         own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
-        return await Recovering(self.network, self._catalog, self._ledger, term, confirm).run(own, foreign)
+        with quoted(confirm) as limiting:
+            return await Recovering(self.network, self._catalog, self._ledger, term, limiting).run(own, foreign)
 
     async def remove(
         self,
@@ -133,7 +136,8 @@ class OwnTerms:
     ) -> CompactionResult:
         compaction = self._compaction(progress)
         compaction.only_home = only_home
-        return await compaction.plan() if dry_run else await compaction.run(confirm=confirm)
+        with quoted(confirm, may_pay_for_reads=True) as limiting:
+            return await compaction.plan() if dry_run else await compaction.run(confirm=limiting)
 
     def _compaction(self, progress: Callable[[Progress], None]) -> Compaction:
         if self._ledger is None:

@@ -8,7 +8,7 @@ import asyncio
 import io
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -46,6 +46,7 @@ from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import packed_bytes_max
 from dds.runtime.ledger_outage import surviving_outages
+from dds.runtime.spending import quoted, separately
 from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
@@ -188,7 +189,9 @@ class Storing:
             if post is not None and choice.is_default and (desk := self._desk(options, confirm)) is not None:
                 inside = None if private is None else Private(private.salt, private.plain.kind, private.plain.content_bytes)
                 small, source = await _as_post(source, options)
-                if small is not None and (result := await post(small, options, desk, confirm, inside)) is not None:
+                with _limited(confirm) as limiting:
+                    result = None if small is None else await post(small, options, desk, limiting, inside)
+                if result is not None:
                     return replace(result, link=link_text(result.content))
             return await self._store(source, options, progress, total_bytes, confirm)
 
@@ -226,7 +229,9 @@ class Storing:
         packed_bytes = None if desk is None else await dag_bytes(source, options)
         if options.ack == "all" or isinstance(source, KeptSource):
             put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=repair_for_put)
-            with self._watching_size(options, desk):
+            with self._watching_size(options, desk), _limited(confirm, has_total=packed_bytes is not None) as limiting:
+                if desk is not None:
+                    desk.confirm = limiting
                 result = await put.run(source, total_bytes, packed_bytes)
             result = replace(result, notes=[*result.notes, *await self.fund_renewals()])
         else:
@@ -235,7 +240,9 @@ class Storing:
             if offer is not None and not confirm(offer):
                 raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
             async with own_daemon(self._home, self.network) as daemon:
-                result = await daemon.put(source, options, progress)
+                result = await daemon.put(
+                    source, options, progress, None if offer is None or confirm is accept else offer.total
+                )
             if not result.on_network:
                 name = listed_name(source)
                 notes = await asyncio.to_thread(renaming_notes, self._catalog, result.content, name, is_held=True)
@@ -270,7 +277,8 @@ class Storing:
             return []
         ledger = network.ledger(config.ledger_access)
         try:
-            funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit, network.now_ms())
+            with separately():  # renew_limit bounds it
+                funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit, network.now_ms())
         except DDSError as error:
             return [f"no money was set aside for renewals: {error.message}"]
         moved = f"moved {format_tokens(funded.deposited)} from your account into escrow for automatic renewal"
@@ -381,6 +389,11 @@ class Storing:
 def _may_narrow(choice: Choice) -> bool:
     """Not what the daemon sends: it keeps trying by itself."""
     return choice.is_default and choice.options.class_name == WIDE_CLASS and choice.options.ack == "all"
+
+
+def _limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManager[Confirm]:
+    """The accepted quote limits the block, unless nobody is shown one, or it is a stream's price per GiB."""
+    return quoted(confirm) if has_total and confirm is not accept else nullcontext(confirm)
 
 
 async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:

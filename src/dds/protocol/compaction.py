@@ -85,6 +85,11 @@ class CompactionResult:
     released: int = 0  # segments whose rent was ended, those of an interrupted run included
     problems: list[str] = field(default_factory=list)
     packed: int = 0  # small objects that were first moved from the append log into a segment
+    cost_max: int = 0  # the quote: with the repair reserve, new manifests and a slightly higher price
+
+    @property
+    def total(self) -> int:
+        return self.cost_max
 
 
 def plan_repacks(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Repack]:

@@ -108,6 +108,11 @@ def segments_of(geometry: Geometry, packed_bytes: int) -> Iterator[list[StripeSh
         yield from segments_of(geometry, body_bytes)
 
 
+def reserved_shapes(shapes: list[StripeShape]) -> list[StripeShape]:
+    """A segment's stripes as its reservation counts them: every node as if it kept a fragment of each."""
+    return [StripeShape(shapes[0].k, shapes[0].m, each.slot_bytes, each.data_bytes) for each in shapes]
+
+
 def fragment_bytes_max(geometry: Geometry, packed_bytes: int | None) -> int:
     """What one node keeps at most of the first segment of what takes `packed_bytes`; None: nobody knows how much is to come."""
     if packed_bytes is None:

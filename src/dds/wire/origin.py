@@ -51,12 +51,14 @@ class OriginPut(Message, frozen=True):
     archive_after_days: int | None = None
     exclude: tuple[str, ...] = ()
     sealed: bool = False
+    cost_max: int | None = None  # the quote that was accepted; in a request it is the query's field of this name
 
 
 def encode_put(put: OriginPut) -> bytes:
     """Without the last fields where they say nothing: a daemon that was started by an older release does not know them."""
     fields = [getattr(put, name) for name in put.__struct_fields__]
-    return msgspec.msgpack.encode(fields if put.sealed else fields[: -1 if put.exclude else -2])
+    unused = 0 if put.cost_max is not None else 1 if put.sealed else 2 if put.exclude else 3
+    return msgspec.msgpack.encode(fields[: len(fields) - unused])
 
 
 class Payment(Message, frozen=True):

@@ -30,6 +30,7 @@ from dds.primitives.errors import DDSError, HeadConflict, NotFoundError, RemoteE
 from dds.primitives.money import format_tokens
 from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
 from dds.runtime.logs import TOLD
+from dds.runtime.spending import separately
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_notes import SyncNotes
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
@@ -178,6 +179,10 @@ class CatalogSync:
     # -- writing ----------------------------------------------------------------------------------------------------------
 
     async def _sync(self, *, rebuild: bool = False) -> SyncResult:
+        with separately():  # the catalog serves all objects, and its cost is reported by itself
+            return await self._push_and_pay(rebuild=rebuild)
+
+    async def _push_and_pay(self, *, rebuild: bool) -> SyncResult:
         self._received = self._packs.spent = 0
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:

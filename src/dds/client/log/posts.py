@@ -34,6 +34,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.runtime.logs import TOLD
+from dds.runtime.spending import separately
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -248,7 +249,8 @@ class Posts:
             if records:
                 await asyncio.to_thread(self._note, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
-            spent, refused = await self._store_all(waiting, begun_end)
+            with separately():  # each post's quote included its rent
+                spent, refused = await self._store_all(waiting, begun_end)
             kept = await self._give_up(refused, must_empty=bool(without))
             if gaps and without:
                 raise LogIncomplete(_missing(gaps, known), hint=GAP_HINT)

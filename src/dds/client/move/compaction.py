@@ -316,6 +316,7 @@ def _result(jobs: Sequence[Job], released: int = 0, problems: Sequence[str] = ()
         fragment_bytes_after=sum(each.fragment_bytes for each in repacks),
         cost=sum(each.cost for each in repacks),
         saving=sum(each.saving for each in repacks),
+        cost_max=sum(job.cost_max for job in jobs),
         released=released,
         problems=list(dict.fromkeys(problems)),
     )

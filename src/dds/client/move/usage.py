@@ -10,12 +10,14 @@ import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.resolver import Found, Resolver
 from dds.client.heads.anchors import is_anchor
 from dds.client.pay.home_list import HomeList
 from dds.client.pay.home_terms import LIST_PATIENCE_S, HomeTerms, contract_of, remembered_segment
+from dds.client.pay.put_terms import PRICE_SLACK_PPM
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
@@ -27,13 +29,17 @@ from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.money import share_ppm
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
+from dds.protocol.quote import put_quote
 from dds.protocol.terms import Books
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.api import ContentReply
-from dds.wire.manifest import Body, Manifest
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, encode_body
 from dds.wire.segment import INDEX_ROW_BYTES
+
+MANIFEST_GROWTH_MAX: Final = 2  # that a quote allows for: moving blocks may split runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +56,7 @@ class Survey:
     users: dict[SegmentID, list[ContentNote]] = field(default_factory=dict)  # the newest first
     live: dict[SegmentID, Live] = field(default_factory=dict)  # only where every user's manifest was read
     contracts: dict[CID, bytes] = field(default_factory=dict)  # that each content was put under
+    manifest_bytes: dict[CID, int] = field(default_factory=dict)  # of the bodies of those that were read
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +66,7 @@ class Job:
     repack: Repack
     contract: bytes
     contents: list[ContentNote]
+    cost_max: int  # base units
 
 
 async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
@@ -95,6 +103,7 @@ async def survey(
             usage.add(body)
         if usage.bits.keys() == found.needs[manifest.content].keys():  # else it is not the manifest that is paid for
             read.add(manifest.content)
+            result.manifest_bytes[manifest.content] = sum(len(encode_body(body)) for body in bodies)
             for segment, rows in usage.bits.items():
                 bits[segment] = bits.get(segment, 0) | rows
 
@@ -175,8 +184,17 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int) -> list[Job]:
             if repack.live_bytes <= bytes_max:
                 bytes_max -= repack.live_bytes
                 contents = {note for each in repack.sources for note in seen.users[each.segment_id]}
-                jobs.append(Job(repack, identifier, sorted(contents, key=lambda note: order[note.cid])))
+                cost_max = _cost_max(repack, terms, [seen.manifest_bytes[note.cid] for note in contents])
+                jobs.append(Job(repack, identifier, sorted(contents, key=lambda note: order[note.cid]), cost_max))
     return jobs
+
+
+def _cost_max(repack: Repack, terms: Terms, manifest_bytes: Sequence[int]) -> int:
+    """The new segment, and one for each new manifest that may need sections; each quoted as a put is."""
+    grown = [MANIFEST_GROWTH_MAX * size for size in manifest_bytes]
+    sizes = [repack.live_bytes, *(size for size in grown if size > INLINE_BODY_BYTES_MAX)]
+    price = terms.price + share_ppm(terms.price, PRICE_SLACK_PPM)
+    return sum(put_quote(terms.params, terms.geometry, size, price, repack.epochs).total for size in sizes)
 
 
 def _candidate(books: Books, seen: Survey, segment_id: SegmentID) -> Candidate | None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Coroutine, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from dds.client.pay.escrow_claims import EscrowClaims
@@ -48,11 +48,13 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
-from dds.protocol.quote import segments_of
+from dds.primitives.units import GIB
+from dds.protocol.quote import reserved_shapes, segments_of, sizes_by_index
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.ledger_client import LedgerClient, TxDone
 from dds.runtime.ledger_prefetch import Prefetch, Wanted
 from dds.runtime.logs import TOLD
+from dds.runtime.spending import amount_left, require_within
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import (
@@ -96,6 +98,7 @@ class ContractDesk:
     spent: Spent = field(default_factory=Spent)
     sealed: bool = False  # whether all that the put stores or relies on is to be
     until_ms_min: int = 0  # the term is lengthened to reach it
+    cost_max: int = 0  # known from `begin` on: the quote, or less if that is all that the spending limits leave
     _paid_price: int = 0  # of the last segment
     _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
     _escrow: PutEscrow = field(init=False)
@@ -132,16 +135,25 @@ class ContractDesk:
         offer, contract = await self._look(data_bytes, uploads, segment)
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+        self.cost_max = amount_left(offer.total)
+        if self.cost_max < offer.total:  # an earlier quote was accepted: what the price has risen since comes out of the slack
+            price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
+            self._escrow.terms = replace(self.terms, price=price)
+            offer = replace(offer, deposit=max(0, self.cost_max - offer.escrow))
         if (
             self.standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs
         ):  # else the next put would inherit it
             await asyncio.to_thread(self.standing.note, self.terms.contract, self.terms.usual_epochs)
-        self._escrow.agree(contract, offer, self._left.earmarked)
+        self._escrow.agree(contract, offer, self.cost_max - self._left.earmarked)
         try:
             await self._cancel(self._left.expired)
         except BaseException:
             self.end()
             raise
+
+    def storing_cost(self, packed_bytes: int) -> int:
+        """The most that so many bytes cost in new segments, at the present price."""
+        return self.terms.cost(list(segments_of(self.geometry, packed_bytes)), self.terms.price_now, sealed=self.sealed).total
 
     def was_absent(self, segment: SegmentID) -> bool:
         """Whether the quote came with a proof that the ledger lacks this segment. Holds once; `register` handles a race."""
@@ -190,9 +202,13 @@ class ContractDesk:
             if not self._left.expired:
                 self.claims.swept[identifier] = chain.epoch
             escrow = self._escrow.free(contract) + self._left.earmarked
-        segments = list(segments_of(self.geometry, data_bytes or 0)) if self.segments is None else self.segments
+        segments = segments_of(self.geometry, data_bytes or 0) if self.segments is None else map(reserved_shapes, self.segments)
         balance = 0 if account is None else account.balance
-        return self.terms.offer(segments, data_bytes or 0, escrow, balance, sealed=self.sealed), contract
+        offer = self.terms.offer(list(segments), data_bytes or 0, escrow, balance, sealed=self.sealed)
+        if data_bytes is None:
+            rate = self.terms.cost(list(segments_of(self.geometry, GIB)), self.terms.price, sealed=self.sealed)
+            offer = replace(offer, per_gib=rate.total)
+        return offer, contract
 
     async def _to_the_end(self, work: Coroutine[Any, Any, T]) -> T:
         """What is at the ledger goes on when the put is cancelled, so that `fail` knows what came of it."""
@@ -246,6 +262,7 @@ class ContractDesk:
 
     async def _reserve(self, width: int, m: int, fragment_bytes_max: int) -> bytes:
         needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
+        require_within(needed)  # the signer would refuse only the registration, after the upload
         done = await self._escrow.pay(needed, Reserve(self.terms.contract, 1, width, m, fragment_bytes_max))
         identifier = next(event.evidence for event in done.events if event.name == "reserved")
         self._open.add(identifier)
@@ -282,7 +299,7 @@ class ContractDesk:
         """
         entry, everything = _entry(reserved, record, payload, receipts), set(range(len(record.stripes)))
         try:
-            done = await self._to_the_end(self._close(reserved, RegisterSegments([entry])))
+            done = await self._to_the_end(self._close(reserved, record, RegisterSegments([entry])))
         except LedgerRefused as refusal:
             if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # the latter: the same put ran twice, and shared it
                 raise
@@ -303,11 +320,15 @@ class ContractDesk:
         Raises:
             LedgerRefused: the old encoding stays what it is.
         """
-        await self._to_the_end(self._close(reserved, Reencode(_entry(reserved, record, payload, receipts))))
+        await self._to_the_end(self._close(reserved, record, Reencode(_entry(reserved, record, payload, receipts))))
         await self._seal(record.segment_id, set(range(len(record.stripes))))
 
-    async def _close(self, reserved: Reserved, body: AnyBody) -> TxDone:
-        done = await self.ledger.submit(self.key, body)
+    async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> TxDone:
+        sizes, first = sizes_by_index(list(record.stripes)), self._escrow.restating(body)
+        cost = quote(self.terms.params, sizes, reserved.price, self.terms.drawn_epochs).total
+        *_, done = await self.ledger.submit_many(self.key, [*first, body], escrow_max=[0] * len(first) + [cost])
+        if isinstance(done, LedgerRefused):
+            raise done
         self._open.discard(reserved.id)
         self.spent.segments += 1
         self._charge(done, reserved.price)

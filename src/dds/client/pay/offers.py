@@ -29,6 +29,11 @@ class Offer:
     epoch_ms: int
     sealed: bool = False  # the quote has what seals cost
     with_log: bool = False  # it includes the anchor of the log of posts; if it is declined, a quote without that follows
+    per_gib: int = 0  # of a stream, whose size nobody knows: the most that a GiB costs; `quote` is then that of an empty one
+
+    @property
+    def total(self) -> int:
+        return self.quote.total
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,10 +22,15 @@ from dds.ledger.records import (
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.keys import SigningKey
 from dds.runtime.ledger_client import LedgerClient, TxDone
+from dds.runtime.spending import discount_deposit
 from dds.wire.ledger import (
     AnyBody,
     OpenContract,
+    Reencode,
+    RegisterSegments,
+    Reserve,
     SetContract,
+    Sponsor,
     TopUp,
 )
 
@@ -45,9 +50,10 @@ class PutEscrow:
     terms: PutTerms = NO_TERMS
     claim: Claim = field(default_factory=Claim)
     _agreed: list[AnyBody] = field(default_factory=list)  # not sent yet
+    _taken: int = 0  # of this put's deposits, by other programs
     _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # escrow is looked at and topped up by one segment at a time
 
-    def agree(self, contract: Contract | None, offer: Offer, earmarked: int) -> None:
+    def agree(self, contract: Contract | None, offer: Offer, claimed: int) -> None:
         """What the ledger is told with the first thing that is paid for: a put that stores nothing moves nothing."""
         k, m = self.geometry
         if contract is None:
@@ -57,14 +63,22 @@ class PutEscrow:
                 self._agreed.append(SetContract(self.terms.contract, self.terms.drawn_epochs, offer.price_max))
             if offer.deposit:
                 self._agreed.append(TopUp(self.terms.contract, offer.deposit))
-        self.claim.amount, self.claim.unsent = max(0, offer.quote.total - earmarked), offer.deposit
+        self.claim.amount, self.claim.unsent = max(0, claimed), offer.deposit
         self.claims.enter(self.terms.contract, self.claim)
 
     def free(self, contract: Contract) -> int:
         """Of the escrow, without what is reserved and what other puts of this session count on."""
         return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
 
-    async def _send(self, body: AnyBody, before: Sequence[AnyBody] = ()) -> TxDone:
+    def restating(self, body: AnyBody) -> list[AnyBody]:
+        """What goes before `body` in the same request. The ledger charges for the contract's term, and another put may have
+        set that back to the usual one since this put shortened it."""
+        terms = self.terms
+        if terms.drawn_epochs < terms.usual_epochs and isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
+            return [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
+        return []
+
+    async def _send(self, body: AnyBody, before: Sequence[AnyBody], needed: int) -> TxDone:
         """`body`, behind what was agreed on and not sent yet, and behind `before`.
 
         Raises:
@@ -74,8 +88,9 @@ class PutEscrow:
         for terms in [each for each in agreed if isinstance(each, SetContract)]:
             await self.ledger.submit(self.key, terms)  # alone: nothing may be reserved by the old ones
         first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
-        *outcomes, done = await self.ledger.submit_many(self.key, [*first, body])
-        moved = sum(_deposit_of(each) for each, outcome in zip(first, outcomes, strict=True) if isinstance(outcome, TxDone))
+        bodies = [*first, *self.restating(body), body]
+        *outcomes, done = await self.ledger.submit_many(self.key, bodies, escrow_max=[0] * (len(bodies) - 1) + [needed])
+        moved = sum(_deposit_of(each) for each, outcome in zip(first, outcomes, strict=False) if isinstance(outcome, TxDone))
         self.spent.deposited += moved
         self.claim.unsent = 0
         refusals = [each for each in outcomes if isinstance(each, LedgerRefused)]
@@ -83,7 +98,7 @@ class PutEscrow:
             owed = _deposit_of(first[0])
             top_up: list[AnyBody] = [TopUp(self.terms.contract, owed)] if owed else []
             if isinstance(done, LedgerRefused):
-                return await self._send(body, top_up)
+                return await self._send(body, top_up, needed)
             self._agreed, self.claim.unsent = top_up, owed
             return done
         if isinstance(done, LedgerRefused):
@@ -98,11 +113,14 @@ class PutEscrow:
         async with self._one:
             for attempt in range(COVER_ATTEMPTS_MAX):
                 try:
-                    done = await self._send(body, await self._cover(needed, whole=attempt > 1))
+                    done = await self._send(body, await self._cover(needed, whole=attempt > 1), needed)
                 except LedgerRefused as refusal:
                     if refusal.refusal != NO_ESCROW or attempt + 1 == COVER_ATTEMPTS_MAX:
                         raise
                     self.claim.amount = 0
+                    taken = max(0, self.spent.deposited - self.spent.total - self._taken)
+                    discount_deposit(taken)
+                    self._taken += taken
                 else:
                     self.claim.amount = max(0, self.claim.amount - needed)
                     return done

@@ -17,7 +17,7 @@ from dds.ledger.seals import first_term_price
 from dds.placement.roles import storage_role
 from dds.primitives.errors import InputError, InsufficientBalance
 from dds.primitives.money import format_tokens, share_ppm
-from dds.protocol.quote import parse_term, price_per_tib_month, segments_quote
+from dds.protocol.quote import PutQuote, parse_term, price_per_tib_month, segments_quote
 from dds.protocol.terms import paid_until_ms
 from dds.wire.segment import StripeShape
 
@@ -56,6 +56,11 @@ class PutTerms:
         """The first one that need not be paid."""
         return self.epoch + self.epochs
 
+    def cost(self, segments: Sequence[list[StripeShape]], price: int, data_bytes: int = 0, *, sealed: bool) -> PutQuote:
+        """Of these segments for the whole term, if the market's price is `price`."""
+        price = first_term_price(price, self.epochs) if sealed else price
+        return segments_quote(self.params, segments, data_bytes, price, self.epochs)
+
     def offer(
         self, segments: Sequence[list[StripeShape]], data_bytes: int, escrow: int, balance: int, *, sealed: bool = False
     ) -> Offer:
@@ -69,8 +74,7 @@ class PutTerms:
                 f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB for 720 epochs, above your limit",
                 hint="raise --max-price, or wait: dds market price",
             )
-        price = first_term_price(self.price, self.epochs) if sealed else self.price
-        bound = segments_quote(self.params, segments, data_bytes, price, self.epochs)
+        bound = self.cost(segments, self.price, data_bytes, sealed=sealed)
         deposit = max(0, bound.total - escrow)
         if balance < deposit:
             raise InsufficientBalance(

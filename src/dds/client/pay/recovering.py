@@ -135,7 +135,7 @@ class Recovering:
                 await take_over(self.network, self.catalog, each.adopted, each.contract)
         for body in funding:
             await self.ledger.submit(self.network.key, body)
-        refusals = await self._register(bodies)
+        refusals = await self._register(books, bodies)
         for each in lost:
             if refusal := next((refusals[segment] for segment in each.missing if segment in refusals), None):
                 self._problems[each.note.cid] = refusal
@@ -196,9 +196,11 @@ class Recovering:
             raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
         return funding
 
-    async def _register(self, bodies: Mapping[SegmentID, RegisterHeld]) -> dict[SegmentID, LedgerRefused]:
+    async def _register(self, books: Books, bodies: Mapping[SegmentID, RegisterHeld]) -> dict[SegmentID, LedgerRefused]:
         refusals = {}
-        for segment, done in zip(bodies, await self.ledger.submit_many(self.network.key, list(bodies.values())), strict=True):
+        costs = [_cost(books, self._contracts[body.contract], body).total for body in bodies.values()]
+        outcomes = await self.ledger.submit_many(self.network.key, list(bodies.values()), escrow_max=costs)
+        for segment, done in zip(bodies, outcomes, strict=True):
             if isinstance(done, LedgerRefused):
                 refusals[segment] = done
                 continue

@@ -18,6 +18,7 @@ from dds.ledger.records import CHAIN, SEGMENTS, Chain, Segment, SponsorEntry
 from dds.ledger.rent import quote, quote_rent
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
+from dds.ledger.seals import first_term_price
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.protocol.terms import settled_before
 from dds.runtime.ledger_client import LedgerClient
@@ -75,29 +76,58 @@ def _share_owed(
         raise UnavailableError(
             "a previously stored segment is not registered on the ledger, so its storage is unpaid", hint=UNPAID_HINT
         )
-    wanted = sum(1 << stripe for stripe in stripes)
-    sizes = sizes_of(record, stripes)
-    if segment.former is not None and segment.segment_root != record.root():  # it has moved during the put
-        wanted = (1 << rent.stripe_count(segment.stripes)) - 1 & ~segment.released
-        sizes = [rent.sponsored_bytes(segment.stripes, wanted)]
-    ours = next((sponsor for sponsor in segment.sponsors if sponsor.contract == terms.contract), None)
+    wanted, ours = _wanted(segment, record, stripes), _ours(terms, segment)
     end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
     if ours is None or wanted & ~ours.stripes:
-        price = max(segment.price, today)
         body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
-        return Share(body, price, quote(terms.params, sizes, price, terms.drawn_epochs).total)
+        return Share(body, max(segment.price, today), _joining_cost(terms, chain, segment, wanted, terms.drawn_epochs))
     if ours.end_epoch >= end:
         without_block = max(0, terms.epoch - chain.epoch)  # such epochs count for nobody
         return ours.end_epoch + (without_block if is_rated(segment) else 0)
     longer = ExtendSegments(terms.contract, [segment_id], end - ours.end_epoch)
-    return Share(longer, max(ours.price, today), _cost_until(terms.params, segment, ours, end, today))
+    return Share(longer, max(ours.price, today), _cost_until(terms.params, segment, ours, ours.stripes, end, today))
 
 
-def _cost_until(params: Params, segment: Segment, ours: SponsorEntry, end: int, today: int) -> int:
-    """What the ledger takes to have a sponsorship paid until `end`."""
+def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *, sealed: bool) -> int:
+    """What it costs to keep the reused stripes for the put's whole term: joining, extending and sealing together."""
+    wanted, ours = _wanted(segment, *reused), _ours(terms, segment)
+    end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
+    if ours is None or wanted & ~ours.stripes:
+        cost = _joining_cost(terms, chain, segment, wanted, terms.epochs)
+    else:
+        cost = 0 if ours.end_epoch >= end else _cost_until(terms.params, segment, ours, ours.stripes, end, today)
+    if sealed:
+        size = rent.sponsored_bytes(segment.stripes, wanted & ~(0 if ours is None else ours.sealed))
+        cost += quote(terms.params, [size], first_term_price(today, terms.epochs) - today, terms.epochs).total
+    return cost
+
+
+def _wanted(segment: Segment, record: EncodingRecord, stripes: set[int]) -> int:
+    """The stripes as bits; all of them if the segment has moved during the put."""
+    if segment.former is not None and segment.segment_root != record.root():
+        return (1 << rent.stripe_count(segment.stripes)) - 1 & ~segment.released
+    return sum(1 << stripe for stripe in stripes)
+
+
+def _ours(terms: PutTerms, segment: Segment) -> SponsorEntry | None:
+    return next((sponsor for sponsor in segment.sponsors if sponsor.contract == terms.contract), None)
+
+
+def _joining_cost(terms: PutTerms, chain: Chain, segment: Segment, wanted: int, epochs: int) -> int:
+    """A contract has one end for all its stripes of a segment: added ones are paid until then, and the others extended."""
+    ours, today = _ours(terms, segment), chain.lane(segment.role).price
+    price = today if is_rated(segment) else max(segment.price, today)
+    if ours is None:
+        return quote(terms.params, [rent.sponsored_bytes(segment.stripes, wanted)], price, epochs).total
+    end = max(ours.end_epoch, chain.epoch + 1 + epochs)
+    return _cost_until(terms.params, segment, ours, ours.stripes | wanted, end, price)
+
+
+def _cost_until(params: Params, segment: Segment, ours: SponsorEntry, stripes: int, end: int, today: int) -> int:
+    """What the ledger takes to have a sponsorship paid for `stripes` until `end`."""
     if is_rated(segment):
-        return quote_rent(params, rent.more_time(segment, ours, ours.stripes, end, today)[0]).total
-    size, since = rent.sponsored_bytes(segment.stripes, ours.stripes), settled_before(segment, ours)
+        return quote_rent(params, rent.more_time(segment, ours, stripes, end, today)[0]).total
+    size, since = rent.sponsored_bytes(segment.stripes, stripes), settled_before(segment, ours)
     due = rent.rent(size, max(ours.price, today), end - since) + carried(ours) - ours.prepaid
     return quote_rent(params, max(0, due)).total
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -38,6 +38,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.runtime.dates import date_text
+from dds.runtime.spending import counting, quoted
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.trees.named_path import readable
 from dds.storage.trees.source import SourceOptions, build_dag
@@ -141,12 +142,23 @@ async def publish(
     if end is not None and not options.term:
         options = replace(options, until_ms_min=end.ends_ms)
     following = replace(options, previous=replaced)
-    quoted = await with_address(client, head, options, confirm)
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
-    stored = await _store(client, source, name, following, progress, quoted, may_be_empty=may_be_empty)
-    if index:
-        await client.index(stored.content)
-    paid = stored.payment
+    with counting() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
+        with_both = await with_address(client, head, options, limiting)
+        stored = await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
+        if index:
+            await client.index(stored.content)
+        done = await _show(client, name, head, stored, options, keep, ttl_s)
+    if stored.payment is not None:  # with what the address cost
+        stored = replace(stored, payment=structs.replace(stored.payment, **spent))
+    return replace(done, stored=stored)
+
+
+async def _show(
+    client: Client, name: str, head: SiteHead, stored: PutResult, options: PutOptions, keep: int | None, ttl_s: int | None
+) -> Publication:
+    """Pay for the address, and point it at what was stored."""
+    replaced, paid = CID(head.history.versions[0].content) if head.history.versions else None, stored.payment
     like = options if paid is None else replace(options, term=str(paid.term_epochs))  # the contract or a rule may have set it
 
     async def change(head: SiteHead) -> History:
@@ -159,7 +171,7 @@ async def publish(
         assert replaced is not None
         shorter = await _shorter_term(client, name, replaced, paid.until_ms)
     done = await _finish(client, name, *await change_site(client, name, head, change, ttl_s))
-    return replace(done, stored=stored, notes=[*shorter, *done.notes])
+    return replace(done, notes=[*shorter, *done.notes])
 
 
 async def _shorter_term(client: Client, name: str, replaced: CID, until_ms: int) -> list[str]:

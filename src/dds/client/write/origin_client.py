@@ -16,6 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
+from msgspec import structs
+
 from dds.client.find.network import Network
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.primitives.cid import CID
@@ -27,6 +29,7 @@ from dds.primitives.errors import (
     InputError,
     LimitError,
     NotEnoughNodes,
+    OverLimit,
     PeerProtocolError,
     PeerRefused,
     PeerUnreachable,
@@ -66,7 +69,8 @@ _KEPT: Final = "/v1/origin/kept"
 _SEND: Final = "/v1/origin/send"
 _FORGET: Final = "/v1/origin/forget"
 _KINDS: Final = {
-    kind.code: kind for kind in (InputError, SourceChangedError, LimitError, DiskFullError, StorageError, CorruptError)
+    kind.code: kind
+    for kind in (InputError, OverLimit, SourceChangedError, LimitError, DiskFullError, StorageError, CorruptError)
 }
 
 
@@ -92,9 +96,11 @@ class OriginClient:
         self._node = NodeID(parse_id(state.id))
         client.learn(self._node, [parse_host_port(state.address)])
 
-    async def put(self, source: Path | BinaryIO, options: PutOptions, progress: Callable[[Progress], None]) -> PutResult:
+    async def put(
+        self, source: Path | BinaryIO, options: PutOptions, progress: Callable[[Progress], None], cost_max: int | None = None
+    ) -> PutResult:
         """Hand `source` over. With ack "fast" wait until every segment has k + ceil(2m/3) receipts, with "local" until the
-        daemon has a copy of its own on the disk; it does the rest.
+        daemon has a copy of its own on the disk; it does the rest, for at most `cost_max` base units.
 
         Raises:
             InputError: not a path, no daemon, or what the daemon found wrong with the source.
@@ -118,6 +124,7 @@ class OriginClient:
             options.archive_after_days,
             tuple(options.exclude),
             options.sealed,
+            cost_max,
         )
         if options.ack == LOCAL:
             return await self._keep(put, progress)
@@ -155,9 +162,15 @@ class OriginClient:
             return False
 
     async def _hand_over(self, path: str, put: OriginPut) -> bytes:
+        """The limit goes in the query, which a daemon of an older release ignores instead of refusing the put."""
+        path += "" if put.cost_max is None else f"?cost_max={put.cost_max}"
         try:
             return await self._client.post(
-                self._node, path, encode_put(put), max_bytes=ORIGIN_JOB_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S
+                self._node,
+                path,
+                encode_put(structs.replace(put, cost_max=None)),
+                max_bytes=ORIGIN_JOB_BYTES_MAX,
+                timeout_s=REQUEST_TIMEOUT_S,
             )
         except PeerUnreachable:  # a daemon that was killed leaves its state.json
             raise _no_daemon() from None

@@ -6,6 +6,7 @@ not send anything: finished stripes and segments are handed to `Outlet`, which b
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Protocol
@@ -18,7 +19,7 @@ from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.erasure.stripes import EncodedStripe
 from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord
@@ -85,6 +86,7 @@ class Packer:
     reused_bytes: int = 0
     reused_stored_bytes: int = 0  # of reused blocks, as they lie there
     _seen: set[CID] = field(default_factory=set)
+    _earlier: list[PlacedRun] = field(default_factory=list)  # the runs that a second pass replaces
     _builder: SegmentBuilder | None = None
     _number: int = -1
 
@@ -99,7 +101,33 @@ class Packer:
             self.reused_bytes += len(block.data)
             self.reused_stored_bytes += place.stored_bytes
             self._note(place.segment, place.entry, position)
-            return
+        else:
+            self._store(block, position)
+
+    def second_pass(self, copies: Mapping[SegmentID, Mapping[int, int]]) -> Callable[[Block, int], SegmentID | None]:
+        """Before `finish`: a sink for the same blocks once more. It stores those that were reused from these index rows, which
+        come with the bytes that they take there, and returns the segment that such a block leaves."""
+        self._earlier, self.runs, seen = self.runs, [], set[CID]()
+        places = ((run.segment, run.first + at) for run in self._earlier for at in range(run.count))
+
+        def take(block: Block, position: int) -> SegmentID | None:
+            if block.cid in seen:
+                return None
+            if block.cid not in self._seen:
+                raise SourceChangedError("the source changed while it was read", hint="run the same put again")
+            seen.add(block.cid)
+            segment, entry = next(places)
+            if isinstance(segment, int) or entry not in copies.get(segment, ()):
+                self._note(segment, entry, position)
+                return None
+            self.reused_bytes -= len(block.data)
+            self.reused_stored_bytes -= copies[segment][entry]
+            self._store(block, position)
+            return segment
+
+        return take
+
+    def _store(self, block: Block, position: int) -> None:
         stored = store_block(block.cid, block.data)
         self.stored_bytes += len(stored.stored)
         if self._builder is not None and not self._builder.fits(len(stored.stored), and_mark=True):
@@ -155,7 +183,7 @@ class Packer:
         self.outlet.closed(self._number, closed, final)
 
     def _use_twin(self, closed: ClosedSegment) -> None:
-        for run in self.runs:
+        for run in (*self.runs, *self._earlier):
             if run.segment == self._number:
                 run.segment = closed.record.segment_id
         self.stored_bytes -= closed.record.index_offset

@@ -1,21 +1,23 @@
-"""Finds the previously stored stripes that a put reuses and must therefore help pay for.
+"""Finds the previously stored stripes that a put reuses and must therefore help pay for, unless a copy is cheaper.
 
-Uses the manifest's runs and the segment indexes in the catalog; contract_desk.py pays.
+Uses the manifest's runs and the segment indexes in the catalog; reuse_cost.py chooses, and contract_desk.py pays.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from dds.client.find.segments import Segment, open_segment, stripes_of
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.stored_share import Reused
-from dds.client.write.packer import PlacedRun
+from dds.client.write.packer import Packer, PlacedRun
+from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy
+from dds.client.write.stored_segments import StoredSegments
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import BATCH_MAX
-from dds.wire.segment import decode_index
+from dds.wire.segment import INDEX_ROW_BYTES, decode_index
 
 
 async def pay_for_reused(desk: ContractDesk, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
@@ -24,11 +26,7 @@ async def pay_for_reused(desk: ContractDesk, catalog: Catalog, network: str, run
     Raises:
         UnavailableError: one cannot be paid for.
     """
-    entries: dict[SegmentID, set[int]] = {}
-    for run in runs:
-        if isinstance(run.segment, bytes):
-            entries.setdefault(run.segment, set()).update(range(run.first, run.first + run.count))
-    wanted = list(entries.items())
+    wanted = list(_reused_rows(runs).items())
 
     def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
         """Without those that were forgotten meanwhile: the next put of this content sees to them."""
@@ -38,6 +36,30 @@ async def pay_for_reused(desk: ContractDesk, catalog: Catalog, network: str, run
     for at in range(0, len(wanted), BATCH_MAX):
         if reused := await asyncio.to_thread(needs, wanted[at : at + BATCH_MAX]):
             await desk.reuse_all(reused)
+
+
+def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer) -> Copies:
+    """The reused blocks that the put should store again, once the packer has seen all blocks. Blocks; call it in a thread."""
+    desk = stored.desk
+    if desk is None or not packer.reused_bytes:
+        return {}
+
+    def reused() -> Iterator[tuple[Segment, set[int]]]:
+        for segment_id, rows in _reused_rows(packer.runs).items():
+            if (segment := _segment(catalog, stored.network.name, segment_id)) is not None:
+                yield segment, rows
+
+    new_blocks = sum(run.count for run in packer.runs if isinstance(run.segment, int))
+    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), desk.storing_cost, desk.cost_max)
+    return blocks_to_copy(reused(), packer.stored_bytes + new_blocks * INDEX_ROW_BYTES, costs)
+
+
+def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, set[int]]:
+    rows: dict[SegmentID, set[int]] = {}
+    for run in runs:
+        if isinstance(run.segment, bytes):
+            rows.setdefault(run.segment, set()).update(range(run.first, run.first + run.count))
+    return rows
 
 
 def _segment(catalog: Catalog, network: str, segment_id: SegmentID) -> Segment | None:

@@ -21,10 +21,12 @@ STEP_MS: Final = 200
 
 
 class StoppableInput:
-    """What `stream.read` gives, as far as it is there; `is_stopped` is looked at every STEP_MS."""
+    """What `stream.read` gives, as far as it is there; `is_stopped` is looked at every STEP_MS. `copy` has all that was read,
+    and is None once that is more than `copy_bytes_max`."""
 
-    def __init__(self, stream: BinaryIO, is_stopped: Callable[[], bool]) -> None:
-        self._stream, self._is_stopped = stream, is_stopped
+    def __init__(self, stream: BinaryIO, is_stopped: Callable[[], bool], copy_bytes_max: int = 0) -> None:
+        self._stream, self._is_stopped, self._copy_bytes_max = stream, is_stopped, copy_bytes_max
+        self.copy: bytearray | None = bytearray()
         self._poll: select.poll | None = None
         try:
             descriptor = stream.fileno()
@@ -39,6 +41,14 @@ class StoppableInput:
         Raises:
             UnavailableError: it was stopped.
         """
+        data = self._read(size)
+        if self.copy is not None and len(self.copy) + len(data) <= self._copy_bytes_max:
+            self.copy += data
+        else:
+            self.copy = None
+        return data
+
+    def _read(self, size: int) -> bytes:
         if self._poll is None:
             return self._stream.read(size)
         while not self._poll.poll(STEP_MS):

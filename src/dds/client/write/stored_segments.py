@@ -19,6 +19,7 @@ from typing import Final
 from dds.client.find.network import Network
 from dds.client.find.questions import held_by
 from dds.client.pay.contract_desk import ContractDesk
+from dds.client.pay.stored_share import term_cost
 from dds.client.write.packer import Twin
 from dds.ledger.facts import Key
 from dds.ledger.records import (
@@ -85,6 +86,7 @@ class StoredSegments:
     put_bytes: int = 0  # as far as that is known
     _node_ids: dict[int, NodeID] = field(default_factory=dict)  # without those that were caught
     _ahead: dict[SegmentID, Stored] = field(default_factory=dict)
+    _entries: dict[SegmentID, tuple[Chain, LedgerSegment]] = field(default_factory=dict)  # as seen last
 
     def has_answer(self, segment_id: SegmentID) -> bool:
         """Whether the next `look` at it asks nobody."""
@@ -128,6 +130,7 @@ class StoredSegments:
         wanted: list[Key] = [(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *((SEGMENTS, each) for each in holders)]
         chain, params, upgrade, *entries = await ledger.find_many(wanted)
         known: list[LedgerSegment] = [entry for entry in entries if entry is not None]
+        self._entries |= {each: (chain, entry) for each, entry in zip(holders, entries, strict=True) if entry is not None}
         payers = list({each.contract for entry in known for each in entry.sponsors})
         numbers = list({number for entry in known for number in _assigned(entry)} - self._node_ids.keys())
         wanted = [*((CONTRACTS, each) for each in payers), *((NODES, number_key(each)) for each in numbers)]
@@ -145,6 +148,12 @@ class StoredSegments:
             return Stored(nodes, len(entry.assignments), len(nodes), unpaid, entry)
 
         return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}
+
+    def share_cost(self, record: EncodingRecord, stripes: set[int]) -> int:
+        """What relying on these stripes costs the put, in base units; 0 for a segment that was not looked up on the ledger."""
+        if self.desk is None or (found := self._entries.get(record.segment_id)) is None:
+            return 0
+        return term_cost(self.desk.terms, *found, (record, stripes), sealed=self.desk.sealed)
 
     async def repair(self, record: EncodingRecord) -> int:
         """Of a paid segment that lacks holders; how many fragments were rebuilt. Only a new look says whether it is whole."""
@@ -164,7 +173,10 @@ class StoredSegments:
         stored = await self.on_ledger(record.segment_id)
         if stored is None or stored.entry is None:
             return Twin.NONE, ()
-        if stored.is_whole and stored.entry.segment_root == record.root():
+        assert self.desk is not None
+        own_cost = self.desk.terms.cost([list(record.stripes)], self.desk.terms.price, sealed=self.desk.sealed).total
+        is_affordable = self.share_cost(record, set(range(len(record.stripes)))) <= own_cost
+        if stored.is_whole and stored.entry.segment_root == record.root() and is_affordable:
             return Twin.WHOLE, stored.holders
         return Twin.UNFIT, ()
 

@@ -22,6 +22,7 @@ class Job:
     blocks: BlockFile | None = None
     done_bytes: int = 0
     total_bytes: int = 0
+    spent: int = 0  # base units, by earlier tries since the daemon started
     failure: DDSError | None = None  # of the latest try
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
     sending: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while it is put by itself

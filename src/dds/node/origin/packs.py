@@ -20,7 +20,7 @@ from typing import Final
 from dds.node.home.session import HomeSession
 from dds.node.origin.gathering import Small, close_packs, is_small, terms_of
 from dds.node.origin.jobs import Job
-from dds.node.origin.sending import Sending
+from dds.node.origin.sending import Sending, within_quotes
 from dds.primitives.errors import CorruptError, DDSError, StorageError
 from dds.runtime.logs import event
 from dds.runtime.tasks import cancel_all, gather_all
@@ -186,6 +186,10 @@ class Packs:
         whole = [job for job in wanted if await self._is_whole(job)]
         if not any(job.is_pending for job in whole):
             return
+        with within_quotes(pack.jobs):
+            await self._send(pack, whole)
+
+    async def _send(self, pack: Pack, whole: Sequence[Job]) -> None:
         async with self.senders:
             packed = await self.sending.pack(pack.id, whole)
         pack.is_stored = True

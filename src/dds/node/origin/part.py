@@ -7,8 +7,11 @@ its own permissions.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
+
+from msgspec import structs
 
 from dds.node.origin.puts import Origin
 from dds.node.part import Part
@@ -105,7 +108,11 @@ def _put_of(request: Request) -> OriginPut:
     put = decode(request.body, OriginPut, max_bytes=ORIGIN_PUT_BYTES_MAX)
     if not os.path.isabs(put.path) or len(put.path) > PATH_BYTES_MAX or b"\0" in put.path:
         raise InputError("a put submitted to the daemon needs an absolute path")
-    return put
+    if (cost_max := request.query().get("cost_max")) is None:
+        return put
+    if not re.fullmatch(r"[0-9]{1,19}", cost_max):
+        raise InputError("cost_max must be a number of base units")
+    return structs.replace(put, cost_max=int(cost_max))
 
 
 def _found(report: T | None) -> T:

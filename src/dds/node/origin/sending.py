@@ -5,7 +5,8 @@ Chooses the options and the paying account. puts.py and packs.py order the steps
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import fields, replace
 
 from dds.client.find.network import Network
@@ -19,8 +20,11 @@ from dds.client.write.put import KeptPack, KeptSource, Packed, Put
 from dds.erasure.geometry import class_geometry
 from dds.node.home.session import HomeSession
 from dds.node.origin.jobs import Job, source_of
+from dds.primitives.errors import OverLimit
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
+from dds.protocol.quote import packed_bytes_max
+from dds.runtime.spending import spending_limit
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.trees.source import BuiltTree
 from dds.wire.origin import NOTES_MAX, TEXT_CHARS_MAX, OriginPut, OriginResult
@@ -44,7 +48,8 @@ class Sending:
 
         put = await self._new(network, options, self._desk(network, options), job)
         put.on_enough = tell
-        return result_message(await put.run(self._source(job), None, job.copy_bytes), geometry.m)
+        with within_quotes([job]):
+            return result_message(await put.run(self._source(job), None, _packed_bytes(job)), geometry.m)
 
     async def pack(self, name: str, jobs: Sequence[Job]) -> Packed:
         """Store the blocks of several."""
@@ -52,7 +57,7 @@ class Sending:
         put = await self._new(network, options, self._desk(network, options))
         key = tagged_hash(b"dds/origin-pack/v1", self._session.identity.public, name.encode())
         blocks = [job.blocks for job in jobs if job.blocks is not None]
-        return await put.run_pack(KeptPack(blocks, key), sum(job.copy_bytes for job in jobs))
+        return await put.run_pack(KeptPack(blocks, key), sum(map(_packed_bytes, jobs)))
 
     async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:
         """Put one whose blocks `pack` has just stored: its manifest is sent, and nothing is paid for."""
@@ -77,6 +82,30 @@ class Sending:
         assert job.blocks is not None, "copied before it is sent"
         key = tagged_hash(b"dds/origin-job/v1", self._session.identity.public, job.id.encode())
         return KeptSource(job.blocks, source_of(job.saved.put).name, key)
+
+
+@contextmanager
+def within_quotes(jobs: Sequence[Job]) -> Iterator[None]:
+    """Limits one try to what is left of the quotes that were accepted for these puts together."""
+    quotes = [job.saved.put.cost_max for job in jobs]
+    if None in quotes:
+        yield
+        return
+    with spending_limit(sum(filter(None, quotes)) - sum(job.spent for job in jobs)) as limit:
+        try:
+            yield
+        except OverLimit as error:
+            error.hint = "it costs more now than when it was put: put it again for a new quote"
+            raise
+        finally:
+            jobs[0].spent += limit.reported.total()
+
+
+def _packed_bytes(job: Job) -> int:
+    """As the quote counted them."""
+    assert job.blocks is not None, "copied before it is sent"
+    put = job.saved.put
+    return packed_bytes_max(class_geometry(put.class_name, put.k, put.m), job.blocks.built.root.tsize, job.blocks.count)
 
 
 def _options(put: OriginPut) -> PutOptions:

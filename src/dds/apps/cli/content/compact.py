@@ -85,4 +85,7 @@ def summary(result: CompactionResult, verb: str) -> str:
 
 
 def _money(plan: CompactionResult) -> str:
-    return f"new rent: {short_tokens(plan.cost)}; old rent that is refunded or no longer due: {short_tokens(plan.saving)}"
+    return (
+        f"new rent: {short_tokens(plan.cost)}; old rent that is refunded or no longer due: {short_tokens(plan.saving)}; "
+        f"quote: at most {short_tokens(plan.cost_max, up=True)}"
+    )

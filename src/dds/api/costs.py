@@ -1,0 +1,35 @@
+"""The `max_cost` argument of the Python API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+
+from dds.primitives.errors import InputError
+from dds.primitives.money import format_tokens, parse_tokens
+from dds.runtime.spending import Priced, spending_limit
+from dds.storage.homes.home import Home
+
+
+@contextmanager
+def accepting(home: Home, max_cost: str | int | None, what: str) -> Iterator[Callable[[Priced], bool]]:
+    """Yields a callback that accepts a quote, or raises an error that states the price. `max_cost` also limits the block as a
+    whole, however many quotes it accepts."""
+    if isinstance(max_cost, bool) or not isinstance(max_cost, str | int | None):
+        raise InputError("max_cost must be a string or an integer", hint='max_cost="0.5" (tokens), or max_cost=quote.cost')
+    limit = parse_tokens(max_cost) if isinstance(max_cost, str) else max_cost
+
+    def confirm(offer: Priced) -> bool:
+        cost = offer.total
+        if cost <= limit if limit is not None else home.client_config().accept_quotes:
+            return True
+        price = format_tokens(cost)
+        unit = "an integer is in base units (10^-12 token) and a string in tokens: " if isinstance(max_cost, int) else ""
+        raise InputError(
+            f"{what} it costs at most {price}" + ("" if limit is None else f", and max_cost is {format_tokens(limit)}"),
+            hint=f'{unit}max_cost="{price.split()[0]}" accepts that; accept_quotes = true in config.toml accepts every price',
+            cost=cost,
+        )
+
+    with nullcontext() if limit is None else spending_limit(limit, "max_cost"):
+        yield confirm

@@ -1,0 +1,88 @@
+"""Decides which reused blocks a put stores again, because a copy of its own is cheaper.
+
+Rent is paid for whole stripes, and a contract extends all its stripes of a segment together. So one small file that lies beside
+a large object can cost thousands of times what its own copy does. The put's quote is the cost of storing everything, and the
+choice made here never costs more. Pure. Source: docs/spec/deduplication.md, "What reuse costs".
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from dds.client.find.segments import Segment, stripes_of
+from dds.erasure.layout import Layout
+from dds.primitives.ids import SegmentID
+from dds.wire.segment import INDEX_ROW_BYTES
+
+SAVING_PART_MIN: Final = 4  # within the quote, the source is read a second time only to save a quarter of the cost
+
+Copies = dict[SegmentID, dict[int, int]]  # by segment and index row, the bytes that a block takes there
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """For one reused segment."""
+
+    share_cost: int  # of the stripes that are still needed, in base units
+    copied: dict[int, int]  # by index row, the bytes that a block takes
+
+    @property
+    def copied_bytes(self) -> int:
+        return sum(self.copied.values()) + INDEX_ROW_BYTES * len(self.copied)
+
+
+@dataclass(frozen=True, slots=True)
+class Costs:
+    """In base units."""
+
+    share: Callable[[Segment, set[int]], int]  # of relying on these stripes
+    storing: Callable[[int], int]  # at most, of so many bytes in new segments
+    quote: int
+
+
+def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, costs: Costs) -> Copies:
+    """`reused`: segments with the index rows that the put needs. `new_bytes`: what it stores anyway."""
+    keeping, cheapest, copying = dict[SegmentID, Choice](), dict[SegmentID, Choice](), dict[SegmentID, Choice]()
+    for segment, rows in reused:
+        if share_cost := costs.share(segment, stripes_of(segment, rows)):
+            key = segment.segment_id
+            keeping[key], copying[key] = Choice(share_cost, {}), Choice(0, _sizes(segment, rows))
+            cheapest[key] = _cheapest(segment, rows, keeping[key], costs)
+
+    def total(plan: dict[SegmentID, Choice]) -> int:
+        stored_bytes = new_bytes + sum(each.copied_bytes for each in plan.values())
+        return sum(each.share_cost for each in plan.values()) + (costs.storing(stored_bytes) if stored_bytes else 0)
+
+    best, unchanged = min(keeping, cheapest, copying, key=total), total(keeping)
+    if unchanged <= costs.quote and SAVING_PART_MIN * (unchanged - total(best)) < unchanged:
+        return {}
+    return {segment_id: each.copied for segment_id, each in best.items() if each.copied}
+
+
+def _cheapest(segment: Segment, rows: set[int], keeping: Choice, costs: Costs) -> Choice:
+    """Gives up the stripes one by one, the least used first, and returns the cheapest stage."""
+    assert segment.entries is not None
+    layout, groups = Layout.of(segment.record), dict[frozenset[int], dict[int, int]]()
+    for row, size in _sizes(segment, rows).items():
+        groups.setdefault(frozenset(at.stripe for at in layout.locate_entry(segment.entries[row])), {})[row] = size
+    used = Counter[int]()
+    for stripes, sizes in groups.items():
+        used.update(dict.fromkeys(stripes, sum(sizes.values())))
+    best, best_cost, index, copied = keeping, keeping.share_cost, stripes_of(segment, set()), dict[int, int]()
+    for stripe in sorted(used, key=lambda stripe: (stripe in index, used[stripe])):  # the index is needed with any block
+        for stripes in [each for each in groups if stripe in each]:
+            copied |= groups.pop(stripes)
+        if (copy_cost := costs.storing(Choice(0, copied).copied_bytes)) >= best_cost:
+            break
+        share_cost = costs.share(segment, index.union(*groups)) if groups else 0
+        if share_cost + copy_cost < best_cost:
+            best, best_cost = Choice(share_cost, dict(copied)), share_cost + copy_cost
+    return best
+
+
+def _sizes(segment: Segment, rows: Iterable[int]) -> dict[int, int]:
+    assert segment.entries is not None
+    return {row: segment.entries[row].stored_bytes for row in rows}
