@@ -89,6 +89,7 @@ from dds.wire.ledger import (
     RequestWithdrawal,
     Reserve,
     RetireNode,
+    ReviveSegment,
     SealStripes,
     SetAsk,
     SetContract,
@@ -154,6 +155,7 @@ RULES: Final[dict[type, Rule]] = {
     SealStripes: sealing.seal_stripes,
     ReportRollback: recovery.report_rollback,
     RegisterHeld: recovery.register_held,
+    ReviveSegment: recovery.revive_segment,
     ConvertAnchor: rooms.convert_anchor,
     Deposit: retrieval.deposit,
     RequestWithdrawal: retrieval.request_withdrawal,
@@ -188,6 +190,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
     **dict.fromkeys((SetMoveBudget, AllowMoves, ForbidMoves, VoteMoves, BeginMove, FinishMove), upgrade.UNATTENDED),
     ReportRollback: upgrade.UNATTENDED,
     RegisterHeld: upgrade.UNATTENDED,
+    ReviveSegment: upgrade.ROOMS,
     **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), upgrade.UNATTENDED),
     ConvertAnchor: upgrade.ROOMS,
 }

@@ -49,6 +49,8 @@ def outflow(body: tx.AnyBody) -> Outflow:
             return Outflow(paid=body.pool)
         case tx.RegisterSegments() | tx.Reencode() | tx.RegisterHeld() | tx.Sponsor() | tx.ExtendSegments() | tx.SealStripes():
             return Outflow(draws_on_escrow=True)
+        case tx.ReviveSegment():
+            return Outflow(draws_on_escrow=True)
     if type(body) not in _FREE:
         raise NotImplementedError(f"{type(body).__name__} is not classified in ledger/outflow.py")
     return Outflow()

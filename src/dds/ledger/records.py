@@ -17,7 +17,7 @@ from msgspec.structs import astuple
 from dds.ledger.params import Params
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
-from dds.ledger.segment_records import Segment, segment_fields
+from dds.ledger.segment_records import Ended, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
 from dds.primitives.hashing import tagged_hash
 from dds.wire.codec import Message
@@ -338,6 +338,7 @@ NUMBERS: Final = Table(b"i", NumberOf)  # node id
 CONTRACTS: Final = Table(b"c", Contract)  # contract id
 RESERVATIONS: Final = Table(b"r", Reservation)  # reservation id
 SEGMENTS: Final = Table(b"s", Segment)  # segment id
+ENDED: Final = Table(b"E", Ended)  # segment id
 ENDOWMENTS: Final = Table(b"e", Endowment)  # contract id
 DEPOSITS: Final = Table(b"d", DepositEntry)  # account
 PAID: Final = Table(b"v", Paid)  # payer || node id (64 bytes); of a grant a tagged hash (rules/retrieval.py)
@@ -363,7 +364,7 @@ READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
-    RENT, EARNINGS, TRAFFIC, CONVERTED,
+    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED,
     ROLLBACKS, MOVE_BUDGETS, REFUSALS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS,
 )  # fmt: skip

@@ -188,6 +188,14 @@ class Segment(Message, frozen=True):
     room: RoomEntry | None = None  # rules 8
 
 
+class Ended(Message, frozen=True):
+    """Rules 8: what is left of a segment that nobody pays for any more."""
+
+    segment: Segment  # its encoding, and the node and draw of each last holder
+    until_clock: int  # of the rent's clock: then this is deleted too
+    is_removed: bool  # its last sponsors ended it on purpose
+
+
 def room_of(segment: Segment | None) -> Room | None:
     return None if segment is None or segment.room is None else segment.room.room
 

@@ -349,6 +349,16 @@ class RegisterHeld(Body, frozen=True, tag=55):
     segment: SegmentEntry  # its `reservation` is records.recovery_id
 
 
+class ReviveSegment(Body, frozen=True, tag=110):
+    """Rules 8: pay again for stripes that have ended, with the holders that still have them. Otherwise like RegisterHeld."""
+
+    contract: ID
+    epoch: Epoch
+    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]
+    segment: SegmentEntry
+    stripes: StripeMap  # that the contract sponsors
+
+
 class ConvertAnchor(Body, frozen=True, tag=56):
     """Rules 8: the segment is the filler of this head or log, and is to be its room; by one of its holders."""
 
@@ -588,6 +598,7 @@ AnyBody = (
     | SealStripes
     | ReportRollback
     | RegisterHeld
+    | ReviveSegment
     | ConvertAnchor
     | Deposit
     | RequestWithdrawal

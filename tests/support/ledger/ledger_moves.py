@@ -50,7 +50,7 @@ from tests.support.ledger.ledger_moves_money import (
     withdraw_escrow,
 )
 from tests.support.ledger.ledger_moves_patrons import claim_reads, endow_content, refund_reads, sponsor_reads, stop_reads
-from tests.support.ledger.ledger_moves_recovery import register_held, report_rollback
+from tests.support.ledger.ledger_moves_recovery import register_held, report_rollback, revive_segment
 from tests.support.ledger.ledger_moves_storing import (
     add_receipts,
     cancel_reservations,
@@ -119,6 +119,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "SealStripes": (seal_stripes, 2),
     "ReportRollback": (report_rollback, 4),
     "RegisterHeld": (register_held, 6),
+    "ReviveSegment": (revive_segment, 6),
     "ConvertAnchor": (convert_anchor, 8),
     "Deposit": (deposit, 2),
     "RequestWithdrawal": (request_withdrawal, 1),
@@ -148,16 +149,18 @@ PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "End
 SINCE: Final = {  # moves that are not tried under older rules
     "ReportRollback": UNATTENDED,
     "RegisterHeld": UNATTENDED,
+    "ReviveSegment": ROOMS,
     "SealStripes": ON_REQUEST,
     "Heartbeat": UNATTENDED,
     "ConvertAnchor": ROOMS,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), UNATTENDED),
 }
 ANCHORS: Final = ("ConvertAnchor",)
-RECOVERY: Final = ("ReportRollback", "RegisterHeld")
+RECOVERY: Final = ("ReportRollback", "RegisterHeld", "ReviveSegment")
 FOLLOWING: Final = {  # what takes several transactions before an epoch or a lease is over
     "ReportRefusals": ("ReportRefusals", "ReportRefusals"),
     "RegisterHeld": ("RegisterHeld",),
+    "ReviveSegment": ("ReviveSegment", "ReviveSegment", "ReviveSegment"),
     "AllowMoves": ("SetMoveBudget",),
     "VoteMoves": ("VoteMoves", "VoteMoves", "BeginMove"),
     "BeginMove": ("AllowMoves", "VoteMoves", "VoteMoves", "BeginMove", "FinishMove"),
@@ -169,6 +172,7 @@ MAY_BE_REFUSED: Final = {  # the draw is not foreseen, nor what of an escrow cam
     "Redraw": {"not-enough-nodes"},
     "HandOver": {"not-enough-nodes"},
     "RegisterHeld": {"too-few-holders"},
+    "ReviveSegment": {"too-few-holders", "holders-missing", "no-room", "no-collateral", "too-many-sponsors", "segment-ended"},
     "ExtendSegments": {"not-endowed"},
     "WithdrawEscrow": {"endowed"},
     "EndowContent": {"too-small"},

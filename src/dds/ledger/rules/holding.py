@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import inventory, money, queues, rent
+from dds.ledger.ended import forget_ended, remember_ended
 from dds.ledger.faults import require
 from dds.ledger.records import (
     CONTRACTS,
@@ -84,6 +85,7 @@ def end_due(state: State, clock: int) -> None:
     for segment_id in list(queues.take(state, due_key(clock), 32)):
         if state.find(SEGMENTS, segment_id) is not None:
             touch(state, segment_id)
+    forget_ended(state, clock)
 
 
 def touch_living(state: State, segment_id: bytes) -> Segment:
@@ -153,13 +155,7 @@ def hold(state: State, segment_id: bytes, segment: Segment, index: int, assignme
     """
     node = state.node(assignment.node)
     need = rent.collateral(state.params, assignment.bytes, segment.price)
-    require(
-        node.pool_free >= need,
-        "no-collateral",
-        f"node {node.number} has {format_tokens(node.pool_free)} free for collateral, {format_tokens(need)} are needed",
-    )
-    state.put_node(replace(node, pool_free=node.pool_free - need, pool_locked=node.pool_locked + need))
-    state.emit("locked", amount=need, node=node.number, segment=segment_id, index=index, detail="collateral of an assignment")
+    lock(state, segment_id, index, node.number, need)
     inventory.set_leaves(state, node.number, segment_id, index, assignment.leaf_count, segment.released)
     begins = state.epoch + 1
     active = replace(
@@ -167,6 +163,18 @@ def hold(state: State, segment_id: bytes, segment: Segment, index: int, assignme
     )
     drawn = tuple(number for number in segment.drawn if number != node.number)
     return replace(segment, assignments=put_at(segment.assignments, index, active), drawn=drawn)
+
+
+def lock(state: State, segment_id: bytes, index: int, number: int, need: int) -> None:
+    """Lock collateral from a node's pool. Raises as `hold`."""
+    node = state.node(number)
+    require(
+        node.pool_free >= need,
+        "no-collateral",
+        f"node {node.number} has {format_tokens(node.pool_free)} free for collateral, {format_tokens(need)} are needed",
+    )
+    state.put_node(replace(node, pool_free=node.pool_free - need, pool_locked=node.pool_locked + need))
+    state.emit("locked", amount=need, node=node.number, segment=segment_id, index=index, detail="collateral of an assignment")
 
 
 def take_over(state: State, segment_id: bytes, segment: Segment, index: int) -> Segment:
@@ -322,11 +330,13 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
     for entry in ended:
         _return(state, segment_id, segment, entry)
     sponsors = tuple(entry for entry in segment.sponsors if entry.end_epoch > until)
+    if not sponsors:
+        remember_ended(state, segment_id, segment)
     wanted = 0
     for entry in sponsors:
         wanted |= entry.stripes
     released = (1 << rent.stripe_count(segment.stripes)) - 1 & ~wanted
-    segment = _shrink(state, segment_id, replace(segment, sponsors=sponsors, released=released))
+    segment = resize(state, segment_id, replace(segment, sponsors=sponsors, released=released))
     segment = following_sponsors(segment, state.epoch)
     if not sponsors:
         inventory.end_segment(state, segment_id)
@@ -363,8 +373,8 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
     state.set_chain(subsidy_due=state.chain.subsidy_due - entry.subsidy_rate)
 
 
-def _shrink(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Every assignment loses the released stripes; the collateral stays as long as anything does."""
+def resize(state: State, segment_id: bytes, segment: Segment) -> Segment:
+    """Every assignment has the stripes that are not released; the collateral stays as long as anything does."""
     segment = end_unneeded(state, segment_id, _shrink_successors(state, segment_id, segment))
     for index, assignment in enumerate(segment.assignments):
         size = rent.stripes_bytes(segment.stripes, index, segment.released)
@@ -377,8 +387,8 @@ def _shrink(state: State, segment_id: bytes, segment: Segment) -> Segment:
         promise(state, assignment.node, 0, size - assignment.bytes)
         if assignment.state == Holding.ACTIVE:
             inventory.set_leaves(state, assignment.node, segment_id, index, leaves, segment.released)
-        smaller = replace(assignment, bytes=size, leaf_count=leaves)
-        segment = replace(segment, assignments=put_at(segment.assignments, index, smaller))
+        resized = replace(assignment, bytes=size, leaf_count=leaves)
+        segment = replace(segment, assignments=put_at(segment.assignments, index, resized))
     return segment
 
 

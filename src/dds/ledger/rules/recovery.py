@@ -1,8 +1,8 @@
-"""Registers segments that nodes still hold after the ledger was restored from a backup or replaced.
+"""Registers segments that nodes still hold: after their payment has ended, or the ledger was restored or replaced.
 
-These holders are not drawn, and whoever picks holders could have an endowment pay its own nodes. So this is possible only for
-`recovery_epochs` after operators with more than a third of the storage bond have reported a rollback, and only within the
-spread rules. Source: docs/spec/ledger.md, "Recovery after a rollback".
+Whoever picks holders could have an endowment pay its own nodes. So an ended segment gets only its last holders back. A lost one
+can be registered only for `recovery_epochs` after operators with more than a third of the storage bond have reported a
+rollback, and only within the spread rules. Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 """
 
 from __future__ import annotations
@@ -15,14 +15,28 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.records import NOBODY, OPERATORS, ROLLBACKS, NumberOf, Reservation, Segment, recovery_id
+from dds.ledger.records import (
+    ENDED,
+    NOBODY,
+    OPERATORS,
+    ROLLBACKS,
+    SEGMENTS,
+    Contract,
+    Holding,
+    NumberOf,
+    Reservation,
+    Segment,
+    recovery_id,
+)
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import own_contract, require_price
-from dds.ledger.rules.holding import hold
+from dds.ledger.rules.holding import hold, lock, resize, touch_living
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
+from dds.ledger.rules.settlement import put_at
+from dds.ledger.rules.sponsors import check_stripes, join
 from dds.ledger.rules.standing import is_gone
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
@@ -31,7 +45,7 @@ from dds.placement.draw import RULES, Rules
 from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role
 from dds.primitives.units import N_MAX
-from dds.wire.ledger import RegisterHeld, ReportRollback, SegmentEntry, Tx
+from dds.wire.ledger import RegisterHeld, ReportRollback, ReviveSegment, SegmentEntry, Sponsor, Tx
 from dds.wire.receipts import Receipt
 
 REPORTING_PART: Final = 3  # more than one part in so many of the bond must report
@@ -63,9 +77,19 @@ def is_open(until: NumberOf | None, epoch: int) -> bool:
 
 def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
     """Pay for a segment and make its holders active. An index without an acceptable holder is free, for repair to fill."""
-    entry, now = body.segment, state.epoch
-    require(is_open(state.find(ROLLBACKS), now), CLOSED, "too few operators have recently reported a rollback of this ledger")
-    contract = own_contract(state, body.contract, tx.sender)
+    entry, until = body.segment, state.find(ROLLBACKS)
+    require(is_open(until, state.epoch), CLOSED, "too few operators have recently reported a rollback of this ledger")
+    contract, terms = _terms(state, tx, body)
+    require_new(state, entry.segment_id)
+    segment = paid_segment(state, entry, terms, contract)
+    receipts = [receipt_of(state, raw) for raw in entry.receipts]
+    segment = with_room(state, entry.segment_id, segment, receipts[0], is_held=True) if receipts else segment
+    keep(state, entry.segment_id, _assign(state, body, segment, _signers(state, entry, segment, receipts)))
+
+
+def _terms(state: State, tx: Tx, body: RegisterHeld | ReviveSegment) -> tuple[Contract, Reservation]:
+    """The contract with the term that is paid now, and what stands for a reservation."""
+    entry, now, contract = body.segment, state.epoch, own_contract(state, body.contract, tx.sender)
     require(body.epoch <= now, "too-early", f"the receipts are of epoch {body.epoch}; it is epoch {now}")
     due = recovery_id(state.chain.network, body.contract, body.epoch, entry.segment_id, entry.encoding_hash)
     require(entry.reservation == due, "bad-receipt", "the receipts are for another ledger, contract, epoch or encoding")
@@ -76,11 +100,7 @@ def register_held(state: State, tx: Tx, body: RegisterHeld) -> None:
     tolerance = min(run.m for run in entry.stripes)
     terms = Reservation(body.contract, price, expires, INDEX_BYTES_MAX, (NOBODY,) * width, (), loss_tolerance=tolerance)
     check_entry(state, entry, terms)
-    require_new(state, entry.segment_id)
-    segment = paid_segment(state, entry, terms, replace(contract, term_epochs=body.term_epochs))
-    receipts = [receipt_of(state, raw) for raw in entry.receipts]
-    segment = with_room(state, entry.segment_id, segment, receipts[0], is_held=True) if receipts else segment
-    keep(state, entry.segment_id, _assign(state, body, segment, _signers(state, entry, segment, receipts)))
+    return replace(contract, term_epochs=body.term_epochs), terms
 
 
 def _signers(state: State, entry: SegmentEntry, segment: Segment, receipts: Sequence[Receipt]) -> dict[int, int]:
@@ -106,16 +126,20 @@ def _assign(state: State, body: RegisterHeld, segment: Segment, signers: Mapping
         used.update(labels)
         taken.append(index)
         segment = hold(state, segment_id, segment, index, pending_at(state, segment, index, number, 0))
-    for run in segment.stripes:
-        count = sum(index < run.k + run.m for index in taken)
-        require(
-            count >= run.k,
-            "too-few-holders",
-            f"only {count} holders are registered, eligible and within the spread limits; a stripe needs {run.k}",
-        )
+    _require_readable(segment)
     detail = "; ".join((f"{len(taken)} of {len(segment.assignments)} holders, not drawn", *bends))
     state.emit("segment-recovered", contract=body.contract, segment=segment_id, detail=detail)
     return segment
+
+
+def _require_readable(segment: Segment) -> None:
+    for number, run in rent.shapes(segment.stripes):
+        count = sum(each.state == Holding.ACTIVE for each in segment.assignments[: run.k + run.m])
+        require(
+            count >= run.k or bool(segment.released >> number & 1),
+            "too-few-holders",
+            f"only {count} holders are registered, eligible and within the spread limits; a stripe needs {run.k}",
+        )
 
 
 def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int], list[str]]:
@@ -136,7 +160,78 @@ def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int
 def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
     """Why a draw would not take this node, or nothing. Its ask does not count: it has signed at the lane's price."""
     (member,) = state.members_of([number])
-    size = rent.stripes_bytes(segment.stripes, index)
+    size = rent.stripes_bytes(segment.stripes, index, segment.released)
     wanted = Wanted(segment.role, size, member[0].ask_price, 1)
     reason = refusal(member, wanted, rent.collateral(state.params, size, segment.price), state.params, state.epoch)
     return "" if reason is None else TEXTS[reason]
+
+
+# -- reviving ---------------------------------------------------------------------------------------------------------------
+
+
+def revive_segment(state: State, tx: Tx, body: ReviveSegment) -> None:
+    """Pay again for stripes of an ended segment, or for released stripes of a living one."""
+    entry, stripes = body.segment, int.from_bytes(body.stripes, "little")
+    contract, terms = _terms(state, tx, body)
+    is_living = state.find(SEGMENTS, entry.segment_id) is not None
+    if is_living:
+        last = touch_living(state, entry.segment_id)
+    else:
+        last = state.get(ENDED, entry.segment_id, "no-such-segment", "recently ended segment").segment
+    is_same = (last.segment_root, last.stripes) == (entry.segment_root, tuple(entry.stripes))
+    require(is_same, "bad-receipt", "the receipts are for another encoding than the segment's last")
+    check_stripes(replace(last, released=0), stripes)
+    signers = _signers(state, entry, last, [receipt_of(state, raw) for raw in entry.receipts])
+    holders = {index: each.node for index, each in enumerate(last.assignments) if each.state == Holding.ACTIVE}
+    willing = [index for index, number in holders.items() if signers.get(index) == number]
+    if is_living:
+        require(bool(stripes & last.released), "segment-exists", "none of these stripes was released: sponsor them instead")
+        is_settled = not last.successors and all(each.state != Holding.PENDING for each in last.assignments)
+        require(
+            is_settled and len(willing) == len(holders), "holders-missing", "every holder must agree, and none be on its way"
+        )
+        segment = keep(state, entry.segment_id, _with_stripes(state, entry.segment_id, last, stripes))
+        join(state, contract, Sponsor(body.contract, entry.segment_id, body.stripes))
+    else:
+        require(storage_role(contract.class_name) == last.role, "other-lane", f"the segment was stored with {last.role} nodes")
+        paid = paid_segment(state, entry, terms, contract, (1 << rent.stripe_count(last.stripes)) - 1 & ~stripes)
+        segment = keep(state, entry.segment_id, _with_holders(state, entry.segment_id, paid, last, willing))
+        state.delete(ENDED, entry.segment_id)
+    _require_readable(segment)
+    state.emit("segment-recovered", contract=body.contract, segment=entry.segment_id, detail="revived after its end")
+
+
+def _with_holders(state: State, segment_id: bytes, paid: Segment, last: Segment, willing: Sequence[int]) -> Segment:
+    """Draws stay as they were, and so does a room's registration: its holders know their votes by them."""
+    segment = replace(
+        last,
+        encoding_hash=paid.encoding_hash,
+        price=paid.price,
+        released=paid.released,
+        assignments=paid.assignments,
+        sponsors=paid.sponsors,
+        charged=paid.charged,
+        registered_epoch=state.epoch if last.room is None else last.registered_epoch,
+    )
+    for index in [each for each in willing if rent.stripes_bytes(segment.stripes, each, segment.released)]:
+        before = last.assignments[index]
+        if why := _unfit(state, segment, index, before.node):
+            state.emit("holder-left-out", node=before.node, segment=segment_id, index=index, detail=why)
+        else:
+            pending = pending_at(state, segment, index, before.node, 0)
+            segment = hold(state, segment_id, segment, index, replace(pending, draw=before.draw))
+    return segment
+
+
+def _with_stripes(state: State, segment_id: bytes, segment: Segment, stripes: int) -> Segment:
+    """Its holders answer for these stripes again, with room and collateral."""
+    segment = resize(state, segment_id, replace(segment, released=segment.released & ~stripes))
+    for index, each in enumerate(segment.assignments):
+        if each.state == Holding.ACTIVE:
+            node = state.node(each.node)
+            require(node.promised_bytes <= node.capacity_bytes, "no-room", f"node {each.node} has no room for these stripes")
+            if (more := rent.collateral(state.params, each.bytes, segment.price) - each.collateral) > 0:
+                lock(state, segment_id, index, each.node, more)
+                backed = replace(each, collateral=each.collateral + more)
+                segment = replace(segment, assignments=put_at(segment.assignments, index, backed))
+    return segment

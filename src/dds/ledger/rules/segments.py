@@ -97,17 +97,17 @@ def begin_segment(state: State, entry: SegmentEntry, reservation: Reservation, c
     return paid_segment(state, entry, reservation, contract)
 
 
-def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract) -> Segment:
-    """`begin_segment` on the terms of a reservation that is not in the state."""
-    everything = (1 << rent.stripe_count(entry.stripes)) - 1
-    total = rent.sponsored_bytes(entry.stripes, everything)
+def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, contract: Contract, released: int = 0) -> Segment:
+    """`begin_segment` on the terms of a reservation that is not in the state. `released`: stripes that are not paid for."""
+    sponsored = (1 << rent.stripe_count(entry.stripes)) - 1 & ~released
+    total = rent.sponsored_bytes(entry.stripes, sponsored)
     paid = pay_rent(state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id)
     count_sponsored(state, reservation.contract, 1, total)
     rated = state.rules >= RATED
     begins = (rent_of(state).clock if rated else state.epoch) + 1
     sponsor = SponsorEntry(
         contract=reservation.contract,
-        stripes=everything,
+        stripes=sponsored,
         price=reservation.price,
         start_epoch=begins,
         end_epoch=begins + contract.term_epochs,
@@ -124,7 +124,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
         price=reservation.price,
         loss_tolerance=reservation.loss_tolerance,
         stripes=tuple(entry.stripes),
-        released=0,
+        released=released,
         assignments=(FREED,) * len(reservation.chosen),
         sponsors=(sponsor,),
         registered_epoch=state.epoch,
@@ -159,7 +159,7 @@ def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Res
 
 
 def pending_at(state: State, segment: Segment, index: int, number: int, expires_epoch: int) -> Assignment:
-    node, size = state.node(number), rent.stripes_bytes(segment.stripes, index)
+    node, size = state.node(number), rent.stripes_bytes(segment.stripes, index, segment.released)
     room = node.capacity_bytes - node.promised_bytes
     require(room >= size, "no-room", f"node {number} has room for {room} bytes, but index {index} needs {size}")
     promise(state, number, 1, size)
@@ -167,7 +167,7 @@ def pending_at(state: State, segment: Segment, index: int, number: int, expires_
         node=number,
         state=int(Holding.PENDING),
         bytes=size,
-        leaf_count=rent.leaf_count(segment.stripes, index),
+        leaf_count=rent.leaf_count(segment.stripes, index, segment.released),
         expires_epoch=expires_epoch,
     )
 

@@ -28,7 +28,11 @@ def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
 
     Where a stripe's last sponsor ended with the epoch before, from the present one on: nodes have it, and would not be paid.
     """
-    contract = own_contract(state, body.contract, tx.sender)
+    join(state, own_contract(state, body.contract, tx.sender), body)
+
+
+def join(state: State, contract: Contract, body: Sponsor) -> None:
+    """`sponsor`, for the term and within the price limit of `contract`."""
     segment = touch_living(state, body.segment_id)
     stripes, begins = int.from_bytes(body.stripes, "little"), state.epoch + 1
     check_stripes(segment, stripes)
