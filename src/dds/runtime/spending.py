@@ -7,7 +7,7 @@
 
 A limit bounds two sums: what leaves the account, and what is spent from the account and its escrows together. It applies to
 the block and to the tasks that the block starts, until the block ends. Limits nest, and a transaction must fit all of them.
-Source: docs/spec/ledger.md, "Spending limits".
+Source: docs/spec/quotes.md.
 """
 
 from __future__ import annotations

@@ -324,7 +324,7 @@ class ContractDesk:
         await self._seal(record.segment_id, set(range(len(record.stripes))))
 
     async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> TxDone:
-        sizes, first = sizes_by_index(list(record.stripes)), self._escrow.restating(body)
+        sizes, first = sizes_by_index(list(record.stripes)), await self._escrow.restating(body)
         cost = quote(self.terms.params, sizes, reserved.price, self.terms.drawn_epochs).total
         *_, done = await self.ledger.submit_many(self.key, [*first, body], escrow_max=[0] * len(first) + [cost])
         if isinstance(done, LedgerRefused):

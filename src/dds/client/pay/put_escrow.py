@@ -70,13 +70,15 @@ class PutEscrow:
         """Of the escrow, without what is reserved and what other puts of this session count on."""
         return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
 
-    def restating(self, body: AnyBody) -> list[AnyBody]:
+    async def restating(self, body: AnyBody) -> list[AnyBody]:
         """What goes before `body` in the same request. The ledger charges for the contract's term, and another put may have
         set that back to the usual one since this put shortened it."""
         terms = self.terms
-        if terms.drawn_epochs < terms.usual_epochs and isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
-            return [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
-        return []
+        if terms.drawn_epochs == terms.usual_epochs or not isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
+            return []
+        if not isinstance(body, Reserve):  # with a nonce that another program has used, `body` alone would be applied
+            await self.ledger.find_before_signing(self.key, [])
+        return [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
 
     async def _send(self, body: AnyBody, before: Sequence[AnyBody], needed: int) -> TxDone:
         """`body`, behind what was agreed on and not sent yet, and behind `before`.
@@ -88,7 +90,7 @@ class PutEscrow:
         for terms in [each for each in agreed if isinstance(each, SetContract)]:
             await self.ledger.submit(self.key, terms)  # alone: nothing may be reserved by the old ones
         first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
-        bodies = [*first, *self.restating(body), body]
+        bodies = [*first, *await self.restating(body), body]
         *outcomes, done = await self.ledger.submit_many(self.key, bodies, escrow_max=[0] * (len(bodies) - 1) + [needed])
         moved = sum(_deposit_of(each) for each, outcome in zip(first, outcomes, strict=False) if isinstance(outcome, TxDone))
         self.spent.deposited += moved

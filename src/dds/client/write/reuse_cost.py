@@ -18,6 +18,7 @@ from dds.primitives.ids import SegmentID
 from dds.wire.segment import INDEX_ROW_BYTES
 
 SAVING_PART_MIN: Final = 4  # within the quote, the source is read a second time only to save a quarter of the cost
+COPY_MARKUP_PART: Final = 32  # a copy must be cheaper by this part of its cost: sharing saves the upload, and splits the rent
 
 Copies = dict[SegmentID, dict[int, int]]  # by segment and index row, the bytes that a block takes there
 
@@ -56,7 +57,9 @@ def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, c
         stored_bytes = new_bytes + sum(each.copied_bytes for each in plan.values())
         return sum(each.share_cost for each in plan.values()) + (costs.storing(stored_bytes) if stored_bytes else 0)
 
-    best, unchanged = min(keeping, cheapest, copying, key=total), total(keeping)
+    best, unchanged = min(keeping, cheapest, key=total), total(keeping)
+    if total(best) > costs.quote:
+        best = min(best, copying, key=total)
     if unchanged <= costs.quote and SAVING_PART_MIN * (unchanged - total(best)) < unchanged:
         return {}
     return {segment_id: each.copied for segment_id, each in best.items() if each.copied}
@@ -75,7 +78,8 @@ def _cheapest(segment: Segment, rows: set[int], keeping: Choice, costs: Costs) -
     for stripe in sorted(used, key=lambda stripe: (stripe in index, used[stripe])):  # the index is needed with any block
         for stripes in [each for each in groups if stripe in each]:
             copied |= groups.pop(stripes)
-        if (copy_cost := costs.storing(Choice(0, copied).copied_bytes)) >= best_cost:
+        copy_cost = costs.storing(Choice(0, copied).copied_bytes)
+        if (copy_cost := copy_cost + copy_cost // COPY_MARKUP_PART) >= best_cost:
             break
         share_cost = costs.share(segment, index.union(*groups)) if groups else 0
         if share_cost + copy_cost < best_cost:
