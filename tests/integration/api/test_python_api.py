@@ -200,7 +200,7 @@ async def test_a_price_is_accepted_by_the_limit_or_by_the_home(tmp_path: Path) -
 
     class Core:
         async def put(self, path: Path, options: PutOptions, progress: object, *, confirm: Callable[[Any], bool]) -> None:
-            asked.append((options.ack, confirm(SimpleNamespace(quote=SimpleNamespace(total=TOKEN // 2)))))
+            asked.append((options.ack, confirm(SimpleNamespace(total=TOKEN // 2))))
             raise NotFoundError("enough seen")
 
     home = Home.open(tmp_path)
