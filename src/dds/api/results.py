@@ -53,6 +53,7 @@ class Stored:
     on_network: bool  # False: the home's daemon has it and uploads it later (ack="local")
     notes: list[str] = field(default_factory=list)
     link: str = field(default="", repr=False)  # to share: the ContentID, followed by "#KEY" for private content
+    nines: float | None = None  # durability over a year; None while the daemon is still sending
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +92,7 @@ class Stat:
     losses_survived: int  # further node failures that its weakest segment tolerates
     paid_until: datetime | None
     renews: bool | None  # whether the ledger renews it automatically; None: unpaid network, or unknown
+    nines: float | None = None  # durability over a year, from the fragments that are live now
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,6 +238,7 @@ def stored_of(result: core.PutResult) -> Stored:
         on_network=result.on_network,
         notes=list(result.notes),
         link=result.link,
+        nines=result.nines,
     )
 
 
@@ -254,6 +257,7 @@ def stat_of(stat: core.ContentStat) -> Stat:
         losses_survived=stat.losses_survived,
         paid_until=moment(stat.paid_until_ms),
         renews=stat.renews,
+        nines=stat.nines,
     )
 
 

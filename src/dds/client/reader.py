@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
@@ -25,7 +25,7 @@ from dds.client.read.symlinks import open_following
 from dds.client.results import ContentStat, Entry, GetResult, Progress
 from dds.content.block import Ref
 from dds.primitives.cid import CID
-from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError
+from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
 from dds.primitives.foreign_cid import inline_block, kept_cid
 from dds.primitives.ids import NodeID
 from dds.storage.client_state.catalog import Catalog
@@ -203,7 +203,19 @@ class Reader:
         if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
             note = await asyncio.to_thread(self._catalog.content, content)  # an older release imported it without noting that
             await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)
-        return await self.with_term(found)
+        return await self.with_term(await self._with_nines(found))
+
+    async def _with_nines(self, stat: ContentStat) -> ContentStat:
+        from dds.erasure.geometry import Geometry
+        from dds.ledger.records import PARAMS
+        from dds.protocol.nines import stated_nines
+
+        params = None
+        if not stat.findings and (ledger := self._paying_ledger()) is not None:  # else it may be out
+            with suppress(DDSError):
+                params = await ledger.find(PARAMS, b"")
+        segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in stat.segments]
+        return replace(stat, nines=stated_nines(segments, params, len(self.network.storing_nodes())))
 
     @upkeep
     async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:

@@ -79,6 +79,7 @@ class PutResult:
     link: str = field(default="", repr=False)  # what readers need: the ContentID, of a private content with "#" and its key
     origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
     parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
+    nines: float | None = None  # with ack "all": durability over a year (protocol/nines.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +189,7 @@ class ContentStat:
     partial: bool = False  # no manifest that was found covers every block
     room: str | None = None  # "log" or "head": it reserves room for that, and the sizes above are of filler that nobody stores
     room_bytes: int | None = None  # that the log may take
+    nines: float | None = None  # durability over a year, from the fragments that are live now (protocol/nines.py)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,8 +17,10 @@ from contextlib import closing
 from typing import Final
 
 from dds.apps.cli.common import exits
+from dds.harness.sim.tester.changes import NODES_MAX
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.run import FAULTS, FEATURES, Options
+from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c
 
@@ -64,12 +66,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--feature", action="append", choices=FEATURES, default=[], help="use these features in every run")
     parser.add_argument("--fault", action="append", choices=FAULTS, default=[], help="use these kinds of fault in every run")
     parser.add_argument("--check", action="append", choices=("renewals", "quotes"), default=[], help="also check these")
+    parser.add_argument("--nodes", type=int, default=0, help="begin every run with so many nodes")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
     if min(arguments.runs, arguments.jobs) < 1 or not 0 <= arguments.seed <= SEED_MAX - arguments.runs:
         parser.error("--seed must be at least 0, and --runs and --jobs at least 1")
+    if arguments.nodes and not NODES_MIN <= arguments.nodes <= NODES_MAX:
+        parser.error(f"--nodes must be {NODES_MIN} to {NODES_MAX}")
     level = logging.getLevelNamesMapping()[(arguments.log or "critical").upper()]
-    options = Options(tuple(arguments.feature), tuple(arguments.fault), tuple(arguments.check), level)
+    options = Options(tuple(arguments.feature), tuple(arguments.fault), tuple(arguments.check), level, arguments.nodes)
     end_like_ctrl_c()
     try:
         seeds = range(arguments.seed, arguments.seed + arguments.runs)

@@ -88,6 +88,14 @@ def test_prices_come_from_the_ledger_that_the_home_knows(tmp_path: Path, capsys:
     assert found["recommended"]["price_month"] == min(each["price_month"] for each in found["options"] if each["is_enough"])
 
 
+def test_a_terabyte_at_the_default_has_nine_nines_on_70_nodes(tmp_path: Path, capsys: Capture) -> None:
+    found = planned(capsys, tmp_path, "--size", "1TB", "--nodes", "70")
+    default = found["default"]
+    assert default["nines"] >= 9 and default["loss_after_region"] < 0.01 and default["expansion"] <= 1.7
+    assert (found["options"][-1]["class_name"], found["options"][-1]["k"]) == ("wide", default["k"])
+    assert planned(capsys, tmp_path, "--nodes", "20")["default"]["class_name"] == "standard"
+
+
 def test_a_class_that_needs_more_nodes_than_there_are_is_not_enough() -> None:
     few = options(wish(nines=1, nodes_max=12))
     assert not any(each.is_enough for each in few if each.geometry.n > 12)

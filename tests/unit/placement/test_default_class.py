@@ -6,6 +6,8 @@ import pytest
 
 from dds.erasure.geometry import Geometry, built_in_contracts, class_geometry, contract_class
 from dds.placement.sizing import WIDE_BYTES_MIN, default_class, default_geometry
+from dds.protocol.nines import stated_nines
+from dds.protocol.quote import segments_of
 
 
 @pytest.mark.parametrize(
@@ -43,3 +45,19 @@ def test_every_default_has_a_known_contract_and_never_weakens_as_the_network_gro
                 assert geometry.n <= nodes * 4 / 5
             else:
                 assert geometry == default_geometry(nodes)
+
+
+@pytest.mark.parametrize("size", [1, 40_959, 40_960, WIDE_BYTES_MIN - 1, WIDE_BYTES_MIN, 10**9, 10**12])
+def test_any_default_put_on_70_nodes_has_nine_nines(size: int) -> None:
+    found = default_class(70, size)
+    assert found is not None
+    widths = [max(each.k + each.m for each in shapes) for shapes in segments_of(found.geometry, size)]
+    segments = [(Geometry(width - found.geometry.m, found.geometry.m), width) for width in widths]
+    assert (stated_nines(segments, None, 70) or 0) >= 9
+
+
+def test_missing_fragments_lower_the_nines() -> None:
+    nines = [stated_nines([(Geometry(10, 6), live)], None, 20) for live in (16, 12, 10, 9)]
+    assert nines[0] == 5.2 and nines[-1] == 0 and nines == sorted(set(nines), key=lambda each: -(each or 0))
+    assert stated_nines([(Geometry(1, 0), 1)], None, 20) == 0.1 and stated_nines([(Geometry(1, 0), 0)], None, 20) == 0
+    assert stated_nines([], None, 20) is None

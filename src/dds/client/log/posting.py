@@ -37,6 +37,7 @@ from dds.primitives.errors import DDSError, InputError, LogFenced, LogFull, NotF
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
+from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of
 from dds.protocol.terms import content_end, paid_until_ms
 from dds.runtime.ledger_outage import surviving_outages
@@ -128,7 +129,9 @@ class Posting:
             await self._network.announce(new.manifest.content, taken.holders.preferred)
         terms = prices.terms
         payment = payment or Payment(terms.contract, terms.price_now, terms.epochs, 0, 0, 0, 0, 0, ends_ms)
-        return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment)
+        copies = taken.holders.copies
+        nines = stated_nines([(Geometry(1, copies - 1), copies)], terms.params, len(self._network.storing_nodes()))
+        return replace(self._result(new, taken, time.monotonic() - started), notes=notes, payment=payment, nines=nines)
 
     def _remember(self, post: LoggedPost) -> list[str]:
         """Returns notes for the user."""

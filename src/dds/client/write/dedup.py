@@ -108,6 +108,7 @@ class Reuse:
             raise InputError(f"unknown deduplication mode: {mode[:20]!r}", hint="choose one of " + ", ".join(MODES))
         self.mode = mode
         self.rows: dict[SegmentID, SegmentRow] = {}  # of the segments that are reused
+        self.geometries: dict[SegmentID, Geometry] = {}  # of the same
         self.from_others: set[SegmentID] = set()
         self.ended: list[EndedSegment] = []  # that nobody pays for any more, and nodes have yet
         self._network, self._catalog, self._geometry, self._notes = network, catalog, geometry, notes
@@ -268,8 +269,8 @@ class Reuse:
                 places[block] = known.place(known.segment.by_cid[block])
 
     def _use(self, known: _Known) -> None:
-        segment_id = known.segment.segment_id
-        self.rows[segment_id] = SegmentRow(segment_id, known.holders)
+        segment_id, width, m = known.segment.segment_id, known.segment.record.width, known.segment.record.loss_tolerance
+        self.rows[segment_id], self.geometries[segment_id] = SegmentRow(segment_id, known.holders), Geometry(width - m, m)
         self._entry_counts[segment_id] = known.entry_count
         if not known.is_ours:
             self.from_others.add(segment_id)
@@ -475,8 +476,7 @@ class Reuse:
         return is_paid and await follow_move(self._network, self._catalog, desk.ledger, segment_id, entry)
 
     def _is_strong(self, record: EncodingRecord) -> bool:
-        """Survives as many losses as what is asked for, and as large a share of its holders. Within class wide, more holders
-        make up for a smaller share."""
+        """Survives as many losses as asked for, and as large a share of its holders unless it is wider in class wide."""
         k, m = self._geometry
         is_wide = self._geometry == WIDE_SHORT and record.class_name == WIDE_CLASS
         return record.loss_tolerance >= m and (is_wide or record.loss_tolerance * (k + m) >= m * record.width)

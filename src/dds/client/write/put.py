@@ -52,6 +52,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
+from dds.protocol.nines import stated_nines
 from dds.runtime.dates import date_text
 from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
@@ -129,6 +130,7 @@ class Put:
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     _ahead: LookAhead | None = None
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
+    _reused: dict[SegmentID, Geometry] = field(default_factory=dict)
     _notes: list[str] = field(default_factory=list)
     _read_bytes: int = 0
     _built: BuiltTree | None = None
@@ -197,7 +199,7 @@ class Put:
         reuse = Reuse(self.network, self.catalog, geometry, self.options.dedup, self._notes, stored)
         self._segments.ended = reuse.ended
         ahead = self._ahead = LookAhead(reuse, self.catalog, self._loop, self._await)
-        self._rows = reuse.rows
+        self._rows, self._reused = reuse.rows, reuse.geometries
         self._publishing = self._new_publishing()
         if self.serve and not (isinstance(source, KeptSource) and source.room):
             self._segments.origin = self._origin = PutOrigin(self.network, self.catalog, packer.has)
@@ -450,6 +452,8 @@ class Put:
         unfinished = {sender.segment_id: sender.receipted for sender in senders if sender.enough.is_set()}
         nodes = {node for row in self._rows.values() for node in unfinished.get(row.segment_id, row.holders)}
         labels = [self.network.labels(node) for node in nodes]
+        m, params = self._geometry().m, None if self.desk is None else self.desk.terms.params
+        shapes = [self._reused.get(key) or Geometry(max(1, len(row.holders) - m), m) for key, row in self._rows.items()]
         return PutResult(
             content=manifest.content,
             kind=manifest.kind,
@@ -471,7 +475,8 @@ class Put:
             payment=self.desk.payment() if self.desk is not None else None,
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
-            parity=self._geometry().m,
+            parity=m,
+            nines=stated_nines([(each, each.n) for each in shapes], params, len(self.network.storing_nodes())),
         )
 
 

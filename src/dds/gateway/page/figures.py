@@ -81,6 +81,7 @@ class Figures:
         names = ("class_name", "content_bytes", "nodes", "regions", "operators", "losses_survived", "term", "paid_until_ms")
         return {
             **{name: getattr(stat, name) for name in names},
+            "nines": stat.nines,
             "segments": [_segment(each) for each in worst],
             "more": len(stat.segments) - len(worst),
         }

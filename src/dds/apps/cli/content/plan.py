@@ -64,7 +64,7 @@ def plan(
     nodes: Annotated[
         int | None,
         typer.Option(
-            min=2, max=N_MAX, help="Maximum number of nodes per segment. [default: 32, or fewer if the ledger has fewer]"
+            min=2, max=N_MAX, help="Maximum number of nodes per segment. [default: 32, or what the ledger's nodes allow]"
         ),
     ] = None,
 ) -> None:
@@ -73,9 +73,11 @@ def plan(
     Works offline. If the home has a ledger, it also shows prices.
     """
     from dds.apps.cli.money.market import QUOTE_BYTES_MAX
+    from dds.erasure.geometry import WIDE_CLASS
     from dds.ledger.params import Params
+    from dds.placement.sizing import default_class
     from dds.protocol.durability import waits_of
-    from dds.protocol.plan import Wish, cheapest, options
+    from dds.protocol.plan import Wish, cheapest, option, options
 
     sure, wanted = parse_nines(nines), session.size(size)
     if not 0 < wanted <= QUOTE_BYTES_MAX:
@@ -88,13 +90,20 @@ def plan(
     if nodes is None and not isinstance(market, str):
         most, archive_most = (min(NODES_DEFAULT, market.sellers[role]) for role in ("ssn", "asn"))
     waits = waits_of(Params(), NETWORK_NODES_DEFAULT) if isinstance(market, str) else waits_of(market.params, market.nodes)
+    network_nodes = nodes or (NETWORK_NODES_DEFAULT if isinstance(market, str) else market.sellers["ssn"])
+    usual = default_class(network_nodes, wanted)
+    if usual is not None and not isinstance(market, str):
+        most = max(most, usual.geometry.n)
     wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits)
-    found = options(wish, _archive(session))
+    found, default = options(wish, _archive(session)), None if usual is None else option(wish, *usual)
+    if default is not None and default.class_name == WIDE_CLASS and _fits(default, wish):
+        found.append(default)
     prices = [None if isinstance(market, str) else _month(each, wanted, market) for each in found]
     costs = {each: each.geometry.expansion if price is None else price for each, price in zip(found, prices, strict=True)}
     best = cheapest(found, costs.__getitem__)
     no_price = market if isinstance(market, str) else ""
-    session.result(_data(wish, costs, best, no_price), _lines(wish, costs, best, no_price))
+    data = {**_data(wish, costs, best, no_price), "default": default and {**_row(default), "network_nodes": network_nodes}}
+    session.result(data, _lines(wish, costs, best, no_price, _default_lines(default, network_nodes, wish)))
 
 
 def parse_nines(text: str) -> float:
@@ -190,7 +199,21 @@ def _row(option: Option) -> dict[str, object]:
     return {**fields(option), "nodes": geometry.n, "expansion": geometry.expansion, "nines": option.nines}
 
 
-def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str) -> list[str]:
+def _default_lines(default: Option | None, nodes: int, wish: Wish) -> list[str]:
+    if default is None:
+        return []
+    beyond = "" if _fits(default, wish) else f"; to compare it, pass --nodes {nodes}"
+    return [
+        f"default on {nodes} nodes: {default.class_name} {default.geometry}, {default.geometry.expansion:.2f} x, "
+        f"{_nines(default)} nines; after losing a region: {odds(default.loss_after_region)}{beyond}"
+    ]
+
+
+def _nines(option: Option) -> str:
+    return f"{option.nines:.1f}" if option.nines <= NINES_SHOWN_MAX else f"over {NINES_SHOWN_MAX}"
+
+
+def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str, default: list[str]) -> list[str]:
     from dds.apps.cli.common.ledger_text import duration_text, table
 
     head = ["class", "k+m", "nodes", "stored", "nines", "chance of any loss", "after losing a region"]
@@ -200,7 +223,7 @@ def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price
             each.geometry,
             each.geometry.n,
             f"{each.geometry.expansion:.2f} x",
-            f"{each.nines:.1f}" if each.nines <= NINES_SHOWN_MAX else f"over {NINES_SHOWN_MAX}",
+            _nines(each),
             odds(each.loss),
             odds(each.loss_after_region),
             *([] if no_price else [short_tokens(int(cost))]),
@@ -217,6 +240,7 @@ def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price
             for each in costs
             if not _fits(each, wish)
         ),
+        *default,
         *([f"cheapest: {_put(best)}"] if best else _none(wish, costs)),
         f"assumed: {_assumptions(wish)}",
         *([f"no prices are available, so cost is measured in bytes stored: {no_price}"] if no_price else []),
@@ -251,6 +275,8 @@ def _would_do(wish: Wish, costs: dict[Option, float]) -> list[tuple[Option, dict
 
 
 def _put(option: Option) -> str:
+    if option.class_name == "wide":  # listed only where it is the default
+        return "dds put PATH"
     own = f" -k {option.k} -m {option.m}" if option.class_name == "custom" else ""
     return f"dds put --class {option.class_name}{own} PATH"
 

@@ -335,10 +335,14 @@ def _durability(result: PutResult) -> str:
 
 
 def _details(result: PutResult) -> list[str]:
+    from dds.protocol.nines import nines_text
+
     speed = f" at {human_bytes(int(result.sent_bytes / result.seconds))}/s" if result.seconds > 0 else ""
     lines = [
         f"class {result.class_name}, {counted(result.operators, 'operator')}; sent {human_bytes(result.sent_bytes)}{speed}"
     ]
+    if result.nines is not None:
+        lines.append(f"durability: {nines_text(result.nines)}")
     if result.encoded_bytes:
         times = result.encoded_bytes / max(1, result.dag_bytes - result.reused_bytes)
         lines.append(f"{human_bytes(result.encoded_bytes)} of fragments, including parity ({times:.2f} x the new data)")

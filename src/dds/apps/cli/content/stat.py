@@ -92,6 +92,7 @@ def _again(count: int) -> list[str]:
 def describe(result: ContentStat, *, verbose: bool) -> list[str]:
     """The report, a line a fact; with `verbose` every segment's holders too."""
     from dds.client.pay.content_term import term_text
+    from dds.protocol.nines import nines_text
     from dds.storage.disk.clock import wall_clock_ms
 
     fragments = sum(segment.n for segment in result.segments)
@@ -109,6 +110,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
             else []
         ),
         f"may lose     {_losses(result.losses_survived)}",
+        *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
         *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
         *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
         *([f"term         {term}"] if (term := term_text(result, wall_clock_ms())) else []),

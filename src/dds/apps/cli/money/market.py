@@ -128,7 +128,7 @@ def quote(
     session: Session,
     size: Annotated[str, typer.Argument(metavar="SIZE", help="Size of the content, for example 20GiB.")],
     class_name: Annotated[
-        str | None, typer.Option("--class", help="Storage class: standard, hot or archive. [default: standard]")
+        str | None, typer.Option("--class", help="Storage class: standard, hot or archive. [default: as for a put]")
     ] = None,
     k: Annotated[int | None, typer.Option("-k", "--k", help="Data fragments per stripe, for a custom geometry.")] = None,
     m: Annotated[int | None, typer.Option("-m", "--m", help="Parity fragments per stripe, for a custom geometry.")] = None,
@@ -140,7 +140,9 @@ def quote(
     ] = None,
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
-    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, class_geometry
+    from dds.client.pay.registry import count_supply
+    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, WIDE_SHORT, class_geometry
+    from dds.placement.sizing import class_within, nodes_for_wide, widest_geometry
 
     name = class_name or (CUSTOM_CLASS if k is not None or m is not None else "standard")
     if name == ARCHIVE_CLASS and k is None and m is None:
@@ -151,7 +153,11 @@ def quote(
 
     async def work(desk: Desk) -> tuple[Estimate, Params]:
         chain, params = await desk.chain(), await desk.params()
-        return estimate(params, chain, wanted, name, geometry, parse_span(epochs or "30d", params)), params
+        chosen = name, geometry
+        if class_name is None and name != CUSTOM_CLASS and chain.nodes >= nodes_for_wide(WIDE_SHORT):
+            desk.client.numbers.count = chain.nodes
+            chosen = class_within(*await count_supply(desk.client, widest_geometry(wanted)), wanted)
+        return estimate(params, chain, wanted, *chosen, parse_span(epochs or "30d", params)), params
 
     found, params = with_ledger(session, work)
     total = {"total": found.quote.total, "gib_month": found.gib_month(params)}

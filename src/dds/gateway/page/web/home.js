@@ -144,6 +144,7 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
       [bytesText(found.content_bytes), `class ${found.class_name}`],
       [count(found.nodes, "node"), `${count(found.operators, "operator")}, ${count(found.regions, "region")}`],
       [Math.max(0, found.losses_survived), "more can fail without data loss"],
+      found.nines !== null && [`${found.nines.toFixed(1)} nines`, "durability over a year"],
       found.paid_until_ms && [dateText(found.paid_until_ms), found.term === "ended" ? "expired" : "paid until"],
     ),
     found.segments.map(segmentView),

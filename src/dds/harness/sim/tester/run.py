@@ -16,6 +16,7 @@ from random import Random
 from typing import Any, Final
 
 from dds.apps.cli.common import exits
+from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.faults import Faults
@@ -39,7 +40,7 @@ FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon")
 FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time", "ledger-restore"
 )  # fmt: skip
-NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1}  # at the start, and how often
+NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # at the start, and how often
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
 FAULT_CHANCE: Final = 0.35  # of a step
@@ -60,6 +61,7 @@ class Options:
     faults: tuple[str, ...] = ()
     checks: tuple[str, ...] = ()  # "renewals", "quotes"
     log_level: int = logging.CRITICAL  # of the product's log, in the history
+    nodes: int = 0  # at the start, instead of what the seed chooses
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +141,7 @@ class Run:
     async def _found(self) -> None:
         world, random, users = self._world, self._random, self._users
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
+        nodes = self._options.nodes or nodes
         rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE)
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         await world.found(nodes, rules)
@@ -154,7 +157,7 @@ class Run:
         told = require(
             await world.dds(users.all[0].homes[0], "put", users.write({"": bytes(SAMPLE_BYTES)}, "sample"), "--explain")
         )
-        users.losses_survived = told.results[0]["losses_survived"]
+        users.losses_survived = min(told.results[0]["losses_survived"], STANDARD.m)  # a wide put may fall back to standard
         if world.founding_nodes == NODES_MIN:  # a known gap: users are told 2, but a head with 3 holders needs 2 of them
             users.losses_survived = 1
         if self._random.random() < 1 / 2:
