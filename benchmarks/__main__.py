@@ -134,6 +134,18 @@ def _durability() -> Iterable[Row]:
     return durability.run()
 
 
+def _durability_default() -> Iterable[Row]:
+    from benchmarks import durability
+
+    return durability.default_rows()
+
+
+def _wide() -> Iterable[Row]:
+    from benchmarks import wide
+
+    return wide.run()
+
+
 def _proofs() -> Iterable[Row]:
     from benchmarks import proofs
 
@@ -168,6 +180,8 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "ledger-bytes": _ledger_bytes,
     "large-node": _large_node,
     "durability": _durability,
+    "durability-default": _durability_default,
+    "wide": _wide,
     "proofs": _proofs,
     "attacks": _attacks,
 }

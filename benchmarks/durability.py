@@ -24,13 +24,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from benchmarks.rows import Row
-from dds.erasure.geometry import ARCHIVE, HOT, STANDARD, Geometry
+from dds.erasure.geometry import ARCHIVE, HOT, STANDARD, WIDE_LADDER, WIDE_SHORT, Geometry
 from dds.ledger.params import Params
 from dds.placement.draw import Candidate, Rules, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.units import GIB, MIB
-from dds.protocol.durability import YEAR_DAYS, outlook, waits_of
+from dds.protocol.durability import YEAR_DAYS, loss_of_any, outlook, waits_of
 from dds.protocol.plan import nines_of
 from dds.protocol.repair.policy import is_worth_it, urgency
 
@@ -322,3 +322,20 @@ def run() -> Iterator[Row]:
             yield Row(f"{geometry} {name}: +-{found.error:.0%}", nines_of(loss), "nines", nines_of(known), loss / known)
         yield Row(f"{geometry}: moved for each byte lost", found.moved_per_lost, "x", told.reads_per_lost + 1)
         yield Row(f"{geometry}: repairs of a node that has 1 TiB", found.node_bytes_per_s / 1000, "kB/s")
+
+
+def default_rows() -> Iterator[Row]:
+    """A terabyte, and a small object, at the default of 70 nodes in 5 regions. The simulation has no outage brake, so both
+    sides take its longer wait for all losses."""
+    waits = replace(WAITS, wait_days=WAITS.braked_wait_days)
+    world = World(patience_hours=waits.wait_days * 24, regions=5)
+    for geometry, size in ((WIDE_LADDER[-1], 10**12), (WIDE_SHORT, MIB // 2)):
+        segments, told = -(-size // geometry.segment_bytes), outlook(geometry, 1, 1, waits)
+        found = simulate(geometry, world)
+        loss, known = loss_of_any(segments, found.loss_per_year), loss_of_any(segments, told.loss_per_year)
+        title = f"{geometry}, {size:,} bytes"
+        yield Row(f"{title}: +-{found.error:.0%}", nines_of(loss), "nines", nines_of(known), loss / known, 9)
+        blow = Simulation(geometry, world, 1)
+        loss = loss_of_any(segments, sum(blow.loss_after_region(LIVES) for _ in range(BATCHES)) / BATCHES)
+        known = loss_of_any(segments, told.loss_after_blow(-(-geometry.n // world.regions)))
+        yield Row(f"{title}: lost after a region", 100 * loss, "%", 100 * known, loss / known, 1)

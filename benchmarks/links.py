@@ -1,7 +1,8 @@
 """`python -m benchmarks.links [MBIT/MS/LOSS ...]`: 20 MB put and get over home links, against plain HTTP on the same link.
 
-A paid network of 19 lab hosts with production parameters; the default class, so a put must move 32 MB. Every client is a new
-home behind NAT, without a daemon. Slow links run side by side, the others one at a time. Takes about 13 minutes.
+A paid network of 19 lab hosts (`--nodes`) with production parameters; the default class, so a put must move 32 MB. Every
+client is a new home behind NAT, without a daemon. Slow links run side by side, the others one at a time.
+Takes about 13 minutes.
 """
 
 from __future__ import annotations
@@ -24,7 +25,6 @@ LINKS = (
     "20/200/2 100/40/0 100/200/0 100/200/2"
 )
 NODES = 19
-EXPANSION = 1.6  # of 10+6
 SLOW_MBIT_MAX = 2
 BASELINE_S_MAX = 40  # a longer HTTP transfer is extrapolated from its throughput
 FRAME_PER_PAYLOAD = 1514 / 1448  # Ethernet, IP and TCP headers
@@ -62,15 +62,18 @@ class Case:
         return f"| {named} | {self.http_s:.1f} | {times} | {extra:.1f} % |"
 
 
-def run(lab: Lab, links: list[Link], size: int) -> list[str]:
+def run(lab: Lab, links: list[Link], size: int, nodes: int) -> list[str]:
     server, data = lab.host("web"), os.urandom(size)
     server.start("python", "-P", PLAIN_HTTP, "serve")
-    community = found(lab, NODES)
+    community = found(lab, nodes)
     (community.nodes[0].directory / "file").write_bytes(data)
     content = community.nodes[0].dds("put", "file", "--yes")
+    stat = community.nodes[0].json("stat", content)
+    k, n = stat["segments"][0]["k"], stat["segments"][0]["n"]
+    lab.say(f"the default on {nodes} nodes is {k}+{n - k}")
     cases = []
     for number, link in enumerate(links):
-        cases.append(Case(link, "put", community.creator(f"creator{number}", link), int(size * EXPANSION)))
+        cases.append(Case(link, "put", community.creator(f"creator{number}", link), size * n // k))
         cases.append(Case(link, "get", community.stranger(f"reader{number}", link), size))
 
     def measure(case: Case) -> str:
@@ -94,11 +97,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("links", nargs="*", type=link, default=[link(each) for each in LINKS.split()], metavar="MBIT/MS/LOSS")
     parser.add_argument("--megabytes", type=int, default=20)
+    parser.add_argument("--nodes", type=int, default=NODES, help="from 63 on the default is 30+20")
     arguments = parser.parse_args()
     if reason := missing():
         parser.error(reason)
     with tempfile.TemporaryDirectory(prefix="dds-lab-") as directory, Lab(Path(directory)) as lab:
-        print(HEADER, *run(lab, arguments.links, arguments.megabytes * 1_000_000), sep="\n")
+        print(HEADER, *run(lab, arguments.links, arguments.megabytes * 1_000_000, arguments.nodes), sep="\n")
 
 
 if __name__ == "__main__":

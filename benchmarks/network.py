@@ -61,11 +61,13 @@ class Bench:
 
 
 @contextmanager
-def running_devnet(ledger: Ledger = "none", epoch_ms: int = EPOCH_MS, *, production: bool = False) -> Iterator[Bench]:
+def running_devnet(
+    ledger: Ledger = "none", epoch_ms: int = EPOCH_MS, *, production: bool = False, nodes: int = NODES
+) -> Iterator[Bench]:
     with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder:
         home = Home.open(Path(folder) / "home")
         devnet = Devnet(home)
-        devnet.up(Shape(ledger=ledger, epoch_ms=epoch_ms, production=production))
+        devnet.up(Shape(nodes=nodes, ledger=ledger, epoch_ms=epoch_ms, production=production))
         try:
             yield Bench(home, devnet, Path(folder))
         finally:

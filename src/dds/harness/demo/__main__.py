@@ -123,7 +123,8 @@ def store(scene: Scene) -> ContentStat:
     scene.stage.step(f"Store {scene.title}")
     stage = scene.stage
     put = with_client(
-        scene.creator, lambda client: client.put(scene.source, PutOptions(), confirm=lambda offer: show_offer(scene, offer))
+        scene.creator,
+        lambda client: client.put(scene.source, PutOptions("standard"), confirm=lambda offer: show_offer(scene, offer)),
     )
     stage.fact("ContentID", "", loud=cid_text(put.content))
     stage.fact("input", f"{put.files:,} files, {human_bytes(put.content_bytes)}")
