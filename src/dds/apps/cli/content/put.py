@@ -69,7 +69,7 @@ def put(
         ClassName,
         typer.Option(
             "--class",
-            help="Storage class. auto: chosen by 'dds policy show', with fewer fragments on a small network. "
+            help="Storage class. auto: chosen by 'dds policy show', and fitted to the network's size. "
             "standard: any 10 of 16 fragments restore the data. hot: 10 of 20. archive: 16 of 32. custom: set "
             "by -k and -m.",
         ),
