@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from dds.apps.cli.admin.daemon import with_daemon
-from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Files, Object, Write
 from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, UNSYNCHRONIZED, User, Users
 from dds.harness.sim.tester.world import Answer, Host
 from dds.ledger.params import HOUR_MS
 
-PRICE_PARTS: Final = ("rent", "fee", "reserve")
 PUT_OPTIONS: Final = ((), (), (), ("--private",), ("--index",), ("--dedup", "off"), ("--chunker", "fastcdc"), ("--sealed",))
 
 
 class Objects:
-    """`quotes`: check that a put costs no more than its quote."""
-
-    def __init__(self, users: Users, *, quotes: bool) -> None:
-        self._users, self._world, self._random, self._quotes = users, users.world, users.random, quotes
+    def __init__(self, users: Users) -> None:
+        self._users, self._world, self._random = users, users.world, users.random
         self._moved_ms = 0
 
     # -- storing ------------------------------------------------------------------------------------------------------------
@@ -41,15 +36,19 @@ class Objects:
         if known := self._users.known_files():
             await self._put(*self._users.pick(), self._random.choice(known), *self._random.choice(((), ("--append-log",))))
 
+    async def put_part(self) -> None:
+        """One small file of a larger object, for much longer: sharing its stripe would cost more than the quote."""
+        users, small = self._users, self._random.randbytes(300)
+        user, home = users.pick()
+        await self._put(user, home, {"small": small, "large": users.data(LARGE_BYTES)}, "--term", users.terms[0])
+        await self._put(user, home, {"small": small, "other": self._random.randbytes(300)}, "--term", "3y")
+
     async def _put(self, user: User, home: Host, files: Files, *options: str) -> None:
         path = self._users.write(files, "file")
-        quote = await self._world.dds(home, "put", path, *options, "--explain") if self._quotes else None
         stored, write = self._begin(user, path.name, files)
         answer = await self._users.dds(home, "put", path, *options, "--yes")
         if answer.ok:
             self._stored(stored, write, home, answer)
-            if quote is not None and quote.ok:
-                _check_quote(quote.results[0], answer.results[0])
 
     def _begin(self, user: User, name: str, files: Files) -> tuple[Object, Write[bool]]:
         """A removal of equal files that is under way may remove this object too."""
@@ -191,10 +190,3 @@ class Objects:
 
     async def _of_anybody(self) -> Object | None:
         return await self._of(self._users.pick()[0])
-
-
-def _check_quote(explained: Mapping[str, Any], result: Mapping[str, Any]) -> None:
-    paid = sum(result["payment"][part] for part in PRICE_PARTS)
-    quote = sum(explained["offer"]["quote"][part] for part in PRICE_PARTS) if explained["offer"] else paid
-    if paid > quote:
-        raise Violation(f"{result['content']} cost {paid}, and its quote was {quote}")

@@ -23,6 +23,7 @@ from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.objects import Objects
+from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.users import Users, require
@@ -59,7 +60,7 @@ WARM_UP_S: Final = 1.0  # in which the first nodes meet
 class Options:
     features: tuple[str, ...] = ()  # instead of those that the seed chooses
     faults: tuple[str, ...] = ()
-    checks: tuple[str, ...] = ()  # "renewals", "quotes"
+    checks: tuple[str, ...] = ()  # "renewals"; quotes are always checked
     log_level: int = logging.CRITICAL  # of the product's log, in the history
     nodes: int = 0  # at the start, instead of what the seed chooses
 
@@ -115,6 +116,7 @@ class Run:
         buckets = Buckets(users, users.all[0], random.choice(("30d", "2y")))
         self._faults, self._reading = Faults(users, buckets), Reading(users, buckets)
         invariants, self._changes = Invariants(world, self._faults), Changes(users, self._faults)
+        Quotes(world)
         await self._fund()
         operations, events = self._choose(buckets)
         for number in range(random.randint(*STEPS)):
@@ -168,11 +170,18 @@ class Run:
     def _choose(self, buckets: Buckets) -> tuple[list[Step], list[Step]]:
         """Operations and events, each as often as its weight."""
         random, faults, changes = self._random, self._faults, self._changes
-        objects, sites = Objects(self._users, quotes="quotes" in self._options.checks), Sites(self._users)
+        objects, sites = Objects(self._users), Sites(self._users)
         upkeep: dict[Step, int] = {objects.renew: 1, objects.list: 1, objects.synchronize: 1, objects.compact: 1}
         repair = partial(self._repair_buckets, buckets)
         by_feature: dict[str, Mapping[Step, int]] = {
-            "objects": {objects.put: 8, objects.put_again: 2, objects.remove: 4, objects.move: 2, objects.compact: 1}
+            "objects": {
+                objects.put: 7,
+                objects.put_part: 1,
+                objects.put_again: 2,
+                objects.remove: 4,
+                objects.move: 2,
+                objects.compact: 1,
+            }
             | dict.fromkeys((objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import), 1),
             "posts": {objects.post: 10, objects.put_again: 2, objects.remove: 4, objects.compact: 1, objects.endow: 1},
             "sites": {sites.publish: 12, sites.roll_back: 2, sites.renew: 1, sites.build_key: 3, objects.put_again: 1},
@@ -206,7 +215,7 @@ class Run:
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
 
     async def _begin(self, step: Step) -> None:
-        is_alone = step in self._alone or "quotes" in self._options.checks
+        is_alone = step in self._alone
         if is_alone:
             await self._world.drain()
         if is_alone or self._random.random() >= OVERLAP_CHANCE:

@@ -147,6 +147,8 @@ class World:
         self.nodes: list[Host] = []  # in the order of their creation
         self.founding_nodes = 0
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
+        self.words: dict[Process, set[str]] = {}  # the arguments of each command
+        self.on_answer: list[Callable[[str, Program, Answer], None]] = []  # called when a command has ended
         self._settings = ClientConfig(NETWORK)
 
     def now_ms(self) -> int:
@@ -258,7 +260,9 @@ class World:
         shown = " ".join(str(each).removeprefix(f"{self.root}/") for each in words)
         self.history.note(f"{host.name}$ dds {command} {shown}")
         self.history.counts[f"dds {command}"] += 1
-        return self.spawn(host, f"{host.name}: dds {command}", lambda ready: cli.run(argv))
+        program = self.spawn(host, f"{host.name}: dds {command}", lambda ready: cli.run(argv))
+        self.words[program.process] = set(argv)
+        return program
 
     async def dds(self, host: Host, command: str, *words: object, kill_after_s: float | None = None) -> Answer:
         """Run a command to its end."""
@@ -274,6 +278,8 @@ class World:
         for line in answer.stderr.splitlines():
             if not line.startswith('{"error"'):
                 self.history.note(f"    {line}")
+        for listener in self.on_answer:
+            listener(command, program, answer)
         return answer
 
     def answer_of(self, program: Program) -> Answer:
