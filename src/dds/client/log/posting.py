@@ -63,14 +63,16 @@ class _Prices:
     asked: tuple[object, ...]
     asked_ms: int
 
-    def quote(self, *sizes: int) -> Offer:
-        """Of a segment for each size.
+    def quote(self, *sizes: int, more_epochs: int = 0) -> Offer:
+        """Of a segment for each size, paid for `more_epochs` beyond the term.
 
         Raises:
             InputError: the price is above the limit, or the account has too little.
         """
         segments = [segment for size in sizes for segment in segments_of(self.geometry, size)]
-        return self.terms.offer(segments, sum(sizes), self.offer.escrow, self.offer.balance)
+        longer = replace(self.terms, epochs=self.terms.epochs + more_epochs)
+        offer = longer.offer(segments, sum(sizes), self.offer.escrow, self.offer.balance)
+        return replace(offer, quote=replace(offer.quote, term_epochs=self.terms.epochs))
 
 
 class Posting:
@@ -272,13 +274,13 @@ class Posting:
             return False
         try:
             anchor = packed_bytes_max(prices.geometry, anchor_bytes(ROOM_BYTES), ANCHOR_BLOCKS_MAX)
-            return confirm(replace(prices.quote(anchor, size), with_log=True))
+            return confirm(replace(prices.quote(anchor, size, more_epochs=_slack_epochs(prices.terms) + 1), with_log=True))
         except InputError:
             return False
 
     async def _pay(self, terms: PutTerms, notes: list[str]) -> Payment | None:
         """Have the anchor paid for the put's term. What storing it cost, if that was needed."""
-        key, slack, payment = self._posts.key, 1 + terms.epochs // SLACK_PART, None
+        key, slack, payment = self._posts.key, _slack_epochs(terms), None
         async with self._paying:
             for _ in range(PAYMENTS_MAX):
                 if await self._is_paid(terms.until_ms):
@@ -294,6 +296,10 @@ class Posting:
                     payment = replace_fields(stored.payment, until_ms=terms.until_ms)
                     notes[:] = [f"the cost is that of {ANCHOR_NAME}, which lets further small puts go without a transaction"]
         raise NotFoundError(f"{ANCHOR_NAME} is not paid for the term of this put")
+
+
+def _slack_epochs(terms: PutTerms) -> int:
+    return 1 + terms.epochs // SLACK_PART
 
 
 def _entry(name: str, new: NewPost, options: PutOptions, ends_ms: int, private: Private | None) -> Entry:

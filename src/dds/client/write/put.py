@@ -13,14 +13,14 @@ from __future__ import annotations
 
 import asyncio
 import glob
-import os
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 from dds.client.find.hooks import Hooks
 from dds.client.find.network import Network
@@ -36,28 +36,32 @@ from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.put_segments import NewSegments
+from dds.client.write.put_source import Blocks as Blocks
+from dds.client.write.put_source import KeptPack as KeptPack
+from dds.client.write.put_source import KeptSource as KeptSource
+from dds.client.write.put_source import Packed as Packed
+from dds.client.write.put_source import Source as Source
+from dds.client.write.put_source import SourceReader, resume_key
+from dds.client.write.put_source import listed_name as listed_name
 from dds.client.write.renaming import renaming_notes
-from dds.client.write.resume_key import path_key
-from dds.client.write.reuse_paid import pay_for_reused
-from dds.client.write.stoppable_input import StoppableInput
+from dds.client.write.reuse_cost import Copies
+from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
 from dds.client.write.stored_segments import Mend, StoredSegments
 from dds.content.block import Block
-from dds.content.builder import Sink
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
 from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
-from dds.primitives.hashing import tagged_hash
+from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
-from dds.primitives.units import MIB
+from dds.primitives.units import MIB, human_bytes
 from dds.protocol.nines import stated_nines
 from dds.runtime.dates import date_text
 from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.storage.trees.source import BuiltTree, SourceOptions
 from dds.transport.heap import return_freed
 from dds.transport.link import Operation
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest, SegmentRow
@@ -67,45 +71,6 @@ from dds.wire.segment import EncodingRecord
 T = TypeVar("T")
 
 HEAP_TRIM_BYTES_MIN: Final = 256 * MIB  # of fragments; after such a put, the pages of its stripes are given back
-
-
-class Blocks(Protocol):
-    """A DAG that was built before, by us (storage/node_state/block_file.py) or by others (storage/trees/car_file.py)."""
-
-    def replay(self, sink: Sink) -> BuiltTree:
-        """Hand every block with its position to `sink`, children first."""
-
-
-@dataclass(frozen=True, slots=True)
-class KeptSource:
-    """A content whose blocks are there already. `key` names the put, so that it can be resumed."""
-
-    blocks: Blocks
-    name: str
-    key: bytes
-    packed_bytes: int | None = None  # in segments at most, for the quote
-    is_partial: bool = False  # some links lead to no block
-    room: Room | None = None  # the blocks are its filler, and are not stored
-
-
-@dataclass(frozen=True, slots=True)
-class KeptPack:
-    """Several small contents of that kind, whose blocks are to lie in the same segments. `key` names the pack."""
-
-    blocks: Sequence[Blocks]
-    key: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Packed:
-    """Where a pack's blocks lie."""
-
-    segments: frozenset[SegmentID] = frozenset()  # whole a moment ago, with every receipt
-    paid: frozenset[SegmentID] = frozenset()  # of them, those that were stored, and paid for, just now
-    until_ms: int | None = None  # Unix time until which these are paid; None: nobody pays
-
-
-Source = Path | BinaryIO | KeptSource
 
 
 @dataclass(slots=True)
@@ -124,7 +89,7 @@ class Put:
     serve: bool = True  # be the origin while it runs
     on_enough: Callable[[PutResult, list[NodeID]], None] | None = None
     desk: ContractDesk | None = None  # where the network is paid
-    packed: Packed = Packed()  # by `run_pack`, a moment ago: relied on without asking holders or ledger
+    packed: Packed = field(default_factory=Packed)  # by `run_pack`, a moment ago: relied on without asking holders or ledger
     manifest_holders: list[NodeID] = field(default_factory=list)  # after `run`
     mend: Mend | None = None  # of earlier paid segments that lack holders; without it their blocks are sent anew
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
@@ -187,7 +152,7 @@ class Put:
     ) -> T:
         """Read and send `source`; `finish` sees to the last segment. Whatever goes wrong gives the money back."""
         geometry = self._geometry()
-        source_key = _source_key(source, self.options, self.network.key.public)
+        source_key = resume_key(source, self.options, self.network.key.public)
         if self.desk is not None:
             uploads = await asyncio.to_thread(self.catalog.open_uploads, source_key)
             await self.desk.begin(
@@ -324,30 +289,39 @@ class Put:
     # -- in the worker thread ---------------------------------------------------------------------------------------------
 
     def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
-        options, begins = SourceOptions.of(self.options), 0  # where the present content of a pack does
-
         def sink(block: Block, position: int) -> None:
-            ahead.block(packer, block, begins + position)
+            ahead.block(packer, block, position)
             self._read_bytes += len(block.data)
             self._report("sending" if self._segments.sent_bytes else "reading", self._read_bytes, total_bytes)
 
-        match source:
-            case KeptSource(room=Room() as room):
-                packer.room(room)
-                built = anchor_tree(room)
-            case KeptSource(blocks):
-                built = blocks.replay(sink)
-            case KeptPack(contents):
-                for each in contents:
-                    built = each.replay(sink)
-                    begins += built.root.tsize
-            case Path():
-                built = build_dag(source, options, sink)
-            case _:
-                built = build_stream(StoppableInput(source, lambda: self._stop), options, sink)
+        if isinstance(source, KeptSource) and source.room is not None:
+            packer.room(source.room)
+            return anchor_tree(source.room)
+        reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop)
+        built = reader.read(sink)
         ahead.finish(packer)
+        may_copy = reader.is_repeatable and not self.packed.segments  # a pack has made the choice for all its contents
+        if may_copy and (copies := cheaper_to_copy(self._segments.stored, self.catalog, packer)):
+            self._copy(reader, built, copies, ahead)
         packer.finish()
         return built
+
+    def _copy(self, reader: SourceReader, built: BuiltTree, copies: Copies, ahead: LookAhead) -> None:
+        """Read the source once more, and store these reused blocks after all."""
+        take, reused_bytes = self._packer.second_pass(copies), self._packer.reused_bytes
+
+        def sink(block: Block, position: int) -> None:
+            if self._stop:
+                raise UnavailableError("the put was stopped")
+            if take(block, position) in ahead.reuse.from_others:
+                ahead.from_others_bytes -= len(block.data)
+
+        if reader.read(sink).root != built.root:
+            raise SourceChangedError("the source changed while it was read", hint="run the same put again")
+        for segment_id in copies.keys() - {run.segment for run in self._packer.runs}:
+            del self._rows[segment_id]
+        size = human_bytes(reused_bytes - self._packer.reused_bytes)
+        self._notes.append(f"{size} that the network has already were stored again: sharing their stripes would cost more")
 
     def known(self, cid: CID) -> BlockPlace | None:
         assert self._ahead is not None
@@ -383,9 +357,10 @@ class Put:
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         """A thread whose end is always awaited: it uses our senders, so it must not outlive this call. It waits for the loop,
-        which has work for the shared threads meanwhile: as one of them, it and a few other puts would wait for ever."""
+        which has work for the shared threads meanwhile: as one of them, it and a few other puts would wait for ever.
+        It has our context, so that the spending limits apply to what it asks the loop to do."""
         thread = ThreadPoolExecutor(1, thread_name_prefix="put")
-        task = asyncio.ensure_future(self._loop.run_in_executor(thread, work))
+        task = asyncio.ensure_future(self._loop.run_in_executor(thread, copy_context().run, work))
         thread.shutdown(wait=False)  # ends with its only work
         try:
             return await asyncio.shield(task)
@@ -478,17 +453,3 @@ class Put:
             parity=m,
             nines=stated_nines([(each, each.n) for each in shapes], params, len(self.network.storing_nodes())),
         )
-
-
-def listed_name(source: Source) -> str:
-    """What the home calls the content."""
-    return valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
-
-
-def _source_key(source: Source | KeptPack, options: PutOptions, publisher: bytes) -> bytes:
-    """Names a put, so that the same put after a crash finds what it had staged. A stream can't be resumed."""
-    if isinstance(source, KeptSource | KeptPack):
-        return source.key
-    if not isinstance(source, Path):
-        return tagged_hash(b"dds/put-source/v1", os.urandom(32))
-    return path_key(publisher, source.resolve(), options)

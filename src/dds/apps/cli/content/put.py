@@ -271,6 +271,10 @@ def quote_lines(offer: Offer) -> list[str]:
         length = duration_text(quote.term_epochs * offer.epoch_ms)
     label = "quote with the append log" if offer.with_log else "quote"
     otherwise = "; decline it for a quote without the log" if offer.with_log else ""
+    if offer.per_gib:
+        return [
+            f"quote: at most {short_tokens(offer.per_gib, up=True)} per GiB for {length}; a stream is paid for as it is read"
+        ]
     return [
         f"{label}: at most {short_tokens(quote.total, up=True)} for {length} ({human_bytes(quote.stored_bytes)} "
         f"with redundancy{', sealed' if offer.sealed else ''}){otherwise}",

@@ -1,0 +1,110 @@
+"""What a put can read its blocks from, and how it names that source."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final, Protocol
+
+from dds.client.results import PutOptions
+from dds.client.write.resume_key import path_key
+from dds.client.write.stoppable_input import StoppableInput
+from dds.content.block import Block
+from dds.content.builder import Sink
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import SegmentID
+from dds.primitives.text import valid_name
+from dds.primitives.units import MIB
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.wire.rooms import Room
+
+STREAM_COPY_BYTES_MAX: Final = 16 * MIB  # of a stream, kept in memory so that it can be read again
+
+
+class Blocks(Protocol):
+    """A DAG that was built before, by us (storage/node_state/block_file.py) or by others (storage/trees/car_file.py)."""
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        """Hand every block with its position to `sink`, children first."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeptSource:
+    """A content whose blocks are there already. `key` names the put, so that it can be resumed."""
+
+    blocks: Blocks
+    name: str
+    key: bytes
+    packed_bytes: int | None = None  # in segments at most, for the quote
+    is_partial: bool = False  # some links lead to no block
+    room: Room | None = None  # the blocks are its filler, and are not stored
+
+
+@dataclass(frozen=True, slots=True)
+class KeptPack:
+    """Several small contents of that kind, whose blocks are to lie in the same segments. `key` names the pack."""
+
+    blocks: Sequence[Blocks]
+    key: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Packed:
+    """Where a pack's blocks lie."""
+
+    segments: frozenset[SegmentID] = frozenset()  # whole a moment ago, with every receipt
+    paid: frozenset[SegmentID] = frozenset()  # of them, those that were stored, and paid for, just now
+    until_ms: int | None = None  # Unix time until which these are paid; None: nobody pays
+
+
+Source = Path | BinaryIO | KeptSource
+
+
+@dataclass(slots=True)
+class SourceReader:
+    """Hands a source's blocks to a sink, in the calling thread."""
+
+    source: Source | KeptPack
+    options: SourceOptions
+    is_stopped: Callable[[], bool]
+    is_repeatable: bool = True  # known after the first reading
+
+    def read(self, sink: Sink) -> BuiltTree:
+        """Of a pack, the tree of its last content."""
+        match self.source:
+            case KeptSource(blocks):
+                return blocks.replay(sink)
+            case KeptPack(contents):
+                start = 0
+                for each in contents:
+                    built = each.replay(partial(_shifted, sink, start))
+                    start += built.root.tsize
+                return built
+            case Path():
+                return build_dag(self.source, self.options, sink)
+        stream = StoppableInput(self.source, self.is_stopped, STREAM_COPY_BYTES_MAX)
+        built = build_stream(stream, self.options, sink)
+        self.source, self.is_repeatable = io.BytesIO(stream.copy or b""), stream.copy is not None
+        return built
+
+
+def _shifted(sink: Sink, start: int, block: Block, position: int) -> None:
+    sink(block, start + position)
+
+
+def listed_name(source: Source) -> str:
+    """What the home calls the content."""
+    return valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
+
+
+def resume_key(source: Source | KeptPack, options: PutOptions, publisher: bytes) -> bytes:
+    """Names a put, so that the same put after a crash finds what it had staged. A stream can't be resumed."""
+    if isinstance(source, KeptSource | KeptPack):
+        return source.key
+    if not isinstance(source, Path):
+        return tagged_hash(b"dds/put-source/v1", os.urandom(32))
+    return path_key(publisher, source.resolve(), options)
