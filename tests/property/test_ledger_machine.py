@@ -36,7 +36,7 @@ from tests.support.ledger.ledger_world import EPOCH_MS, World, root_of
 
 pytestmark = pytest.mark.xdist_group("ledger-lives")  # so that the fixed histories are played once
 
-SEEDS = (0, 1, 2, 3, 15, 17)  # the last but one recovers from a rollback, and the last has anchors
+SEEDS = (0, 1, 2, 3, 5, 15, 17)  # 5 and 15 recover from a rollback, and 17 has anchors
 STEPS = 1_200
 seeds = st.integers(0, 2**32 - 1)
 names = st.sampled_from(sorted(MOVES))

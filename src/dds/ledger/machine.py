@@ -57,6 +57,7 @@ from dds.wire.ledger import (
     AcceptRules,
     AddReceipts,
     AllowMoves,
+    AllowWidening,
     BeginMove,
     Bond,
     CancelContract,
@@ -174,6 +175,7 @@ RULES: Final[dict[type, Rule]] = {
     ReportRefusals: serving.report_refusals,
     SetMoveBudget: tiering.set_move_budget,
     AllowMoves: tiering.allow_moves,
+    AllowWidening: tiering.allow_widening,
     ForbidMoves: tiering.forbid_moves,
     VoteMoves: tiering.vote_moves,
     BeginMove: tiering.begin_move,
@@ -193,6 +195,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
     ReviveSegment: upgrade.ROOMS,
     **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), upgrade.UNATTENDED),
     ConvertAnchor: upgrade.ROOMS,
+    AllowWidening: upgrade.ROOMS,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

@@ -153,15 +153,20 @@ class Lease(Message, frozen=True):
 
 
 class Tiering(Message, frozen=True):
-    """Rules 7: a publisher's consent that the holders move a segment to the archive and back."""
+    """Rules 7: a publisher's consent that the holders move a segment to the archive and back. Rules 8: or widen it."""
 
     contract: bytes
-    after_epochs: int  # without reads, until it goes to the archive
+    after_epochs: int  # without reads, until it goes to the archive; 0: the consent is to widen
     present: Encoding
     other: Encoding
     returns: int = 0  # from the archive, so far
     votes: tuple[MoveVote, ...] = ()
     lease: Lease | None = None  # the last one of this encoding; it may have expired
+    later: tuple[Encoding, ...] = ()  # rules 8: the wider ones after `other`
+
+    @property
+    def widens(self) -> bool:
+        return not self.after_epochs
 
 
 class Segment(Message, frozen=True):
@@ -210,6 +215,8 @@ def segment_fields(segment: Segment) -> list[Any]:
     fields = list(astuple(segment))
     if (former := segment.former) is not None and former.room is None:
         fields[_FORMER] = astuple(former)[: -1 if former.seals else -2 if former.role else -3]
+    if (tiering := segment.tiering) is not None and not tiering.later:
+        fields[_TIERING] = astuple(tiering)[:-1]
     if segment.charged < 0:
         fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
         return fields[: _FIRST_FIELDS[Segment]]
@@ -228,4 +235,5 @@ def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
 _FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}  # that rules 1 know
 _RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
 _FORMER: Final = Segment.__struct_fields__.index("former")
+_TIERING: Final = Segment.__struct_fields__.index("tiering")
 _SPONSORS: Final = Segment.__struct_fields__.index("sponsors")

@@ -22,6 +22,7 @@ from dds.wire.segment import StripeShape
 CONSENT_TAG: Final = b"dds/node-consent/v1"
 EPOCH_MAX: Final = 1 << 40
 NODES_MAX: Final = 1 << 20  # node numbers stay below
+WIDENING_STEPS_MAX: Final = 4  # encodings in one consent
 BATCH_MAX: Final = 64  # segments, vouchers or losses in one transaction
 RECEIPT_BYTES_MAX: Final = 1 * KIB
 LABEL_CHARS_MAX: Final = 64
@@ -534,6 +535,15 @@ class AllowMoves(Body, frozen=True, tag=101):
     after_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # without reads, until it goes to the archive
 
 
+class AllowWidening(Body, frozen=True, tag=106):
+    """The publisher's consent that the holders re-encode a segment to each of these in turn, out of its renewal budget."""
+
+    contract: ID
+    segment_id: ID
+    present: Encoding
+    wider: Annotated[list[Encoding], Meta(min_length=1, max_length=WIDENING_STEPS_MAX)]
+
+
 class ForbidMoves(Body, frozen=True, tag=102):
     segments: SegmentList
 
@@ -617,6 +627,7 @@ AnyBody = (
     | ReportRefusals
     | SetMoveBudget
     | AllowMoves
+    | AllowWidening
     | ForbidMoves
     | VoteMoves
     | BeginMove

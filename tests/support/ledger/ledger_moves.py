@@ -70,6 +70,7 @@ from tests.support.ledger.ledger_moves_storing import (
 )
 from tests.support.ledger.ledger_moves_tiering import (
     allow_moves,
+    allow_widening,
     begin_move,
     finish_move,
     forbid_moves,
@@ -139,6 +140,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "ReportRefusals": (report_refusals, 2),
     "SetMoveBudget": (set_move_budget, 1),
     "AllowMoves": (allow_moves, 2),
+    "AllowWidening": (allow_widening, 1),
     "ForbidMoves": (forbid_moves, 1),
     "VoteMoves": (vote_moves, 1),
     "BeginMove": (begin_move, 1),
@@ -153,6 +155,7 @@ SINCE: Final = {  # moves that are not tried under older rules
     "SealStripes": ON_REQUEST,
     "Heartbeat": UNATTENDED,
     "ConvertAnchor": ROOMS,
+    "AllowWidening": ROOMS,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), UNATTENDED),
 }
 ANCHORS: Final = ("ConvertAnchor",)
@@ -326,7 +329,7 @@ def play_price_swings(seed: int, steps: int) -> World:
     rng, w = Random(seed), World(rules=NEWEST)
     w.has_anchors = False
     settle_in(w, rng)
-    names = [name for name in MOVES if name not in (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "ReportRefusals")]
+    names = [name for name in MOVES if name not in (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "ReportRefusals")]
     for at in range(steps):
         if at % SWING_STEPS == 0:
             level = rng.choice((20_000, 60_000, 120_000))

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
+from msgspec.structs import replace
+
 from dds.ledger import tiering
 from dds.ledger.records import CONTRACTS, MOVE_BUDGETS, REFUSALS, SEGMENTS, Refusals, Reservation, Segment, Tiering, number_key
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.rules.upgrade import ROOMS, UNATTENDED
 from dds.ledger.turns import repairer
 from dds.placement.roles import ASN
 from dds.primitives.hashing import sha256
@@ -40,6 +42,25 @@ def allow_moves(w: World, rng: Random) -> Attempt | None:
         encoding = wire.Encoding(other, root, sha256(root), list(rng.choice(GEOMETRIES)[2]), bytes(64))
         now = wire.Encoding(present, segment.segment_root, segment.encoding_hash, list(segment.stripes), bytes(64))
         return w.keys[contract.publisher], wire.AllowMoves(name, segment_id, now, encoding, 1)
+    return None
+
+
+def allow_widening(w: World, rng: Random) -> Attempt | None:
+    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= ROOMS else ():
+        name = segment.sponsors[0].contract
+        contract = w.get(CONTRACTS, name)
+        if contract is None or contract.cancelled_epoch >= 0 or contract.publisher == name:
+            continue
+        if segment.tiering or segment.room or tiering.sponsorship_obstacle(segment, name):
+            continue
+        class_name, first = "archive" if segment.role == ASN else "wide", segment.stripes[0]
+        roots = {more: sha256(f"root {w.name()}".encode()) for more in (1, 2)}
+        wider = [
+            wire.Encoding(class_name, root, sha256(root), [replace(first, m=first.m + more)], bytes(64))
+            for more, root in roots.items()
+        ]
+        now = wire.Encoding(class_name, segment.segment_root, segment.encoding_hash, list(segment.stripes), bytes(64))
+        return w.keys[contract.publisher], wire.AllowWidening(name, segment_id, now, wider)
     return None
 
 

@@ -11,6 +11,8 @@ ledger/tiering.py has the conditions. Source: docs/spec/ledger.md, "Tiering".
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
@@ -58,6 +60,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.units import N_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import (
     AllowMoves,
+    AllowWidening,
     BeginMove,
     Encoding,
     FinishMove,
@@ -81,21 +84,44 @@ def set_move_budget(state: State, tx: Tx, body: SetMoveBudget) -> None:
 
 def allow_moves(state: State, tx: Tx, body: AllowMoves) -> None:
     """Replaces an earlier consent, with its votes and its lease."""
+    segment = _own_segment(state, tx, body)
+    is_across = storage_role(body.present.class_name) == segment.role != storage_role(body.other.class_name)
+    require(is_across, "bad-geometry", "one of the two encodings must be of the archive class, and the other not")
+    _check_size(body.other)
+    consent = Tiering(body.contract, body.after_epochs, body.present, body.other)
+    keep(state, body.segment_id, replace(segment, tiering=consent))
+    detail = f"to the archive after {body.after_epochs} epochs without reads, and back"
+    state.emit("moves-allowed", contract=body.contract, segment=body.segment_id, detail=detail)
+
+
+def allow_widening(state: State, tx: Tx, body: AllowWidening) -> None:
+    """Replaces an earlier consent of either kind."""
+    segment = _own_segment(state, tx, body)
+    require(segment.room is None, "bad-geometry", "a room has no fragments to widen")
+    for narrow, wide in pairwise((body.present, *body.wider)):
+        is_wider = storage_role(wide.class_name) == segment.role and _loss_tolerance(wide) > _loss_tolerance(narrow)
+        require(is_wider, "bad-geometry", "each encoding must survive more losses than the one before, in the same lane")
+        _check_size(wide)
+    consent = Tiering(body.contract, 0, body.present, body.wider[0], later=tuple(body.wider[1:]))
+    keep(state, body.segment_id, replace(segment, tiering=consent))
+    detail = f"until it survives {_loss_tolerance(body.wider[-1])} losses, as the network grows"
+    state.emit("moves-allowed", contract=body.contract, segment=body.segment_id, detail=detail)
+
+
+def _own_segment(state: State, tx: Tx, body: AllowMoves | AllowWidening) -> Segment:
     own_contract(state, body.contract, tx.sender)
     segment = touch_living(state, body.segment_id)
     _refuse(sponsorship_obstacle(segment, body.contract))
     named = body.present.segment_root, body.present.encoding_hash, tuple(body.present.stripes)
     is_present = named == (segment.segment_root, segment.encoding_hash, segment.stripes)
     require(is_present, "other-encoding", "the segment has another encoding than the consent names")
-    is_across = storage_role(body.present.class_name) == segment.role != storage_role(body.other.class_name)
-    require(is_across, "bad-geometry", "one of the two encodings must be of the archive class, and the other not")
-    count, width = rent.stripe_count(body.other.stripes), rent.width(body.other.stripes)
+    return segment
+
+
+def _check_size(encoding: Encoding) -> None:
+    count, width = rent.stripe_count(encoding.stripes), rent.width(encoding.stripes)
     fits = count <= STRIPES_PER_SEGMENT_MAX and width <= N_MAX
     require(fits, "bad-geometry", f"a segment has at most {STRIPES_PER_SEGMENT_MAX} stripes of {N_MAX} fragments")
-    consent = Tiering(body.contract, body.after_epochs, body.present, body.other)
-    keep(state, body.segment_id, replace(segment, tiering=consent))
-    detail = f"to the archive after {body.after_epochs} epochs without reads, and back"
-    state.emit("moves-allowed", contract=body.contract, segment=body.segment_id, detail=detail)
 
 
 def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
