@@ -449,17 +449,29 @@ class Client(Reader):
         adopt: bool = False,
     ) -> RenewalResult:
         """Pay for contents `term` longer ("30d", the default, "5y", or a number of epochs), each from its present end. With
-        `adopt` others' contents too: from then on they are of this home like its own.
+        `adopt` others' contents too: from then on they are of this home like its own. What has ended is revived for `term`
+        from now, if nodes still hold it.
 
         Raises:
             InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
             RemoteError: the ledger does not answer; running it again goes on where it stopped.
         """
+        from dds.client.pay.reviving import Reviver
+
         self._catalog.check_writable()
-        failed = await self._log.pack_to_renew(contents, self.refresh_catalog)
-        unpacked = {row.content for row in failed}
-        result = await self._own_terms().renew([cid for cid in contents if cid not in unpacked], term, confirm, adopt=adopt)
-        return self._changed(replace(result, contents=[*result.contents, *failed]))
+
+        async def renew(wanted: Sequence[CID], confirm: Callable[[RenewalOffer], bool]) -> RenewalResult:
+            failed = await self._log.pack_to_renew(wanted, self.refresh_catalog)
+            unpacked = {row.content for row in failed}
+            result = await self._own_terms().renew([cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt)
+            return replace(result, contents=[*result.contents, *failed])
+
+        if (ledger := self._paying_ledger()) is None:
+            return self._changed(await renew(contents, confirm))
+        logged = await self._log.logged(contents)
+        anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}
+        reviver = Reviver(self.network, self._catalog, ledger)
+        return self._changed(await reviver.renew(contents, term, confirm, renew, anchors=anchors, adopt=adopt))
 
     @upkeep
     async def recover(

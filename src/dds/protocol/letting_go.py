@@ -158,3 +158,11 @@ def is_due_here(fate: Fate, noted: Noted, params: Params, *, is_short: bool) -> 
     if fate == Fate.ENDED:
         return not is_short and noted.ended_epochs < grace_epochs(params)
     return fate in (Fate.ASSIGNED, Fate.ALONE)
+
+
+def is_revivable(segment: Segment | None, fate: Fate, noted: Noted | None, params: Params, *, is_short: bool) -> bool:
+    """Whether the node agrees to be paid again for a share, or for its released stripes. It then keeps the share while its
+    receipt holds; it signs only during the grace, so that asking for receipts is no free storage."""
+    if segment is not None:
+        return fate == Fate.ASSIGNED and bool(segment.released)
+    return fate == Fate.ENDED and is_due_here(fate, noted or Noted(0), params, is_short=is_short)

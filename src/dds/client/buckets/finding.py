@@ -16,7 +16,15 @@ from dds.client.log.keys import LogKey
 from dds.client.log.replay import Logged, Salvage, read_chain
 from dds.client.pay.after_end import RECOVER
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import FormatError, LogIncomplete, NotFoundError, UnsupportedVersion
+from dds.primitives.errors import (
+    FormatError,
+    InputError,
+    LedgerRefused,
+    LogIncomplete,
+    NotFoundError,
+    UnavailableError,
+    UnsupportedVersion,
+)
 from dds.primitives.text import counted
 from dds.protocol.buckets.continuity import Stretch, records_lost
 from dds.protocol.log import marks_of
@@ -76,6 +84,25 @@ class Finder:
             missing.append(f"the last {counted(lost, 'record')} that this home wrote to the log")
         return Found(stretch, commits, missing)
 
+    async def revive(self) -> bool:
+        """Pay again for a log whose payment ran out, after `look` has found none. False: there is no such log.
+
+        Raises:
+            UnavailableError: nodes still hold it, but it cannot be revived now. RemoteError: the ledger does not answer.
+        """
+        logs, problem = self._client.logs, "the payment for the buckets has ended, and they cannot be revived yet"
+        if not await logs.has_lapsed(self._key):
+            return False
+        try:
+            if await logs.revive(self._key, self._packs.options.term):
+                return True
+        except (InputError, LedgerRefused) as error:
+            hint = "add tokens to the account soon ('dds wallet show' prints its ID): nodes keep the data for a week at most"
+            raise UnavailableError(f"{problem}: {error.message}", hint=hint) from None
+        if await self._is_still_held() and not await logs.was_removed(self._key):
+            raise UnavailableError(f"{problem}: too few of their holders agree", hint="if that lasts, run 'dds s3 repair'")
+        return False
+
     async def create(self) -> None:
         """Store the anchor of a new store, after `look` has found none.
 
@@ -84,7 +111,7 @@ class Finder:
         """
         if await asyncio.to_thread(self._client.catalog.content, anchor := self._key.anchor.content) is not None:
             hint = (
-                f"{RECOVER}; if its term has ended, 'dds s3 repair' saves what is left, "
+                f"{RECOVER}; if its term ended over a week ago, 'dds s3 repair' saves what is left, "
                 f"and 'dds rm --force {cid_text(anchor)}' starts with empty buckets"
             )
             raise NotFoundError("the log of the buckets, which this home has used, cannot be found", hint=hint)

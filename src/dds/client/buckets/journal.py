@@ -69,7 +69,7 @@ class Journal:
     """Call `follow` first, and for a writer `take` before that. A writer then keeps `run` running."""
 
     def __init__(self, client: Client, key: LogKey, index: BucketIndex) -> None:
-        self._client, self._key, self._secret, self._index = client, key, key.signer.seed, index
+        self._client, self.key, self._secret, self._index = client, key, key.signer.seed, index
         self._log: Log | None = None
         self._queue: deque[_Request] = deque()
         self._waiting, self._settling, self._logged = asyncio.Event(), asyncio.Lock(), 0
@@ -252,7 +252,7 @@ class Journal:
             if may_be_fenced:
                 await asyncio.sleep(self._client.network.connections.wait_s(YIELD_S))
                 await self._check_turn()
-            opened = await self._client.logs.open(self._key)
+            opened = await self._client.logs.open(self.key)
             try:
                 has_effect = await self._catch_up(opened)
             except BaseException:
@@ -263,7 +263,7 @@ class Journal:
 
     async def _check_turn(self) -> None:
         """Without opening the log, which would fence a writer that has taken over."""
-        seen = await read_what_is_left(self._client, self._key)
+        seen = await read_what_is_left(self._client, self.key)
         if seen is not None and is_taken_over(self.root, root_of(self._secret, seen.note)):
             raise Fenced
 

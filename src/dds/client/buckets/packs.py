@@ -19,11 +19,19 @@ from weakref import WeakSet
 
 from dds.client.buckets.outage import Outage
 from dds.client.client import Client
+from dds.client.pay.reviving import Reviver
 from dds.client.results import PutOptions
 from dds.content.block import Block, Ref
 from dds.content.builder import FileBuilder, PostOrder, Sink
 from dds.primitives.cid import CID, RAW, codec_of
-from dds.primitives.errors import InputError, InsufficientBalance, LedgerRefused, NotEnoughFragments, NotFoundError
+from dds.primitives.errors import (
+    InputError,
+    InsufficientBalance,
+    LedgerRefused,
+    NotEnoughFragments,
+    NotFoundError,
+    UnavailableError,
+)
 from dds.primitives.units import CHUNK_BYTES, MIB
 from dds.protocol.buckets.errors import REPAIR_HINT, OutOfMoney
 from dds.storage.client_state.catalog import ContentNote
@@ -167,6 +175,22 @@ class Packs:
         entries = {CID(content): pack.entry for content, pack in packs.items()}
         entries |= {CID(layer.content): layer.entry for layer in self.writer.layers}
         await asyncio.to_thread(SyncNotes(self._client.catalog.database).adopt, entries)
+
+    async def revive(self, contents: Collection[bytes]) -> None:
+        """Pay again for those whose payment ran out. Asks nobody while all are known to be paid for.
+
+        Raises:
+            OutOfMoney. UnavailableError: one cannot be revived. RemoteError: the ledger does not answer.
+        """
+        client, ledger = self._client, self._client.network.configured_ledger()
+        ends, now_ms = await asyncio.to_thread(client.catalog.terms.ends), client.network.now_ms()
+        due = [cid for cid in map(CID, sorted(contents)) if cid not in ends or ends[cid].ends_ms <= now_ms]
+        if ledger is None or not due:
+            return
+        with paying():
+            rows = (await Reviver(client.network, client.catalog, ledger).revive(due, self.options.term)).contents
+        if failed := [row for row in rows if row.problem is not None]:
+            raise UnavailableError(f"{len(failed)} of the packs cannot be revived: {failed[0].problem}", hint=REPAIR_HINT)
 
     async def listed(self) -> set[bytes]:
         """What the catalog has of this store. Those of a later writer are left out: this one does not know who needs them."""

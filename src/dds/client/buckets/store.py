@@ -155,7 +155,9 @@ class Store(View):
     async def take_over(self) -> None:
         """For `open_store`: become the writer. One that runs is not disturbed unless everything can be read."""
         finder, journal = self._finder, self._journal
-        if (found := await finder.look()) is None:
+        if (found := await finder.look()) is None and await finder.revive():
+            found = await finder.look()
+        if found is None:
             await finder.create()
         else:
             await self._load_whole(found)

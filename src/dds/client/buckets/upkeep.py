@@ -65,6 +65,7 @@ class Upkeep:
     async def round(self) -> None:
         async with self._one:
             if self._terms.is_paid:  # otherwise nodes delete nothing
+                await self._trying("reviving the buckets", self._revive)
                 await self._trying("compacting the buckets", self._compact)
                 if self._has_narrow():
                     self._warn("narrow", NARROW)
@@ -92,8 +93,14 @@ class Upkeep:
             log.info("%s", text)
         self.warnings[what] = text
 
+    def _needed(self) -> set[bytes]:
+        return {content for content, pack in self._view.packs().items() if pack.live} | self._layers()
+
+    async def _revive(self) -> None:
+        await self._packs.revive({self._journal.key.anchor.content, *self._needed()})
+
     async def _renew(self) -> None:
-        needed = {content for content, pack in self._view.packs().items() if pack.live} | self._layers()
+        needed = self._needed()
         try:
             await self._terms.renew(needed)
         finally:

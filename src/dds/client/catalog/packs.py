@@ -20,6 +20,7 @@ from dds.client.own_terms import OwnTerms
 from dds.client.pay.content_removal import end_rent, sponsorships
 from dds.client.pay.home_terms import look_at_terms, read_books
 from dds.client.pay.renewal import Renewal, RenewalResult
+from dds.client.pay.reviving import Reviver
 from dds.client.read.get import Reading
 from dds.client.reader import silent
 from dds.client.results import PutOptions, PutResult
@@ -92,6 +93,14 @@ class Packs:
         for cid in packs:
             await asyncio.to_thread(self._catalog.forget_content, cid)
 
+    async def revive(self, *also: CID) -> None:
+        """Pay again for those whose payment ran out. `also`: those that this home may not list. Raises as `Reviver.revive`."""
+        ledger, own = self._network.configured_ledger(), await asyncio.to_thread(self._notes.own)
+        due = [cid for cid, each in own.items() if (each.ends_ms or 0) <= self._network.now_ms()]
+        due += [cid for cid in also if cid not in own]
+        if ledger is not None and due:
+            self._count(await Reviver(self._network, self._catalog, ledger).revive(due))
+
     async def keep_paid(self) -> None:
         """For as long as the longest object.
 
@@ -103,6 +112,7 @@ class Packs:
         due = [cid for cid, each in (await asyncio.to_thread(self._notes.own)).items() if (each.ends_ms or 0) < until_ms]
         if ledger is None or not due or until_ms <= now_ms:
             return
+        await self.revive()
         notes = await asyncio.to_thread(lambda: [note for cid in due if (note := self._catalog.content(cid))])
         found = await look_at_terms(self._network, self._catalog, ledger, notes, wanted=due)
         assert found.books is not None

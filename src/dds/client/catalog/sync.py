@@ -208,6 +208,8 @@ class CatalogSync:
             return 0
         if record is None:
             await self._packs.create_anchor(self._key)
+        else:
+            await self._packs.revive(self._key.anchor.content)
         writer = await asyncio.to_thread(self._notes.writer)
         root, note = await self._fit(next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes))
         await asyncio.to_thread(self._notes.begin, changes)

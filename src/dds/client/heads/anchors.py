@@ -11,11 +11,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dds.client.find.network import Network
-from dds.client.heads.holders import Poll, ledger_group
+from dds.client.heads.holders import Poll, has_lapsed, ledger_group
 from dds.client.heads.keys import HeadKey
 from dds.client.results import PutOptions, PutResult
+from dds.content.anchors import find_anchor
 from dds.erasure.geometry import CUSTOM_CLASS
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import UnavailableError
 from dds.protocol.log_anchor import is_anchor_size
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -55,15 +56,39 @@ class Anchors:
             if poll.claimed is None:
                 await self._put(key, like)
         elif await ledger_group(ledger, anchor.segment) is None:
-            await self._put(key, like)
+            if not await self.revive(key.label + ANCHOR_ENDING, Room(key.signer.public), like.term, until_ms):
+                await self._put(key, like)
         else:
             await self.extend(key.label, anchor.content, like.term, until_ms)
+
+    async def revive(self, name: str, room: Room, term: str, until_ms: int | None = None) -> bool:
+        """Pay again for an anchor whose payment ran out, so that its holders go on with what they have. False: it has not
+        ended, was removed, or too few nodes still offer it. `name`: for the catalog.
+
+        Raises:
+            As `Reviver.revive`.
+        """
+        ledger, anchor = self._network.configured_ledger(), await asyncio.to_thread(find_anchor, room)
+        if ledger is None or not await has_lapsed(ledger, anchor.segment):
+            return False
+        from dds.client.pay.reviving import Reviver
+
+        if until_ms is not None and (left_ms := until_ms - self._network.now_ms()) > 0:
+            term = f"{-(-left_ms // 1000)}s"
+        rows = (await Reviver(self._network, self._catalog, ledger).revive([anchor.content], term)).contents
+        if is_revived := any(row.problem is None for row in rows):
+            await asyncio.to_thread(self._catalog.rename, anchor.content, name)
+        return is_revived
 
     async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:
         """Renew an anchor, anybody's, unless this home has paid for it until `until_ms`."""
         end = await asyncio.to_thread(self._catalog.terms.end, content)
         if end is not None and end.ends_ms >= (until_ms or 0):
             return
+        if await self.was_removed(content):
+            raise UnavailableError(
+                f"the anchor of {label} was removed", hint=f"to bring it back: dds renew {cid_text(content)}"
+            )
         (row,) = (await self._payer.renew([content], term, adopt=True)).contents
         if row.after_ms is None:
             raise UnavailableError(
@@ -71,6 +96,13 @@ class Anchors:
                 hint="try again later: an expired anchor is stored again once the ledger has released it",
             )
         await asyncio.to_thread(self._catalog.rename, content, label + ending)
+
+    async def was_removed(self, content: CID) -> bool:
+        """Then a renewal that nobody asked for must not revive it."""
+        from dds.client.pay.reviving import Reviver
+
+        ledger = self._network.configured_ledger()
+        return ledger is not None and await Reviver(self._network, self._catalog, ledger).was_removed(content)
 
     async def _put(self, key: HeadKey, like: PutOptions) -> None:
         options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", private=False)

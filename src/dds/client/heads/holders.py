@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dds.client.find.holders import NODES_ASKED_MAX, find_addresses, referred_holders
 from dds.client.find.network import Network
-from dds.ledger.records import SEGMENTS, Holding
+from dds.ledger.params import ROOMS
+from dds.ledger.records import ENDED, SEGMENTS, UPGRADE, Holding, Upgrade
 from dds.primitives.errors import DDSError, IntegrityError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import Group, claimed_group, is_heard, is_sure, registered_group
@@ -56,6 +57,14 @@ async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
         return None
     numbers = [each.node for each in entry.assignments if each.state == Holding.ACTIVE]
     return registered_group(entry, dict(zip(numbers, await ledger.node_ids(numbers), strict=True)))
+
+
+async def has_lapsed(ledger: LedgerClient, anchor: SegmentID) -> bool:
+    """Whether its payment ran out so recently that nodes may still hold it. Raises as `ledger_group`."""
+    if (await ledger.find(UPGRADE) or Upgrade()).version < ROOMS:  # older hosts know no such table
+        return False
+    ended = await ledger.find(ENDED, anchor)
+    return ended is not None and not ended.is_removed
 
 
 async def wait_until(

@@ -19,6 +19,7 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.heads.anchors import Anchors
+from dds.client.heads.holders import has_lapsed
 from dds.client.log.holders import Holders
 from dds.client.log.keys import LogKey, derive_log_key
 from dds.client.log.replay import Logged, Replay, Salvage, listings, read_chain, read_log, read_unconfirmed
@@ -49,9 +50,9 @@ class Logs:
     async def keep(
         self, key: LogKey, like: PutOptions | None = None, until_ms: int | None = None, *, renewal: str = ""
     ) -> PutResult | None:
-        """Store the log's anchor if it has none, and return that put. Otherwise renew it if it ends before `until_ms`, or if
-        this home does not pay for it yet. Term, price limit and a custom geometry are those of `like`. `renewal`: another term
-        for renewing. No quote is shown.
+        """Store the log's anchor if it has none, and return that put. Revive one that has lapsed. Otherwise renew it if it ends
+        before `until_ms`, or if this home does not pay for it yet. Term, price limit and a custom geometry are those of `like`.
+        `renewal`: another term for renewing. No quote is shown.
 
         Raises:
             As `put` and `renew`.
@@ -60,6 +61,8 @@ class Logs:
         if await self._find(key) is not None:
             if self._network.configured_ledger() is not None:
                 await self._anchors.extend(key.label, key.anchor.content, renewal or like.term, until_ms, ANCHOR_ENDING)
+            return None
+        if await self.revive(key, like.term, until_ms):
             return None
         options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", until_ms_min=until_ms or 0)
         if like.class_name == CUSTOM_CLASS:
@@ -70,6 +73,23 @@ class Logs:
         with suppress(NotEnoughNodes, LogFenced):  # the caller's own `open` says so
             await self._drop_remains(key)
         return result
+
+    async def revive(self, key: LogKey, term: str, until_ms: int | None = None) -> bool:
+        """See `Anchors.revive`."""
+        return await self._anchors.revive(key.label + ANCHOR_ENDING, Room(key.signer.public, key.room_bytes), term, until_ms)
+
+    async def has_lapsed(self, key: LogKey) -> bool:
+        """For a log that has no anchor: whether `revive` may bring it back."""
+        ledger = self._network.configured_ledger()
+        return ledger is not None and await has_lapsed(ledger, await asyncio.to_thread(lambda: key.anchor.segment))
+
+    async def was_removed(self, key: LogKey) -> bool:
+        return await self._anchors.was_removed(key.anchor.content)
+
+    async def glimpse_lapsed(self, key: LogKey) -> list[Logged]:
+        """As `glimpse`, of a log that has no anchor: from the nodes that say that they still hold it."""
+        holders = Holders(self._network, None, key.anchor.segment, key.signer.public, key.room_bytes)
+        return await read_unconfirmed(holders) if await self.has_lapsed(key) and await holders.find() else []
 
     async def _drop_remains(self, key: LogKey) -> None:
         """Holders of an expired anchor that were selected again may still have a part of its log. It is dropped only if every

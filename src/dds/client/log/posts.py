@@ -23,7 +23,7 @@ from dds.client.log.logs import Logs
 from dds.client.log.post_format import PostBlocks
 from dds.client.log.post_log import LoggedPost, PostLog
 from dds.client.log.posting import Posting
-from dds.client.log.replay import Salvage
+from dds.client.log.replay import Logged, Salvage
 from dds.client.pay.content_removal import RemovalPlan
 from dds.client.pay.segment_lock import only_packing
 from dds.client.results import PutOptions, PutResult
@@ -81,15 +81,20 @@ class Posts:
             found = await logs.salvage(key)
         except NotEnoughNodes:
             if is_synced:  # list what can be seen, and forget nothing; the next reading with a quorum corrects it
-                listed = {row.cid for row in known}
-                seen = [each for each in self._log.posts_in(await logs.glimpse(key)) if each.content not in listed]
-                await asyncio.to_thread(self._note, 0, 0, seen, is_synced)
+                await self._note_glimpsed(await logs.glimpse(key), known)
             raise
+        if found is None and is_synced:  # a restored home must list what it can revive
+            await self._note_glimpsed(await logs.glimpse_lapsed(key), known)
         if found is None or not found.end:
             return []  # never written, or expired: the home goes on listing what it knows
         posts = self._log.posts_in(found.records)
         await asyncio.to_thread(self._note, found.start, found.end, posts, is_synced, known, found.gaps)
         return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
+
+    async def _note_glimpsed(self, records: Sequence[Logged], known: Sequence[PostRow]) -> None:
+        listed = {row.cid for row in known}
+        if seen := [each for each in self._log.posts_in(records) if each.content not in listed]:
+            await asyncio.to_thread(self._note, 0, 0, seen, is_synced=True)
 
     async def repair(self) -> str | None:
         """Give up the records that no holder has, and pack the others. Returns the problem if they may yet come back.
@@ -239,7 +244,9 @@ class Posts:
                 found, is_synced = await self._log.salvage(), await self._sync.is_on()
                 begun_end = await self._log.packing_end()
             except NotFoundError:
-                hint = "put those objects again, or forget them with 'dds rm'; after a ledger restore run 'dds recover'"
+                hint = (
+                    "'dds renew --all' may still revive it, and 'dds rm' forgets them; after a ledger restore run 'dds recover'"
+                )
                 raise NotFoundError("the log of small objects has expired", hint=hint) from None
             if is_synced:
                 await self._sync.pull()  # another home may have been cut off before it emptied the log

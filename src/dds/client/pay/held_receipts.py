@@ -1,4 +1,4 @@
-"""Finds the nodes that still hold segments which the ledger has lost, and collects their receipts.
+"""Finds the nodes that still hold segments which the ledger has lost or ended, and collects their receipts.
 
 Trusts no node: a receipt that the ledger would refuse is dropped, and of several encodings the best attested one is taken.
 """
@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
-from dds.client.find.holders import ASKED_AT_ONCE, SEGMENTS_SOUGHT_MAX, held_anywhere
+from dds.client.find.holders import ASKED_AT_ONCE, SEGMENTS_SOUGHT_MAX, find_addresses, held_anywhere
 from dds.client.find.network import Network
 from dds.ledger import rent
 from dds.ledger.records import recovery_id
@@ -34,13 +34,15 @@ Encoding = tuple[bytes, bytes, tuple[StripeRun, ...], Room | None]  # segment ro
 
 @dataclass(frozen=True, slots=True)
 class HeldReceipts:
-    """For one contract in one epoch. `signed_for`: the ledger's sealed name."""
+    """For one contract in one epoch. `signed_for`: the ledger's sealed name. `holders`: of segments that are to be revived,
+    the only nodes that the ledger accepts, each with its index."""
 
     network: Network
     catalog: Catalog
     signed_for: str
     contract: bytes
     epoch: int
+    holders: Mapping[SegmentID, Mapping[NodeID, int]] = field(default_factory=dict)
 
     async def collect(self, needs: Mapping[SegmentID, Need]) -> dict[SegmentID, SegmentEntry]:
         """An entry for each of these segments that at least k nodes sign for."""
@@ -53,10 +55,14 @@ class HeldReceipts:
     async def _signed(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[Encoding, dict[int, bytes]]]:
         """Receipts by segment, encoding and index; at most one of each node for an encoding."""
         asked: dict[NodeID, set[SegmentID]] = {}
-        noted, found = await asyncio.to_thread(self.catalog.holders, segments), await held_anywhere(self.network, segments)
+        lost = [segment for segment in segments if segment not in self.holders]
+        noted = await asyncio.to_thread(self.catalog.holders, lost)
+        found = await held_anywhere(self.network, lost) if lost else {}
         for segment in segments:
-            for node in (*noted.get(segment, ()), *(node for nodes in found.get(segment, {}).values() for node in nodes)):
+            claiming = (node for nodes in found.get(segment, {}).values() for node in nodes)
+            for node in (*self.holders.get(segment, ()), *noted.get(segment, ()), *claiming):
                 asked.setdefault(node, set()).add(segment)
+        await find_addresses(self.network, list(asked))
         room = asyncio.Semaphore(ASKED_AT_ONCE)
         signed: dict[SegmentID, dict[Encoding, dict[int, bytes]]] = {segment: {} for segment in segments}
         for shares in await gather_all([self._ask(room, node, sorted(wanted)) for node, wanted in asked.items()]):
@@ -92,10 +98,11 @@ class HeldReceipts:
         return recovery_id(self.signed_for, self.contract, self.epoch, segment, encoding_hash)
 
     def _is_valid(self, node: NodeID, share: HeldShare, receipt: Receipt) -> bool:
-        stripes, index = share.stripes, receipt.index
+        stripes, index, holders = share.stripes, receipt.index, self.holders.get(SegmentID(receipt.segment_id))
         return (
             receipt.node_id == node
             and receipt.contract.startswith(self._identifier(receipt.segment_id, share.encoding_hash) + stripes_hash(stripes))
+            and (holders is None or holders.get(node) == index)
             and index < rent.width(stripes)
             and (receipt.fragment_bytes, receipt.leaf_count)
             == (rent.stripes_bytes(stripes, index), rent.leaf_count(stripes, index))
@@ -103,7 +110,8 @@ class HeldReceipts:
 
     def _best(self, segment: SegmentID, need: Need, found: Mapping[Encoding, Mapping[int, bytes]]) -> SegmentEntry | None:
         """An encoding of the expected width wins over one that the segment had before it was moved to another class."""
-        enough = [each for each, receipts in found.items() if len(receipts) >= max(need.k, *(run.k for run in each[2]))]
+        least = 1 if segment in self.holders else need.k  # it may have been encoded anew since the need was noted
+        enough = [each for each, receipts in found.items() if len(receipts) >= max(least, *(run.k for run in each[2]))]
         best = max(enough, key=lambda each: (rent.width(each[2]) == need.n, len(found[each])), default=None)
         if best is None:
             return None

@@ -1,8 +1,9 @@
-"""Registers content again that a restored or replaced ledger has lost, with the nodes that still hold it. Nothing is uploaded.
+"""Registers content again that has ended, or that a restored or replaced ledger has lost, with the nodes that still hold it.
 
-Each object is paid for until the end that this home has noted, or for the term asked for. Segments of it that the ledger still
-has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is not paid again.
-Source: docs/spec/ledger.md, "Recovery after a rollback".
+Nothing is uploaded. Each object is paid for until the end that this home has noted, or for the term asked for. Segments of it
+that the ledger still has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is not
+paid again.
+Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -17,30 +19,48 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.find.network import Network
 from dds.client.pay.adopting import PRICE_HEADROOM, Adopted, find_foreign, take_over
-from dds.client.pay.after_end import FETCH
+from dds.client.pay.after_end import STORE_AGAIN
 from dds.client.pay.contract_desk import FEES
 from dds.client.pay.held_receipts import HeldReceipts
-from dds.client.pay.home_terms import find_all, look_at_terms, read_books
+from dds.client.pay.home_terms import find_all, look_at_terms, present_need, read_books
 from dds.client.pay.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
-from dds.ledger.records import CONTRACTS, NODES, NUMBERS, ROLLBACKS, UPGRADE, Upgrade, contract_id, number_key
+from dds.ledger.params import ROOMS
+from dds.ledger.records import (
+    CONTRACTS,
+    ENDED,
+    NODES,
+    NUMBERS,
+    ROLLBACKS,
+    SEGMENTS,
+    UPGRADE,
+    Contract,
+    Ended,
+    Holding,
+    Segment,
+    Upgrade,
+    contract_id,
+    number_key,
+)
 from dds.ledger.rules.recovery import is_open
 from dds.ledger.rules.upgrade import UNATTENDED
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
-from dds.primitives.ids import SegmentID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PRICE_SLACK_PPM, Books, paid_until_ms
+from dds.protocol.terms import PRICE_SLACK_PPM, Books, Wish, paid_until_ms, plan_segment, wishes
 from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_notes import Need
-from dds.wire.ledger import OpenContract, RegisterHeld, TopUp
+from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
 from dds.wire.receipts import open_receipt
 
-INSTEAD: Final = f"{FETCH}, then store it again with 'dds put'"
+INSTEAD: Final = STORE_AGAIN
+
+Body = RegisterHeld | ReviveSegment
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +73,10 @@ class RecoveryResult(RenewalResult):
 
 @dataclass(frozen=True, slots=True)
 class _Lost:
-    """An object with segments that the ledger does not know."""
+    """An object with segments that the ledger does not know, or whose stripes it has released."""
 
     note: ContentNote
+    needs: Mapping[SegmentID, Need]
     missing: Mapping[SegmentID, Need]
     contract: OpenContract  # that pays for it; opened if there is none
     end_epoch: int
@@ -75,7 +96,10 @@ class Recovering:
     _spent: Counter[str] = field(default_factory=Counter)  # by the name of the event
     _notes: Counter[str] = field(default_factory=Counter)  # how many segments each is about
     _contracts: dict[bytes, OpenContract] = field(default_factory=dict)  # that may pay, by id
+    _new: set[bytes] = field(default_factory=set)  # those of them that are still to be opened
+    _ended: dict[SegmentID, Segment] = field(default_factory=dict)  # that can be revived, with their last holders
     _registered: int = 0
+    _renewal_max: int = 0  # base units of the accepted quote that are for segments which the ledger has
 
     async def run(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryResult:
         """
@@ -88,13 +112,21 @@ class Recovering:
         needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
         segments = [segment for each in needs.values() for segment in each]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        self._ended = {
+            at: each.segment for ended in (await find_revivable(self.ledger, needs)).values() for at, each in ended.items()
+        }
+        needs = {
+            cid: {at: present_need(need, books.segments[at] or self._ended.get(at)) for at, need in each.items()}
+            for cid, each in needs.items()
+        }
         notes = [*own, *(each.note for each in others.values())]
         wanted = await asyncio.to_thread(lambda: [self._lost(n, needs.get(n.cid, {}), books, others.get(n.cid)) for n in notes])
         lost = [each for each in wanted if each.missing]
         unread = UnavailableError("its manifest is currently unavailable", hint="try again later")
         self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
         if lost:
-            await self._require_open(books)
+            if any(each.missing.keys() - self._ended.keys() for each in lost):
+                await self._require_open(books)
             await self._recover(books, lost)
         return await self._result(notes, [each for each in lost if each.note.cid not in self._problems])
 
@@ -107,8 +139,12 @@ class Recovering:
         k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
         name = contract_class(note.class_name, k, m)
         limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
-        missing = {segment: need for segment, need in needs.items() if books.segments.get(segment) is None}
-        return _Lost(note, missing, OpenContract(name, k, m, parse_term(TERM, params.epoch_ms), limit, 0), end, adopted)
+        missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
+        return _Lost(note, needs, missing, OpenContract(name, k, m, parse_term(TERM, params.epoch_ms), limit, 0), end, adopted)
+
+    def _is_missing(self, books: Books, segment: SegmentID, need: Need) -> bool:
+        entry = books.segments.get(segment)
+        return entry is None or (segment in self._ended and bool(need.stripes & entry.released))
 
     async def _require_open(self, books: Books) -> None:
         upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
@@ -128,17 +164,63 @@ class Recovering:
         lost = [each for each in lost if each.note.cid not in self._problems]
         if not lost:
             return
-        bodies = {segment: bodies[segment] for each in lost for segment in each.missing}
-        funding = await self._agree(books, lost, list(bodies.values()))
+        books = await self._with_contracts(books, lost)
+        asked = wishes(
+            ({at: need.stripes for at, need in each.needs.items()}, each.end_epoch, self._contract_id(each.contract))
+            for each in lost
+        )
+        paid = {at: self._paying(bodies[at], asked[at]) for each in lost for at in each.missing}
+        costs = {at: self._cost(books, body, asked[at]) for at, body in paid.items()}
+        renewals = _renewal_costs(books, {at: wish for at, wish in asked.items() if at not in paid})
+        funding = await self._agree(books, lost, [(paid[at].contract, cost) for at, cost in costs.items()], renewals)
         for each in lost:
             if each.adopted is not None:
                 await take_over(self.network, self.catalog, each.adopted, each.contract)
         for body in funding:
             await self.ledger.submit(self.network.key, body)
-        refusals = await self._register(books, bodies)
+        refusals = await self._register(paid, [cost.total for cost in costs.values()])
         for each in lost:
             if refusal := next((refusals[segment] for segment in each.missing if segment in refusals), None):
                 self._problems[each.note.cid] = refusal
+
+    def _paying(self, body: RegisterHeld, wish: Wish) -> Body:
+        """A revival pays only for the stripes that are needed: the others may be of removed objects."""
+        if body.segment.segment_id not in self._ended:
+            return body
+        return ReviveSegment(body.contract, body.epoch, body.term_epochs, body.segment, wish.stripes.to_bytes(8, "little"))
+
+    async def _with_contracts(self, books: Books, lost: Sequence[_Lost]) -> Books:
+        """With every contract that may pay, as it is or will be opened."""
+        wanted = self._contracts | {self._contract_id(each.contract): each.contract for each in lost}
+        contracts = dict(books.contracts)
+        for (identifier, new), there in zip(wanted.items(), await find_all(self.ledger, CONTRACTS, list(wanted)), strict=True):
+            if there is None or there.cancelled_epoch >= 0:
+                self._new.add(identifier)
+                there = Contract(self.network.key.public, new.class_name, new.k, new.m, new.term_epochs, new.price_max)
+            contracts[identifier] = there
+        return replace(books, contracts=contracts)
+
+    def _cost(self, books: Books, body: Body, wish: Wish) -> rent.Quote:
+        """At most, also if the price rises a little meanwhile.
+
+        Raises:
+            UnavailableError: the price is above the contract's limit.
+        """
+        contract, stripes, living = (
+            books.contracts[body.contract],
+            body.segment.stripes,
+            books.segments.get(SegmentID(body.segment.segment_id)),
+        )
+        price = books.chain.lane(storage_role(contract.class_name)).price
+        if price > contract.price_max:
+            message = f"the price is {price:,} per MiB-epoch, but the contract pays at most {contract.price_max:,}"
+            raise UnavailableError(message, hint=f"dds contract set {contract.class_name} --price-max {price * PRICE_HEADROOM}")
+        price += share_ppm(price, PRICE_SLACK_PPM)
+        if living is not None and (own := next((each for each in living.sponsors if each.contract == body.contract), None)):
+            end = max(own.end_epoch, wish.end_epoch + 1)  # an epoch may begin meanwhile
+            return rent.quote_rent(books.params, rent.more_time(living, own, own.stripes | wish.stripes, end, price)[0])
+        paid = wish.stripes if isinstance(body, ReviveSegment) else (1 << rent.stripe_count(stripes)) - 1
+        return rent.quote(books.params, [rent.sponsored_bytes(stripes, paid)], price, body.term_epochs)
 
     def _contract_id(self, body: OpenContract) -> bytes:
         return contract_id(self.network.key.public, body.class_name)
@@ -170,24 +252,40 @@ class Recovering:
             self._contracts[self._contract_id(each.contract)] = each.contract
         bodies, epoch = {}, books.epoch
         for contract, wanted in needs.items():
-            entries = await HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch).collect(wanted)
+            holders = await self._last_holders([segment for segment in wanted if segment in self._ended])
+            entries = await HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch, holders).collect(
+                wanted
+            )
             for segment, entry in entries.items():
                 bodies[segment] = RegisterHeld(contract, epoch, max(1, payers[segment].end_epoch - epoch - 1), entry)
         return bodies
 
-    async def _agree(self, books: Books, lost: Sequence[_Lost], bodies: Sequence[RegisterHeld]) -> list[OpenContract | TopUp]:
-        """Have the quote accepted; returns the transactions that fill the escrows."""
-        contracts = {body.contract: self._contracts[body.contract] for body in bodies}
-        costs = [_cost(books, contracts[body.contract], body) for body in bodies]
+    async def _last_holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[NodeID, int]]:
+        active = {
+            segment: {
+                each.node: index for index, each in enumerate(self._ended[segment].assignments) if each.state == Holding.ACTIVE
+            }
+            for segment in segments
+        }
+        numbers = sorted({number for each in active.values() for number in each})
+        nodes = dict(zip(numbers, await find_all(self.ledger, NODES, [number_key(each) for each in numbers]), strict=True))
+        return {at: {NodeID(nodes[number].node_id): index for number, index in each.items()} for at, each in active.items()}
+
+    async def _agree(
+        self, books: Books, lost: Sequence[_Lost], payments: Sequence[tuple[bytes, rent.Quote]], renewals: Sequence[rent.Quote]
+    ) -> list[OpenContract | TopUp]:
+        """Have the quote accepted; returns the transactions that fill the escrows for `payments`, each with its contract."""
         funding: list[OpenContract | TopUp] = []
-        deposit = 0
-        for identifier, there in zip(contracts, await find_all(self.ledger, CONTRACTS, list(contracts)), strict=True):
-            lacking = sum(cost.total for body, cost in zip(bodies, costs, strict=True) if body.contract == identifier)
-            if there is None or there.cancelled_epoch >= 0:
-                funding.append(replace_fields(contracts[identifier], deposit=lacking))
-            elif (lacking := lacking - there.escrow + there.reserved) > 0:
+        deposit = self._renewal_max = sum(cost.total for cost in renewals)
+        for identifier in dict.fromkeys(contract for contract, _ in payments):
+            there = books.contracts[identifier]
+            lacking = sum(cost.total for contract, cost in payments if contract == identifier) - there.escrow + there.reserved
+            if identifier in self._new:
+                funding.append(replace_fields(self._contracts[identifier], deposit=lacking))
+            elif lacking > 0:
                 funding.append(TopUp(identifier, lacking))
             deposit += max(0, lacking)
+        costs = [*(cost for _, cost in payments), *renewals]
         balance = await require_balance(self.ledger, self.network.key, deposit)
         rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
         term_ms = (max(each.end_epoch for each in lost) - books.epoch) * books.params.epoch_ms
@@ -196,9 +294,8 @@ class Recovering:
             raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
         return funding
 
-    async def _register(self, books: Books, bodies: Mapping[SegmentID, RegisterHeld]) -> dict[SegmentID, LedgerRefused]:
+    async def _register(self, bodies: Mapping[SegmentID, Body], costs: Sequence[int]) -> dict[SegmentID, LedgerRefused]:
         refusals = {}
-        costs = [_cost(books, self._contracts[body.contract], body).total for body in bodies.values()]
         outcomes = await self.ledger.submit_many(self.network.key, list(bodies.values()), escrow_max=costs)
         for segment, done in zip(bodies, outcomes, strict=True):
             if isinstance(done, LedgerRefused):
@@ -209,7 +306,10 @@ class Recovering:
                 self._spent["fee" if event.name in FEES else event.name] += event.amount
                 if event.name == "segment-recovered":
                     self._notes.update(event.detail.split("; ", 1)[1:])
-            if sum(event.name == "locked" for event in done.events) < rent.width(bodies[segment].segment.stripes):
+            is_joined = any(event.name == "sponsored" for event in done.events)  # its holders are as they were
+            if not is_joined and sum(event.name == "locked" for event in done.events) < rent.width(
+                bodies[segment].segment.stripes
+            ):
                 self._notes["some holders are missing or were excluded: nodes will repair this, or run 'dds repair' now"] += 1
         return refusals
 
@@ -219,7 +319,8 @@ class Recovering:
         if done:
             ends = {each.note.cid: each.end_epoch for each in done}
             found = await look_at_terms(self.network, self.catalog, self.ledger, [each.note for each in done], wanted=ends)
-            renewal = Renewal(self.ledger, self.network.key, self.catalog, found, "", self.confirm, self.network.now_ms)
+            confirm = accepting_up_to(self._renewal_max, self.confirm)
+            renewal = Renewal(self.ledger, self.network.key, self.catalog, found, "", confirm, self.network.now_ms)
             renewal.until = ends
             renewed = await renewal.run()
         failed = [
@@ -237,8 +338,36 @@ class Recovering:
         )
 
 
-def _cost(books: Books, contract: OpenContract, body: RegisterHeld) -> rent.Quote:
-    """At most, also if the price rises a little meanwhile."""
-    price, stripes = books.chain.lane(storage_role(contract.class_name)).price, body.segment.stripes
-    size = rent.sponsored_bytes(stripes, (1 << rent.stripe_count(stripes)) - 1)
-    return rent.quote(books.params, [size], price + share_ppm(price, PRICE_SLACK_PPM), body.term_epochs)
+def _renewal_costs(books: Books, asked: Mapping[SegmentID, Wish]) -> list[rent.Quote]:
+    costs = []
+    for segment, wish in asked.items():
+        with suppress(UnavailableError):  # the renewal reports it
+            costs += [step.cost] if (step := plan_segment(books, segment, wish)) else []
+    return costs
+
+
+def accepting_up_to(amount: int, confirm: Callable[[RenewalOffer], bool]) -> Callable[[RenewalOffer], bool]:
+    """For a payment of which an accepted quote already includes `amount`."""
+    return lambda offer: offer.total <= amount or confirm(offer)
+
+
+async def find_revivable(
+    ledger: LedgerClient, needs: Mapping[CID, Mapping[SegmentID, Need]]
+) -> dict[CID, dict[SegmentID, Ended]]:
+    """For each object, the segments in which its stripes have ended, if the ledger still knows who held them all."""
+    segments = list(dict.fromkeys(at for each in needs.values() for at in each))
+    living = dict(zip(segments, await find_all(ledger, SEGMENTS, segments), strict=True))
+    lacking = {
+        cid: [
+            at
+            for at, need in each.items()
+            if (entry := living[at]) is None or present_need(need, entry).stripes & entry.released
+        ]
+        for cid, each in needs.items()
+    }
+    if not any(lacking.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < ROOMS:
+        return {}
+    gone = [at for at in segments if living[at] is None]
+    found = {at: each for at, each in zip(gone, await find_all(ledger, ENDED, gone), strict=True) if each is not None}
+    found |= {at: Ended(entry, 0, is_removed=False) for at, entry in living.items() if entry is not None and entry.sponsors}
+    return {cid: {at: found[at] for at in ended} for cid, ended in lacking.items() if ended and found.keys() >= {*ended}}

@@ -150,6 +150,14 @@ class LetGo(Part):
                 self._store.restore(share)
         self.fates.history.wake()
 
+    def promise(self, shares: Sequence[HoldKey], until_epoch: int) -> list[HoldKey]:
+        """Keep these shares until that epoch, even if space is short. Returns those that are still held. Blocks on the disk."""
+        with self._turn:
+            held = self._store.holds([share.segment for share in shares])
+            kept = [share for share in shares if share in held]
+            self._notes.promise(kept, until_epoch)
+        return kept
+
     async def run(self) -> None:
         """
         Raises:
@@ -205,7 +213,7 @@ class LetGo(Part):
         being_unlinked = {hold for hold in trashed if hold not in said.noted and said.fates[hold] != Fate.ASSIGNED}
         being_unlinked -= said.protected
         await self._restore([hold for hold in trashed if hold not in being_unlinked and said.is_due_here(hold)])
-        gone = [hold for hold in held if said.may_go(hold) and await self._release(hold)]
+        gone = [hold for hold in held if said.may_go(hold) and await self._release(hold, said.epoch)]
         await asyncio.to_thread(self._count, [hold for hold in held if hold not in gone], said, kept)
         return len(gone)
 
@@ -225,9 +233,9 @@ class LetGo(Part):
     async def _restore(self, holds: Sequence[HoldKey]) -> None:
         self._moved.add(await restore_all(self._store, self._said, sorted(holds)), "restored")
 
-    async def _release(self, hold: HoldKey) -> bool:
+    async def _release(self, hold: HoldKey, epoch: int) -> bool:
         """Whether it went into the trash: it may have been committed anew since the ledger was asked."""
-        if not await asyncio.to_thread(self._to_trash, hold):
+        if not await asyncio.to_thread(self._to_trash, hold, epoch):
             return False
         (left,) = await asyncio.to_thread(self._store.holding, [hold.segment])
         if hold.place not in left:
@@ -236,9 +244,9 @@ class LetGo(Part):
         event(_log, logging.INFO, "let go", segment=id_text(hold.segment), index=hold.place)
         return True
 
-    def _to_trash(self, hold: HoldKey) -> bool:
+    def _to_trash(self, hold: HoldKey, epoch: int) -> bool:
         with self._turn:
-            if not self._notes.is_unassigned(hold):
+            if not self._notes.is_unassigned(hold) or self._notes.is_promised(hold, epoch):
                 return False
             self._store.release(hold.segment, hold.place, hold.root)
             return True

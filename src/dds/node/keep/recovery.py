@@ -1,7 +1,7 @@
 """A storage node's part in recovering from a ledger rollback: it polls for one, shows the alarm, reports it to the ledger, and
-signs receipts for the shares that it protects.
+signs receipts for the shares that it protects. It signs the same receipts for ended shares, so that they can be revived.
 
-Source: docs/spec/tiering.md, "After a ledger rollback".
+Source: docs/spec/tiering.md, "After a ledger rollback" and "Letting go".
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from dds.primitives.errors import ConfigError, CorruptError, DDSError, InputErro
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
+from dds.protocol.letting_go import is_revivable
 from dds.protocol.rollback import Rollback
 from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
@@ -161,17 +162,18 @@ class Recovery(Part):
         return [rpc_route(RECOVERY_PATH, RecoveryRequest, self._receipts, peer_required=True, **limits)]
 
     async def _receipts(self, _request: Request, message: RecoveryRequest) -> RecoveryReply:
-        """Only for protected shares: no other is sure to be here still when the receipt is used."""
-        if self._alarm() is None:
-            return RecoveryReply([])
+        """Only for shares that are sure to be here still when the receipt is used."""
         async with self._signing:
             held = await asyncio.to_thread(self._held, {SegmentID(each) for each in message.segments} - self._denied())
+            if not held:
+                return RecoveryReply([])
             said = await self._fates.ask(list(held))
             (chain,) = await self._ledger.find_many([(CHAIN, b"")])
         if message.epoch > said.epoch + 1:
             raise InputError(f"epoch {message.epoch} is in the future: it is epoch {said.epoch}")
-        lost = _lost(said)
-        return RecoveryReply([self._signed(chain.network, message, hold, held[hold]) for hold in lost[:SHARES_MAX]])
+        expires = message.epoch + said.params.reservation_epochs
+        offered = [*_lost(said), *await asyncio.to_thread(self._let_go.promise, _revivable(said), expires)]
+        return RecoveryReply([self._signed(chain.network, message, hold, held[hold]) for hold in offered[:SHARES_MAX]])
 
     def _held(self, segments: set[SegmentID]) -> dict[HoldKey, _Share]:
         """The shares of these segments."""
@@ -205,3 +207,12 @@ class Recovery(Part):
 
 def _lost(said: Verdicts) -> list[HoldKey]:
     return [hold for hold in said.fates if hold in said.protected and said.entries[hold.segment] is None]
+
+
+def _revivable(said: Verdicts) -> list[HoldKey]:
+    return [
+        hold
+        for hold, fate in said.fates.items()
+        if hold not in _lost(said)
+        and is_revivable(said.entries[hold.segment], fate, said.noted.get(hold), said.params, is_short=said.is_short)
+    ]

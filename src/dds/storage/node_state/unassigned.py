@@ -6,7 +6,8 @@ was first seen. *Ended*: those whose content has ended, with the number of epoch
 to this ledger, from a commit or an observed assignment; only these may be deleted. Losing the file costs time and space, never
 data.
 
-*Paid*: the last known end of each share's term, used to protect it after a rollback.
+*Paid*: the last known end of each share's term, used to protect it after a rollback. *Promised*: until when a receipt holds that
+the node has signed to have the share revived.
 
 The file also records the ledger that was read and its latest epoch, so epochs of another or a rolled-back ledger are not
 counted on from these. It counts the *epochs seen*, one whenever the ledger first reports a new one. Time during which the node
@@ -40,6 +41,8 @@ CREATE TABLE IF NOT EXISTS ended(segment BLOB, root BLOB, place INT, seen INT, P
 CREATE TABLE IF NOT EXISTS ours(segment BLOB, root BLOB, place INT, PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS paid(segment BLOB, root BLOB, place INT, history INT, until_ms INT,
   PRIMARY KEY(segment, root, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS promised(segment BLOB, root BLOB, place INT, until INT, PRIMARY KEY(segment, root, place))
+  WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS ledger(one INTEGER PRIMARY KEY CHECK (one = 1), identity BLOB, epoch INT);
 CREATE TABLE IF NOT EXISTS seen(one INTEGER PRIMARY KEY CHECK (one = 1), epochs INT);
 CREATE TABLE IF NOT EXISTS cursor(one INTEGER PRIMARY KEY CHECK (one = 1), segment BLOB);
@@ -171,6 +174,16 @@ class UnassignedLog:
         with self._db.using("looking up assignments"):
             return self._db.execute(query, hold).fetchone() is not None
 
+    def promise(self, holds: Iterable[HoldKey], until_epoch: int) -> None:
+        statement = "INSERT INTO promised VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE SET until = max(until, ?4)"
+        with self._db.transaction("recording receipts"):
+            self._db.executemany(statement, [(*hold, until_epoch) for hold in holds])
+
+    def is_promised(self, hold: HoldKey, epoch: int) -> bool:
+        query = "SELECT 1 FROM promised WHERE segment = ? AND root = ? AND place = ? AND until > ?"
+        with self._db.using("looking up receipts"):
+            return self._db.execute(query, (*hold, epoch)).fetchone() is not None
+
     def meet(self, identity: bytes, epoch: int) -> tuple[bytes, int]:
         """A ledger says which one it is, and its epoch. What was known before: (identity, latest epoch), the same where nothing
         was. An epoch that is later is noted, another ledger is not."""
@@ -188,6 +201,7 @@ class UnassignedLog:
             self._assigned(hold)
             self._db.execute("DELETE FROM commits WHERE segment = ? AND root = ? AND place = ?", hold)
             self._db.execute("DELETE FROM paid WHERE segment = ? AND root = ? AND place = ?", hold)
+            self._db.execute("DELETE FROM promised WHERE segment = ? AND root = ? AND place = ?", hold)
             self._db.execute("DELETE FROM ours WHERE segment = ? AND root = ? AND place = ?", hold)
 
     def cursor(self) -> bytes:
