@@ -33,7 +33,7 @@ LEFT_OUT = {
     "it serves HTTP, and stores through the same client as `put`": "gateway run",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """
         ledger archive, ledger join, ledger restore""",
-    "it gives up a promise on purpose": "catalog off, contract cancel, node refuse, node rollback",
+    "it gives up a promise on purpose": "catalog off, node refuse, node rollback",
     "it is one transaction, which the ledger's property tests draw at random": """
         stake bond, stake drain, stake fund, stake register, stake release, stake retire, stake unbond, node set""",
     "it changes a setting of the store through the same commit as an object": "s3 key add, s3 key revoke",
@@ -69,6 +69,11 @@ def test_fixed_seeds_keep_every_promise():
     done = sim("--seed", "1", "--runs", "10", "--jobs", "1")
     assert done.returncode == exits.OK and "10 of 10 seeds kept every promise" in done.stdout, done.stdout + done.stderr
     assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets"))
+
+
+def test_what_has_expired_is_revived_when_its_owner_returns():
+    done = sim("--seed", "1", "--runs", "2", "--jobs", "1", "--fault", "expiry", "--feature", "objects")
+    assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
 
 
 def test_a_seed_replays_exactly():

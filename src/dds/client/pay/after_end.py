@@ -31,7 +31,7 @@ def held_until_ms(params: Params, ends_ms: int) -> int:
 
 
 def over(params: Params, ends_ms: int | None, now_ms: int) -> TermOver:
-    """Why a content can be neither renewed nor revived, and what to do. `ends_ms`: until when it was paid for; None: not known."""
+    """Why it can be neither renewed nor revived, and what to do. `ends_ms`: until when it was paid for; None: not known."""
     if ends_ms is None:
         return TermOver("its term has ended", hint=f"nodes keep it for a week at most: {STORE_AGAIN}")
     held_ms, ended = held_until_ms(params, ends_ms), f"its term ended on {date_text(ends_ms)}"

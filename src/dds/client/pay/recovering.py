@@ -1,8 +1,8 @@
 """Registers content again that has ended, or that a restored or replaced ledger has lost, with the nodes that still hold it.
 
 Nothing is uploaded. Each object is paid for until the end that this home has noted, or for the term asked for. Segments of it
-that the ledger still has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is not
-paid again.
+that the ledger still has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is
+not paid again.
 Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 """
 

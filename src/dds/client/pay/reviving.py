@@ -61,14 +61,14 @@ class Reviver:
         """Whether only an explicit renewal may revive it. Raises as `ended`."""
         return bool(await self.ended([content])) and not await self.ended([content], is_unasked=True)
 
-    async def revive(self, contents: Sequence[CID], term: str = "") -> RenewalResult:
+    async def revive(self, contents: Sequence[CID], term: str = "", confirm: Confirm = lambda offer: True) -> RenewalResult:
         """For servers and daemons: pay for `term` from now for those of `contents` that have ended and were not removed.
 
         Raises:
             As `ended`. InputError: the account has too little, or a spending limit does not allow it.
         """
         ended = await self.ended(contents, is_unasked=True)
-        return await self._revive(ended, term, lambda offer: True) if ended else RenewalResult([], 0, 0, 0)
+        return await self._revive(ended, term, confirm) if ended else RenewalResult([], 0, 0, 0)
 
     async def renew(
         self, contents: Sequence[CID], term: str, confirm: Confirm, renew: Renew, *, anchors: Mapping[CID, CID], adopt: bool
@@ -96,7 +96,7 @@ class Reviver:
     ) -> RenewalResult:
         """With the catalog that lists them."""
         own = [note.cid for note in await asyncio.to_thread(all_contents, self.catalog) if note.holds_catalog]
-        hidden = [cid for cid in await self.ended(own, is_unasked=True) if cid not in ended]
+        hidden = [cid for cid in await self.ended(own) if cid not in ended]
         others = [cid for cid in others if cid not in hidden]
         other = await _quote(renew, others)
         balance = await require_balance(self.ledger, self.network.key, 0 if other is None else other.deposit)

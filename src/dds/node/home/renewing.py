@@ -14,6 +14,7 @@ from typing import Final
 from dds.client.pay.auto_renewal import fund_renewals
 from dds.client.pay.keeping import Keeper, is_due
 from dds.ledger.records import PARAMS
+from dds.node.home.reviving import revive_kept
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.home.watching import Watching
@@ -48,6 +49,7 @@ class Renewing(Part):
             UnavailableError, RemoteError: the network or the ledger does not answer.
         """
         catalog = await self.session.catalog()
+        await revive_kept(self.session, now_ms)
         await self._fund(catalog, now_ms)
         keeps = await asyncio.to_thread(catalog.care.kept)
         ends = await asyncio.to_thread(catalog.terms.ends, keeps)

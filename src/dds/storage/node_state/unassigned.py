@@ -6,8 +6,8 @@ was first seen. *Ended*: those whose content has ended, with the number of epoch
 to this ledger, from a commit or an observed assignment; only these may be deleted. Losing the file costs time and space, never
 data.
 
-*Paid*: the last known end of each share's term, used to protect it after a rollback. *Promised*: until when a receipt holds that
-the node has signed to have the share revived.
+*Paid*: the last known end of each share's term, used to protect it after a rollback. *Promised*: until when a receipt holds
+that the node has signed to have the share revived.
 
 The file also records the ledger that was read and its latest epoch, so epochs of another or a rolled-back ledger are not
 counted on from these. It counts the *epochs seen*, one whenever the ledger first reports a new one. Time during which the node

@@ -63,7 +63,9 @@ def list_contents(
     lines = [describe(found, parts)] if found.contents else [] if held else [empty]
     data = {**fields(found), "on_this_machine_only": held, "site_parts": parts}
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))
-    if row := next((row for row in found.contents if row.health == "healthy" and row.live != row.fragments), None):
+    if row := next(
+        (row for row in found.contents if row.health == "healthy" and row.term != "ended" and row.live != row.fragments), None
+    ):
         session.say(
             f"healthy {row.live}/{row.fragments}: {row.live} of {row.fragments} fragments are reachable, which is enough"
         )
@@ -192,7 +194,7 @@ def _cells(row: ContentRow, mark: str, *, is_paid: bool, renews: bool) -> list[s
         printable(row.name) + slash + (" (private)" if row.private else "") + mark,
         _size(row),
         row.class_name,
-        HEALTH[row.health] + live,
+        ("expired" if row.term == "ended" and row.health == "healthy" else HEALTH[row.health]) + live,
         *([_until(row), *([_renews(row)] if renews else []), cost] if is_paid else []),
         cid_text(row.content),
     ]
@@ -255,7 +257,7 @@ def totals(found: HomeList) -> str:
 
 def _ended(rows: Sequence[ContentRow]) -> str:
     """Nodes keep expired content for a while; an owner without another copy needs to know how long."""
-    from dds.client.pay.after_end import FETCH, RESCUE
+    from dds.client.pay.after_end import RESCUE, REVIVE
     from dds.protocol.terms import PUT_AGAIN
     from dds.runtime.dates import date_text
     from dds.storage.disk.clock import wall_clock_ms
@@ -267,4 +269,4 @@ def _ended(rows: Sequence[ContentRow]) -> str:
     if not held:
         return f"{count}: {RESCUE}"
     first = "still readable until about" if len(rows) == 1 else "the first still readable until about"
-    return f"{count}, {first} {date_text(min(held))}: {FETCH}, then store it again with 'dds put'"
+    return f"{count}, {first} {date_text(min(held))}: {REVIVE}"

@@ -245,6 +245,8 @@ def ask(
         epochs = parse_span(term, params) if term is not None else found.term_epochs_max
         offered = found.capacity_bytes if size is None else size
         done = await desk.send(SetAsk(found.number, asked, offered, epochs))
+        if price is not None:
+            _fix_price(session, found.node_id)
         text = (
             f"node {found.number}: {human_bytes(offered)} at {price_text(asked, params)}, for terms up to "
             f"{span_text(epochs, params)}"
@@ -354,6 +356,21 @@ def node_table(nodes: list[Node], scores: list[str], vetting: list[str]) -> str:
         for node, score, progress in zip(nodes, scores, vetting, strict=True)
     ]
     return table(head, rows, right=(0, 3, 4, 5, 6, 7, 8, 9))
+
+
+def _fix_price(session: Session, node_id: bytes) -> None:
+    """If it is this home's node, which would otherwise go back to following its free space."""
+    from dataclasses import replace
+
+    from dds.storage.homes.home import load_node_config, write_node_config
+    from dds.storage.homes.keyfile import load_key
+
+    files = session.open_home().node
+    if files.config_file.exists() and files.key_file.exists():
+        config = load_node_config(files.config_file)
+        if config.ask_price_max and load_key(files.key_file).public == node_id:
+            write_node_config(files.config_file, replace(config, ask_price_min=0, ask_price_max=0))
+            session.say("the price no longer follows the free space")
 
 
 def price_now(chain: Chain, roles: Sequence[str]) -> int:

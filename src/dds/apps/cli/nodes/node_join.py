@@ -1,12 +1,13 @@
 """`dds node join`: stake for this home's node and register it on the ledger.
 
 By default it stakes the bond that the operator's nodes need together, and collateral for the node's full capacity at the
-current price ceiling. A node that is already registered is left unchanged.
+current price ceiling. Unless a price is given, the node's ask follows its free space. A node that is already registered
+is left unchanged.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -85,6 +86,7 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
         ConfigError: there is no node, or none that is to be paid.
         LedgerRefused: the operator has not enough money, or the rules say no.
     """
+    from dds.storage.homes.home import write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
 
     files, config = load(session)
@@ -101,11 +103,34 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
     async def work(desk: Desk) -> NodeStanding:
         found = await read_standing(desk.client, config, key.public)
         if found.node is None:
-            await _register(desk, config, key, terms)
+            asking = await _with_asking_range(desk, config, terms)
+            await _register(desk, asking, key, terms)
+            if asking != config:
+                write_node_config(files.config_file, asking)
             found = await read_standing(desk.client, config, key.public)
         return found
 
     return with_ledger(session, work, wallet=terms.wallet, node=config)
+
+
+async def _with_asking_range(desk: Desk, config: NodeConfig, terms: Terms) -> NodeConfig:
+    """None for a fixed price, else that of node.toml or the default one."""
+    from dds.ledger.records import NODES, NodeStatus, number_key
+    from dds.protocol.asking import default_range
+
+    if terms.ask is not None:
+        return replace(config, ask_price_min=0, ask_price_max=0)
+    if config.ask_price_max or STORAGE_ROLES.isdisjoint(config.roles):
+        return config
+    chain, lanes = await desk.chain(), STORAGE_ROLES.intersection(config.roles)
+    nodes = await desk.find_many(NODES, [number_key(number) for number in range(chain.nodes)])
+    peers = [each for each in nodes if each and each.status == NodeStatus.ACTIVE and lanes.intersection(each.roles)]
+    used, capacity = (
+        sum(min(each.promised_bytes, each.capacity_bytes) for each in peers),
+        sum(each.capacity_bytes for each in peers),
+    )
+    lowest, highest = default_range(price_now(chain, config.roles), used, capacity)
+    return replace(config, ask_price_min=lowest, ask_price_max=highest)
 
 
 async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
@@ -116,7 +141,7 @@ async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Term
         return  # what it stands on was staked before that was sent: not a second time
     params, chain = await desk.params(), await desk.chain()
     roles = sorted(set(config.roles))
-    price = parse_price(terms.ask, params) if terms.ask is not None else price_now(chain, roles)
+    price = parse_price(terms.ask, params) if terms.ask is not None else config.ask_price_min or price_now(chain, roles)
     epochs = parse_span(terms.term or TERM_DEFAULT, params)
     payout = await desk.payout(terms.payout)
     operator: Operator | None = await desk.client.find(OPERATORS, desk.key.public)
@@ -128,6 +153,7 @@ async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Term
     pool = parse_tokens(terms.pool) if terms.pool is not None else pool_needed(params, config.capacity_bytes * stores, price)
     await _require_money(desk, bond, pool)
     offer = f"{human_bytes(config.capacity_bytes)} at {price_text(price, params)}" if stores else "no space"
+    offer += f", rising to {price_text(config.ask_price_max, params)} as it fills" if stores and config.ask_price_max else ""
     stake = f"{format_tokens(bond)} as the operator's bond and {format_tokens(pool)} as collateral"
     desk.session.say(f"{config.name} ({', '.join(roles)}) offers {offer}")
     confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)

@@ -76,7 +76,10 @@ function termText(row) {
 }
 
 const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace;
-const healthText = ({ health, live, fragments }) => marked(HEALTH[health][0], HEALTH[health][1] + (live == null ? "" : ` ${live}/${fragments}`));
+const healthText = ({ health, term, live, fragments }) => {
+  const [level, text] = term === "ended" && health === "healthy" ? ["warn", "expired"] : HEALTH[health];
+  return marked(level, text + (live == null ? "" : ` ${live}/${fragments}`));
+};
 
 function contentRow(row, shared) {
   const name = shown(row.name);

@@ -38,7 +38,7 @@ class Buckets:
     """Of one user. `term`: what every server is started with."""
 
     def __init__(self, users: Users, user: User, term: str) -> None:
-        self._users, self._world, self._random, self._user, self._term = users, users.world, users.random, user, term
+        self._users, self._world, self._random, self._user, self.term = users, users.world, users.random, user, term
         self._bucket = user.promises.bucket
         self.server: Server | None = None  # the one that clients use
         self._starting = asyncio.Lock()
@@ -57,10 +57,10 @@ class Buckets:
         """Clients use it from now on. One that ran before is left to notice."""
         async with self._starting:
             began, began_ms = instant(), self._world.now_ms()
-            program = self._world.launch(home, "s3 run", "--term", self._term, "--hide-keys")
+            program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys")
             hosted = self._hosted[program.process] = self._world.kernel.create_future()
             await asyncio.wait([hosted, program.exited], timeout=COMMAND_S_MAX, return_when=asyncio.FIRST_COMPLETED)
-            self._bucket.until_ms = self._bucket.until_ms or began_ms + parse_duration_ms(self._term)
+            self._bucket.until_ms = self._bucket.until_ms or began_ms + parse_duration_ms(self.term)
             if not hosted.done():
                 program.process.end()
                 self._world.history.note(f"  {program.process.name} fails: {self._world.answer_of(program).error}")
@@ -69,6 +69,10 @@ class Buckets:
             self._world.history.note(f"  {program.process.name} serves {'reads and writes' if is_writer else 'reads'}")
             self.server = Server(program, hosted.result(), began)
             return self.server
+
+    async def stop(self) -> None:
+        if self.server is not None:
+            await self.server.program.stop()
 
     async def restart(self) -> None:
         """In any home; the present server is stopped, killed or left running."""
@@ -163,7 +167,7 @@ class Buckets:
         """Nothing is missing, so it may give up nothing."""
         if self.server is not None:
             await self.server.program.stop()
-            await self._users.dds(self._random.choice(self._user.homes), "s3 repair", "--term", self._term, "--yes")
+            await self._users.dds(self._random.choice(self._user.homes), "s3 repair", "--term", self.term, "--yes")
 
     async def publish(self) -> None:
         """The site has at least the objects that nobody wrote to meanwhile."""

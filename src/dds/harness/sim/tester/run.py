@@ -19,6 +19,7 @@ from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
+from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.invariants import Invariants
@@ -31,6 +32,7 @@ from dds.harness.sim.tester.world import World
 from dds.harness.sim.virtual import system
 from dds.harness.sim.virtual.network import Network
 from dds.harness.sim.virtual.process import Machine, Process, Scheduler, resolve
+from dds.ledger.params import ROOMS
 from dds.ledger.rules.upgrade import NEWEST
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
@@ -39,7 +41,8 @@ from dds.primitives.units import MIB
 Step = Callable[[], Coroutine[Any, Any, None]]
 FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon")
 FAULTS: Final = (
-    "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time", "ledger-restore"
+    "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
+    "ledger-restore", "expiry",
 )  # fmt: skip
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # at the start, and how often
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
@@ -119,6 +122,8 @@ class Run:
         Quotes(world)
         await self._fund()
         operations, events = self._choose(buckets)
+        if self._expires and self._rules >= ROOMS and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            await Expiry(users, buckets).play()
         for number in range(random.randint(*STEPS)):
             await self._faults.step()
             if random.random() < PAUSE_CHANCE and all(each.done() for each in self._world.steps):
@@ -144,7 +149,7 @@ class Run:
         world, random, users = self._world, self._random, self._users
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
         nodes = self._options.nodes or nodes
-        rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE)
+        rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE)
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         await world.found(nodes, rules)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
@@ -204,9 +209,10 @@ class Run:
             "money": (changes.empty_wallet, changes.empty_wallet, changes.prices, changes.manage_money, changes.manage_money),
             "time": (changes.minutes, changes.minutes, changes.epochs, changes.absence, changes.absence),
             "ledger-restore": (faults.ledger_restored,),
+            "expiry": (),
         }
         kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
-        self._is_mixed = len(kinds) > 1
+        self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
         self._traffic = buckets.put_small if has_bucket else None
         self._alone = (repair, objects.move, self._outage_and_reading, changes.minutes, changes.epochs, changes.absence)
         self._once = (growth, changes.shrink, changes.epochs, changes.absence, changes.prices, faults.ledger_restored)

@@ -1,0 +1,66 @@
+"""The daemon revives what was to be kept renewed and has ended all the same, as after a long absence."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from dds.client.pay.renewal import RenewalOffer
+from dds.client.pay.reviving import Reviver
+from dds.node.home.session import HomeSession
+from dds.primitives.cid import CID
+from dds.primitives.errors import InputError, LedgerRefused
+from dds.protocol.terms import MONTH_MS
+from dds.runtime.logs import event
+from dds.storage.client_state.catalog import Catalog
+
+_log = logging.getLogger("dds.home")
+
+
+async def revive_kept(session: HomeSession, now_ms: int) -> None:
+    """Objects under `renew --keep`, and all others within the limit of `renew --auto`. Asks nobody while none has a noted
+    end in the past.
+
+    Raises:
+        UnavailableError, RemoteError: the network or the ledger does not answer.
+    """
+    catalog, home = await session.catalog(), session.home
+    limit = home.client_config().renew_limit if home.config_file.exists() else 0
+    keeps = await asyncio.to_thread(catalog.care.kept)
+    ends = await asyncio.to_thread(catalog.terms.ends, None if limit else keeps)
+    if not (past := [cid for cid, end in ends.items() if end.ends_ms <= now_ms]):
+        return
+    network = await session.network()
+    if (ledger := session.ledger(network)) is None:
+        return
+    reviver = Reviver(network, catalog, ledger)
+    if not (ended := await reviver.ended(past, is_unasked=True)):
+        return
+    async with session.client() as client:
+        if await client.refresh_catalog():  # it cannot be read, and another home may have removed them
+            return
+    by_term: dict[str, list[CID]] = {}
+    listed = await asyncio.to_thread(lambda: [cid for cid in ended if catalog.content(cid)])
+    for cid in listed:
+        by_term.setdefault(keeps[cid].term if cid in keeps else "", []).append(cid)
+    for term, contents in by_term.items():
+        try:
+            result = await reviver.revive(contents, term, (lambda offer: True) if term else _within(catalog, limit, now_ms))
+        except (InputError, LedgerRefused) as error:
+            event(_log, logging.WARNING, "expired content was not revived", contents=len(contents), error=error)
+        else:
+            done = sum(row.problem is None for row in result.contents)
+            event(_log, logging.WARNING, "revived after its end", contents=done, failed=len(contents) - done)
+
+
+def _within(catalog: Catalog, limit: int, now_ms: int) -> Callable[[RenewalOffer], bool]:
+    """Counts what leaves the account against the monthly limit, like a deposit for renewals."""
+
+    def confirm(offer: RenewalOffer) -> bool:
+        granted = catalog.care.count_deposit(offer.deposit, limit, now_ms, MONTH_MS)
+        if granted < offer.deposit:
+            catalog.care.count_deposit(-granted, limit, now_ms, MONTH_MS)
+        return granted == offer.deposit
+
+    return confirm

@@ -1,0 +1,40 @@
+"""What a member's gift buys on four nodes of 500 GiB, with fixed asks and with those that new nodes have."""
+
+from dds.client.pay.put_terms import PRICE_HEADROOM
+from dds.ledger import rent
+from dds.ledger.params import Params
+from dds.ledger.rules import market
+from dds.primitives.money import TOKEN
+from dds.primitives.units import GIB
+from dds.protocol.asking import default_range, next_price
+
+PARAMS, NODES, CAPACITY = Params(), 4, 500 * GIB
+FOUR_MONTHS, STEP = 4 * 720, 10 * GIB  # epochs; what each node takes in an epoch
+
+
+def fill(tokens: int, lowest: int, highest: int) -> tuple[float, int]:
+    """The share of the space that is bought for four months, and the market's price then."""
+    money, used, ask, price = tokens * TOKEN, 0, lowest, PARAMS.price_start
+    while used < CAPACITY and (money := money - rent.quote(PARAMS, [STEP] * NODES, price, FOUR_MONTHS).total) >= 0:
+        used += STEP
+        ask = next_price(ask, lowest, highest, used, CAPACITY)
+        asks = [market.Ask(ask, number, b"", 1, CAPACITY - used, FOUR_MONTHS, ("ssn",)) for number in range(NODES)]
+        price = market.next_price(asks, market.NO_DEMAND, price, ask, market.ceiling(PARAMS.price_start, PARAMS), NODES)
+    return used / CAPACITY, price
+
+
+def test_a_gift_fills_nodes_with_fixed_asks_but_not_new_ones():
+    assert fill(10, PARAMS.price_start, PARAMS.price_start) == (1, PARAMS.price_start)
+    assert fill(10, *default_range(PARAMS.price_start, 0, 0))[0] < 0.85
+
+
+def test_a_mostly_empty_network_keeps_its_price_and_a_full_one_renews_within_the_default_limit():
+    asks = default_range(PARAMS.price_start, 0, 0)
+    assert next_price(PARAMS.price_start, *asks, CAPACITY // 11, CAPACITY) == PARAMS.price_start
+    share, price = fill(100, *asks)
+    assert share == 1 and PARAMS.price_start < price <= PRICE_HEADROOM * PARAMS.price_start
+
+
+def test_joining_a_full_network_does_not_raise_the_range():
+    lowest, highest = default_range(PARAMS.price_start, 0, 0)
+    assert default_range(highest, CAPACITY, CAPACITY) == (lowest, highest)
