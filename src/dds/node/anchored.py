@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from dds.client.find.holders import LEDGER_TIMEOUT_S
-from dds.client.heads.holders import ledger_group
+from dds.client.heads.holders import has_lapsed, ledger_group
 from dds.node.keep.service import NodeService, Receipted, own_encoding
 from dds.node.part import Part
 from dds.primitives.errors import DDSError, InputError, UnavailableError
@@ -301,7 +301,9 @@ class AnchorKeeper(Part, ABC):
             if seat is not None and roots == {seat.root} and not replicas.is_sure(anchor):  # readers need no ledger
                 await self._confirm(asked, seat)
             raise
-        if group is None or group.encoding is None:  # not registered yet, or ended
+        if group is None or group.encoding is None or not group.holders:  # not registered yet, or ended
+            if seat is not None and not replicas.is_sure(anchor) and await has_lapsed(self._ledger, anchor):
+                await self._confirm(asked, seat)  # it is read until it is revived
             return False
         if (own := group.place_of(self._service.node_id)) is None:
             await self._retire_unless_in(group, anchor)

@@ -1,6 +1,6 @@
 """Reuses fragments of ended segments that nodes still hold, when the same files are put again.
 
-The ledger never revives an ended segment, so it is registered again with a new node selection and new receipts. A node that is
+A put does not revive an ended segment: it is registered again with a new node selection and new receipts. A node that is
 selected again commits its existing fragments without an upload (docs/spec/wire.md, "Storing"). Decides which selected nodes
 keep their index; segment_sender.py uploads whatever they turn out to lack.
 """

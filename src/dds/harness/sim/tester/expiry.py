@@ -78,6 +78,7 @@ class Expiry:
         for write in (self._buckets.put_small, self._buckets.maintain, self._buckets.put_small):
             await write()
         await self._buckets.stop()
+        require(await world.dds(home, "catalog sync"))
         return removed.content
 
     async def _stop_paying(self, home: Host, *, cancel: bool) -> None:
