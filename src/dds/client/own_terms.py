@@ -12,6 +12,7 @@ from dds.client.move.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
 from dds.client.pay.adopting import Adoption, find_adopted
 from dds.client.pay.content_removal import Removal, RemovalPlan
 from dds.client.pay.content_term import tell_end, tell_unpaid
+from dds.client.pay.dependencies import Dependencies
 from dds.client.pay.home_terms import all_contents, look_at_terms
 from dds.client.pay.recovering import Recovering, RecoveryResult
 from dds.client.pay.renewal import Renewal, RenewalOffer, RenewalResult
@@ -50,13 +51,16 @@ class OwnTerms:
         notes, ledger = await asyncio.to_thread(self._own, own), self._ledger
         if ledger is None:
             raise InputError("storage on this network is unpaid, so content has no term")
-        found = await look_at_terms(self.network, self._catalog, ledger, notes, wanted=own)
-        others = await find_adopted(self.network, self._catalog, ledger, foreign, found) if adopt else []
-        if not others:
-            return await Renewal(ledger, self.network.key, self._catalog, found, term, confirm).run()
-        adoption = Adoption(self.network, self._catalog, ledger, others)
-        found = await adoption.beside(found)
+        needed = (await asyncio.to_thread(Dependencies.read, self._catalog)).dependents(notes)
+        implied = [note for note in needed if note not in notes]
+        found = await look_at_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
+        others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
         one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
+        one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
+        if not others:
+            return await one.run()
+        adoption = Adoption(self.network, self._catalog, ledger, others)
+        one.found = await adoption.beside(found)
         one.contracts, one.begin = adoption.contracts, adoption.begin
         result = await one.run()
         await adoption.end(result)

@@ -66,6 +66,7 @@ NAMES: Final[dict[str, str]] = {
     "locked": "collateral locked for an assignment",
     "freed": "an assignment ended and its collateral is free",
     # tiering
+    "budget-renewal": "paid for automatic renewal",
     "move-budget": "put into the tiering budget",
     "move-budget-returned": "taken out of the tiering budget",
     "moves-allowed": "the publisher allowed the holders to move the segment",

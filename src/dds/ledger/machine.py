@@ -33,6 +33,7 @@ from dds.ledger.rules import (
     rates,
     recovery,
     reencoding,
+    renewal_budget,
     reservations,
     retrieval,
     rooms,
@@ -95,6 +96,7 @@ from dds.wire.ledger import (
     SetAsk,
     SetContract,
     SetMoveBudget,
+    SetRenewalBudget,
     SetRenewing,
     SetRoles,
     Settle,
@@ -140,6 +142,7 @@ RULES: Final[dict[type, Rule]] = {
     WithdrawEscrow: contracts.withdraw_escrow,
     CancelContract: contracts.cancel_contract,
     SetRenewing: contracts.set_renewing,
+    SetRenewalBudget: renewal_budget.set_renewal_budget,
     Reserve: reservations.reserve,
     CancelReservations: reservations.cancel_reservations,
     RegisterSegments: segments.register_segments,
@@ -195,6 +198,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
     ReviveSegment: upgrade.ROOMS,
     **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), upgrade.UNATTENDED),
     ConvertAnchor: upgrade.ROOMS,
+    SetRenewalBudget: upgrade.ROOMS,
     AllowWidening: upgrade.ROOMS,
 }
 

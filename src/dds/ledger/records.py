@@ -165,6 +165,13 @@ class MoveBudget(Message, frozen=True):
     moves: int = 0  # of a segment, ever
 
 
+class RenewalBudget(Message, frozen=True):
+    """Rules 8: how much the ledger may take from an account in any 30 days, to renew what its contracts sponsor."""
+
+    limit: int = 0  # 0: its owner has turned it off
+    paid: tuple[tuple[int, int], ...] = ()  # by day: the epoch of the last payment, and the sum of all
+
+
 class DepositEntry(Message, frozen=True):
     """What a payer's vouchers are paid from."""
 
@@ -357,6 +364,7 @@ EXCUSED: Final = Table(b"y", NumberOf)  # operator -> the epoch by which it has 
 KNOWN_RULES: Final = Table(b"k", NumberOf)  # operator -> the newest rules that its programs know
 ROLLBACKS: Final = Table(b"z", NumberOf)  # operator -> epoch of its last report; empty -> first epoch without recovery
 MOVE_BUDGETS: Final = Table(b"B", MoveBudget)  # publisher
+RENEWAL_BUDGETS: Final = Table(b"R", RenewalBudget)  # publisher
 REFUSALS: Final = Table(b"J", Refusals)  # number_key of the epoch
 READ_FUNDS: Final = Table(b"b", ReadFund)  # read_fund_id
 READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
@@ -365,7 +373,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED,
-    ROLLBACKS, MOVE_BUDGETS, REFUSALS,
+    ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}

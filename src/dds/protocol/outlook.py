@@ -1,15 +1,17 @@
-"""Forecasts how long the ledger will renew content automatically from a contract's escrow and endowment.
+"""Forecasts how long the ledger will renew content from escrows, endowments and the publisher's renewal budget.
 
-The result is an estimate and must be presented as one: it assumes today's price, the contract's current segments, and no
-deposits or withdrawals. It counts whole terms, earliest end first, as the ledger buys them. Segments of the contract that the
-caller does not know are assumed to be paid first, so the forecast errs on the short side.
-Source: docs/spec/ledger.md, "Renewing".
+The result is an estimate and must be presented as one: it assumes today's price, the present segments, and no other payments.
+It counts whole terms in the order in which they fall due, up to the first that the money does not cover. Segments that the
+caller does not know are assumed to fall due at the worst time, so the forecast errs on the short side.
+Source: docs/spec/lifetime.md, "Stored until".
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Final
 
 from msgspec.structs import replace as replace_fields
 
@@ -17,13 +19,15 @@ from dds.ledger import rent
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rent import quote_rent
+from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.rates import is_rated
-from dds.ledger.rules.renewal import SPREAD
+from dds.ledger.rules.renewal import SPREAD, renewal_epochs
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
-from dds.protocol.terms import Books
+from dds.protocol.terms import Books, Budget
 from dds.wire.ledger import EPOCH_MAX
 
+ROUNDING_UNITS: Final = 4  # by which one renewal may cost more than its part of a total
 _Known = tuple[bytes, Segment, SponsorEntry]  # a segment of a contract's, and its part in it
 
 
@@ -36,6 +40,35 @@ class Due:
     epochs: int  # that each renewal buys
     next_cost: int
     later_cost: int  # of each one after the next: the repair reserve is there then
+
+    def renewals(self, before: int) -> int:
+        """How often it falls due before that epoch."""
+        return max(0, -(-(before - self.end_epoch) // self.epochs))
+
+    def cost(self, renewals: int) -> int:
+        return renewals and self.next_cost + (renewals - 1) * self.later_cost
+
+
+@dataclass(frozen=True, slots=True)
+class _Bill:
+    """What one contract's renewals will cost from the epoch `now` on."""
+
+    dues: Sequence[Due]
+    now: int
+    term_epochs: int
+    unknown: rent.Quote  # one term of the segments that are not among the dues
+
+    def unknown_cost(self, epochs: int) -> int:
+        """The most that those cost in any span of so many epochs."""
+        term, each = self.term_epochs, self.unknown.rent + self.unknown.fee
+        bought = term + term // SPREAD + (epochs if epochs > term else 0)
+        return -(-(each * bought + self.unknown.reserve * (term + term // SPREAD)) // term) if epochs > 0 else 0
+
+    def cost(self, before: int) -> int:
+        return sum(due.cost(due.renewals(before)) for due in self.dues) + self.unknown_cost(before - self.now)
+
+    def ends(self, before: int) -> dict[bytes, int]:
+        return {due.segment_id: min(EPOCH_MAX, due.end_epoch + due.renewals(before) * due.epochs) for due in self.dues}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,57 +93,48 @@ def outlook(
     pool: int = 0,
 ) -> Outlook:
     """`segments`: by id, with ends that are told in epochs. `pool`: of the contract's endowment."""
-    known = [
+    known = _known(identifier, segments)
+    price = chain.lane(storage_role(contract.class_name)).price
+    is_renewing = contract.renews and contract.cancelled_epoch < 0 and price <= contract.price_max
+    free = max(0, contract.escrow - contract.reserved)
+    bill = _bill(params, chain, contract, known, contract.term_epochs, chain.epoch)
+    lacks = sum(due.next_cost for due in bill.dues) + bill.unknown_cost(1) - free
+    for money in (free if is_renewing else 0, pool):
+        ends = bill.ends(_horizon([bill], money))
+        bill = replace(bill, dues=[replace(due, end_epoch=ends[due.segment_id]) for due in bill.dues])
+    return Outlook(bill.ends(0), max(0, lacks))
+
+
+def _known(contract: bytes, segments: Iterable[tuple[bytes, Segment | None]]) -> list[_Known]:
+    return [
         (segment_id, segment, entry)
         for segment_id, segment in segments
         if segment is not None
         for entry in segment.sponsors
-        if entry.contract == identifier
+        if entry.contract == contract
     ]
-    dues = sorted(_dues(params, chain, contract, known), key=lambda due: due.end_epoch)
-    price = chain.lane(storage_role(contract.class_name)).price
-    size = sum(rent.sponsored_bytes(segment.stripes, entry.stripes) for _, segment, entry in known)
-    unknown = quote_rent(params, rent.rent(max(0, contract.rent_bytes - size), price, contract.term_epochs))
-    others = unknown.rent + unknown.fee
-    renewals = dict.fromkeys((due.segment_id for due in dues), 0)
-    is_renewing = contract.renews and contract.cancelled_epoch < 0 and price <= contract.price_max
-    free = max(0, contract.escrow - contract.reserved)
-    for money in (free if is_renewing else 0, pool):
-        _spend(money, dues, others, renewals)
-    ends = {due.segment_id: min(EPOCH_MAX, due.end_epoch + renewals[due.segment_id] * due.epochs) for due in dues}
-    wanted = sum(due.next_cost for due in dues) + others
-    return Outlook(ends, max(0, wanted - free))
 
 
-def _dues(params: Params, chain: Chain, contract: Contract, known: Iterable[_Known]) -> Iterator[Due]:
+def _bill(params: Params, chain: Chain, contract: Contract, known: Sequence[_Known], term_epochs: int, now: int) -> _Bill:
+    dues, unknown_bytes = [], contract.rent_bytes
     for segment_id, segment, entry in known:
-        if not is_rated(segment) or entry.course == Course.LEAVING:
-            continue
-        epochs = contract.term_epochs + int.from_bytes(segment_id[:4], "big") % (contract.term_epochs // SPREAD + 1)
         size, price = rent.sponsored_bytes(segment.stripes, entry.stripes), chain.lane(segment.role).price
-        cost = quote_rent(params, rent.rent(size, rent.price_of(segment, entry, price), epochs))
-        later = cost.rent + cost.fee
-        yield Due(segment_id, entry.end_epoch, epochs, later + max(0, cost.reserve - entry.reserve), later)
+        unknown_bytes -= size
+        if is_rated(segment) and entry.course != Course.LEAVING:
+            epochs = renewal_epochs(segment_id, term_epochs)
+            cost = quote_rent(params, rent.rent(size, rent.price_of(segment, entry, price), epochs))
+            later = cost.rent + cost.fee
+            dues.append(Due(segment_id, entry.end_epoch, epochs, later + max(0, cost.reserve - entry.reserve), later))
+    unknown = rent.rent(max(0, unknown_bytes), chain.lane(storage_role(contract.class_name)).price, term_epochs)
+    rounding = max(0, contract.segments - len(known)) * ROUNDING_UNITS
+    return _Bill(dues, now, term_epochs, quote_rent(params, unknown + rounding))
 
 
-def _spend(money: int, dues: Sequence[Due], others: int, renewals: dict[bytes, int]) -> None:
-    """Count what so much money renews: each once, then all of them as often as it is enough for, then the first of them."""
-    money -= others
-    before = dict(renewals)
-    for due in dues:
-        cost = due.later_cost if renewals[due.segment_id] else due.next_cost
-        if cost <= money:
-            money -= cost
-            renewals[due.segment_id] += 1
-    each = others + sum(due.later_cost for due in dues)
-    if not each or any(renewals[name] == count for name, count in before.items()):
-        return
-    rounds, money = divmod(money, each)
-    money -= others
-    for due in dues:
-        is_paid = due.later_cost <= money
-        money -= due.later_cost if is_paid else 0
-        renewals[due.segment_id] += rounds + is_paid
+def _horizon(bills: Sequence[_Bill], money: int) -> int:
+    """The money pays for every renewal that falls due before this epoch."""
+    if money <= 0:
+        return 0
+    return bisect_right(range(1, EPOCH_MAX), money, key=lambda before: sum(bill.cost(before) for bill in bills))
 
 
 def epochs_renewed(params: Params, contract: Contract, price: int, money: int) -> int | None:
@@ -119,23 +143,65 @@ def epochs_renewed(params: Params, contract: Contract, price: int, money: int) -
     return money * contract.term_epochs // (cost.rent + cost.fee) if cost.rent else None
 
 
-# -- of contents ------------------------------------------------------------------------------------------------------------
+# -- the renewal budget -----------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class BudgetOutlook:
+    """Money in base units."""
+
+    limit_needed: int  # with a lower limit some renewal may be refused, so nothing is forecast
+    horizon: int  # the balance pays for every renewal before this epoch
+    ends: Mapping[bytes, Mapping[bytes, int]]  # by contract and segment, as in Outlook
+
+
+def budget_outlook(books: Books, budget: Budget) -> BudgetOutlook:
+    params, chain, window = books.params, books.chain, renewal_budget.window_epochs(books.params)
+    bills = {
+        name: _bill(
+            params, chain, each, _known(name, books.segments.items()), renewal_budget.term_epochs(params, each), books.epoch
+        )
+        for name, each in budget.contracts.items()
+        if each.renews and each.cancelled_epoch < 0
+    }
+    busiest = sum(
+        sum(due.cost(-(-window // due.epochs)) for due in bill.dues) + bill.unknown_cost(window) for bill in bills.values()
+    )
+    price = max(lane.price for lane in chain.lanes)
+    needed = busiest + 2 * renewal_budget.margin(params, max(budget.limit, 2 * busiest), price)
+    money = budget.balance - 2 * renewal_budget.margin(params, budget.limit, price)
+    horizon = _horizon(list(bills.values()), money) if budget.limit >= max(1, needed) else 0
+    return BudgetOutlook(needed, horizon, {name: bill.ends(horizon) for name, bill in bills.items()})
+
+
+# -- of objects -------------------------------------------------------------------------------------------------------------
 
 
 def looking_ahead(books: Books) -> Books:
-    """The books as they will be when the publisher's own contracts can renew nothing more: `content_end` of them is about until
-    when a content is kept."""
+    """The books as they will be when nothing more can be renewed: `content_end` of them is about until when an object is kept.
+    An object's endowment counts like the publisher's own contracts, since nobody can cancel it."""
+    payers, chain = {**books.contracts, **books.endowed}, replace_fields(books.chain, epoch=books.epoch)
+    paid_by: dict[bytes, dict[bytes, Segment]] = {name: {} for name in payers}
+    for segment_id, segment in books.segments.items():
+        for entry in () if segment is None else segment.sponsors:
+            if segment is not None and entry.contract in payers:
+                paid_by[entry.contract][segment_id] = segment
+    ends = {
+        name: outlook(books.params, chain, each, name, paid_by[name].items(), books.endowments.get(name, 0)).ends
+        for name, each in payers.items()
+    }
+    books = _with_ends(replace(books, contracts=payers), ends)
+    return books if books.budget is None else _with_ends(books, budget_outlook(books, books.budget).ends)
+
+
+def _with_ends(books: Books, ends: Mapping[bytes, Mapping[bytes, int]]) -> Books:
     segments = dict(books.segments)
-    for identifier, contract in books.contracts.items():
-        pool = books.endowments.get(identifier, 0)
-        found = outlook(books.params, books.chain, contract, identifier, books.segments.items(), pool)
-        for segment_id, end in found.ends.items():
+    for contract, by_segment in ends.items():
+        for segment_id, end in by_segment.items():
             segment = segments[SegmentID(segment_id)]
             assert segment is not None, "it has an end"
-            sponsors = tuple(
-                replace_fields(each, end_epoch=end) if each.contract == identifier else each for each in segment.sponsors
-            )
-            segments[SegmentID(segment_id)] = replace_fields(segment, sponsors=sponsors)
+            sponsors = (replace_fields(each, end_epoch=end) if each.contract == contract else each for each in segment.sponsors)
+            segments[SegmentID(segment_id)] = replace_fields(segment, sponsors=tuple(sponsors))
     return replace(books, segments=segments)
 
 

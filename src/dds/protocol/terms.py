@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.params import Params
-from dds.ledger.records import Chain, Contract, Holding, Segment, SponsorEntry
+from dds.ledger.records import Chain, Contract, Course, Holding, Segment, SponsorEntry
 from dds.ledger.rent import Quote, quote_rent
 from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.settlement import carried
@@ -36,6 +36,15 @@ class TermOver(UnavailableError):
 
 
 @dataclass(frozen=True, slots=True)
+class Budget:
+    """An account's renewal budget, and what it has to pay for. Money in base units."""
+
+    limit: int  # for any 30 days
+    balance: int
+    contracts: Mapping[bytes, Contract]
+
+
+@dataclass(frozen=True, slots=True)
 class Books:
     """What the ledger has of some segments, all about the same time. `contracts`: the publisher's own. `epoch`: the one that
     the next block will be in, also where the last one is long ago. `endowments`: by contract, what there is in its pool."""
@@ -46,6 +55,8 @@ class Books:
     contracts: Mapping[bytes, Contract]
     segments: Mapping[SegmentID, Segment | None]
     endowments: Mapping[bytes, int] = field(default_factory=dict)
+    endowed: Mapping[bytes, Contract] = field(default_factory=dict)  # the keyless contracts of objects' endowments
+    budget: Budget | None = None  # the publisher's; None: it has never set one
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +134,16 @@ def is_unpaid(books: Books, segment_id: SegmentID) -> bool:
     """Whether nobody at all pays for a segment any more."""
     segment = books.segments.get(segment_id)
     return segment is None or all(end_of(books, entry) <= books.epoch for entry in segment.sponsors)
+
+
+def is_released(books: Books, needs: Needs) -> bool:
+    """Whether the publisher has ended its rent for a part of this."""
+    return any(
+        entry.course == Course.LEAVING and entry.contract in books.contracts
+        for segment_id in needs
+        if (segment := books.segments.get(segment_id)) is not None
+        for entry in segment.sponsors
+    )
 
 
 def _is_living(books: Books, entry: SponsorEntry) -> bool:

@@ -198,6 +198,12 @@ class SetRenewing(Body, frozen=True, tag=35):
     renews: bool
 
 
+class SetRenewalBudget(Body, frozen=True, tag=36):
+    """Rules 8: the most that renewals may take from the sender's account in any 30 days. 0 turns that off."""
+
+    limit: Amount
+
+
 # -- segments ---------------------------------------------------------------------------------------------------------------
 
 
@@ -592,6 +598,7 @@ AnyBody = (
     | WithdrawEscrow
     | CancelContract
     | SetRenewing
+    | SetRenewalBudget
     | Reserve
     | CancelReservations
     | RegisterSegments

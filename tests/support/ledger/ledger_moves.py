@@ -40,6 +40,7 @@ from tests.support.ledger.ledger_moves_money import (
     retire_node,
     set_ask,
     set_contract,
+    set_renewal_budget,
     set_renewing,
     set_roles,
     spend_endowment,
@@ -104,6 +105,7 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "WithdrawEscrow": (withdraw_escrow, 1),
     "CancelContract": (cancel_contract, 1),
     "SetRenewing": (set_renewing, 4),
+    "SetRenewalBudget": (set_renewal_budget, 2),
     "Reserve": (reserve, 7),
     "CancelReservations": (cancel_reservations, 1),
     "RegisterSegments": (register_segments, 8),
@@ -155,6 +157,7 @@ SINCE: Final = {  # moves that are not tried under older rules
     "SealStripes": ON_REQUEST,
     "Heartbeat": UNATTENDED,
     "ConvertAnchor": ROOMS,
+    "SetRenewalBudget": ROOMS,
     "AllowWidening": ROOMS,
     **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), UNATTENDED),
 }

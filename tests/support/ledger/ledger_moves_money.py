@@ -125,6 +125,10 @@ def set_renewing(w: World, rng: Random) -> Attempt | None:
     return w.keys[found.publisher], wire.SetRenewing(name, rng.random() < 0.3)
 
 
+def set_renewal_budget(w: World, rng: Random) -> Attempt | None:
+    return rng.choice(w.publishers), wire.SetRenewalBudget(rng.choice((0, 10**3, 10**6, 10**12, 10**12)))
+
+
 def nodes_of(w: World, *statuses: NodeStatus) -> list[Node]:
     return [node for _, node in w.all(NODES) if not statuses or node.status in statuses]
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from dds.client.log.choice import noted_anchor
-from dds.client.pay.home_list import ContentRow, HomeList
+from dds.client.pay.home_list import ContentRow, HomeList, end_order
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.post_notes import PostRow
@@ -41,9 +41,7 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
         )
         for post in posts
     ]
-    contents = sorted(
-        [*found.contents, *rows], key=lambda row: (row.paid_until_ms is None, row.paid_until_ms or 0, -row.put_ms)
-    )
+    contents = sorted([*found.contents, *rows], key=end_order)
     return replace(found, contents=contents, size_bytes=found.size_bytes + sum(row.size_bytes for row in rows))
 
 
@@ -62,6 +60,8 @@ def _promised(post: PostRow, now_ms: int) -> ContentRow:
         term="paid" if post.ends_ms > now_ms else "unknown",
         paid_until=iso_text(post.ends_ms),
         paid_until_ms=post.ends_ms,
+        stored_until=iso_text(post.ends_ms),
+        stored_until_ms=post.ends_ms,
         rent_month=0,
         looked_ms=None,
         kept_term=None,

@@ -1,4 +1,4 @@
-"""Automatic renewal: keeps the escrow of a home's contracts filled from its account, within `renew_limit` a month.
+"""Automatic renewal before rules 8: keeps the escrow of a home's contracts filled, within `renew_limit` a month.
 
 The renewing itself is the ledger's. Runs after each put and in the daemon's renewal round; protocol/auto_renewal.py decides the
 amounts. Source: docs/spec/compaction.md, "Automatic renewal".
@@ -7,9 +7,10 @@ amounts. Source: docs/spec/compaction.md, "Automatic renewal".
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
-from typing import Final
 
+from dds.client.pay.home_terms import read_books
+from dds.client.pay.renewal_budget import SHORT_MS, budget_state, ensure_budget, is_supported
+from dds.client.pay.renewal_budget import Funded as Funded
 from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, contract_id
 from dds.primitives.errors import LedgerRefused, UnavailableError
@@ -21,19 +22,6 @@ from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import SetContract, TopUp
 
-SHORT_MS: Final = 2 * MONTH_MS  # of renewals in escrow: with less, an empty account is reported
-
-
-@dataclass(frozen=True, slots=True)
-class Funded:
-    """Money in base units."""
-
-    month_cost: int
-    deposited: int
-    covered_ms: int | None  # how long the escrow renews everything at today's price, after the paid terms
-    not_renewing: list[str]  # contracts that the ledger does not renew; they get nothing
-    problem: str = ""
-
 
 async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog, limit: int, now_ms: int) -> Funded:
     """A deposit counts against the limit from before it is sent, so neither a crash nor a second process exceeds it.
@@ -41,6 +29,9 @@ async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog,
     Raises:
         RemoteError, UnavailableError: the ledger does not answer. LedgerRefused.
     """
+    if await is_supported(ledger):  # a home from before rules 8 moves its limit to the ledger here
+        await ensure_budget(ledger, key, limit)
+        return budget_state(await read_books(ledger, key.public, ()))
     names = [*built_in_contracts(), CUSTOM_CLASS]
     names += [contract_class(CUSTOM_CLASS, *each) for each in sorted(await asyncio.to_thread(catalog.geometries))]
     identifiers = [contract_id(key.public, name) for name in names]

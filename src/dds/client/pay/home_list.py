@@ -18,11 +18,14 @@ from dds.client.find.holders import held_anywhere, holders_by_index
 from dds.client.find.network import Network
 from dds.client.find.questions import held_by
 from dds.client.pay.after_end import held_until_ms
+from dds.client.pay.dependencies import stored_until
 from dds.client.pay.home_terms import HomeTerms, Term, find_all
+from dds.client.pay.renewal_budget import budget_problem
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES, anchor_bytes
 from dds.ledger.records import NODES, Holding, number_key, room_of
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.money import format_tokens
 from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import Books, month_rents
 from dds.runtime.dates import date_text, iso_text
@@ -75,6 +78,8 @@ class ContentRow:
     paid_bytes: int | None = None
     room: str | None = None  # "log" or "head": it reserves room for that, and has no size of its own
     room_bytes: int | None = None  # that the log may take
+    stored_until: str | None = None  # with its renewals and its dependencies; an estimate if it is after `paid_until`
+    stored_until_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,10 +92,12 @@ class HomeList:
     notes: list[str] = field(default_factory=list)
     live_bytes: int | None = None  # what contents need of the paid bytes; both as stored, without parity
     paid_bytes: int | None = None
+    renew_limit: int | None = None  # of the identity's renewal budget; None: it has none, or the ledger was not asked
 
 
 def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: int, *, is_paid: bool) -> HomeList:
     """`live`: how many fragments of each segment are there now; None: as the home noted it when they were asked last."""
+    until = stored_until(found.notes, found.terms, now_ms) if is_paid else {}
     found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
     known = [note.cid for note in found.notes if note.cid in found.needs]
     rents: dict[CID, int] = {}
@@ -98,12 +105,16 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         stripes = [{segment: need.stripes for segment, need in found.needs[cid].items()} for cid in known]
         rents = dict(zip(known, month_rents(found.books, stripes), strict=True))
     rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
+    rows = [
+        replace(row, stored_until=iso_text(end), stored_until_ms=end) if (end := until.get(row.content)) else row
+        for row in rows
+    ]
     names = Counter(row.name for row in rows)  # a command takes no name that several have
     rows = [
         replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
         for row in rows
     ]
-    rows.sort(key=lambda row: (row.paid_until_ms is None, row.paid_until_ms or 0, -row.put_ms, row.name))
+    rows.sort(key=lambda row: (*end_order(row), row.name))
     month = sum(rents.values()) if found.books is not None else None
     missing = len(found.notes) - len(known)
     unread = f"the manifests of {missing} could not be read yet, so their last known terms are shown; list again to continue"
@@ -111,7 +122,18 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     looked = [row.looked_ms for row in rows if row.looked_ms is not None]
     if live is None and looked:
         notes.append(f"health was last checked on {date_text(min(looked))}")
-    return HomeList(rows, sum(row.size_bytes for row in rows), month, notes)
+    budget = None if found.books is None else found.books.budget
+    if found.books is not None and budget is not None and budget.limit:
+        is_on = f"automatic renewal is on, for at most {format_tokens(budget.limit)} per month ('dds renew --auto' changes it)"
+        notes.append(budget_problem(found.books, budget) or is_on)
+    return HomeList(
+        rows, sum(row.size_bytes for row in rows), month, notes, renew_limit=None if budget is None else budget.limit
+    )
+
+
+def end_order(row: ContentRow) -> tuple[bool, int, int]:
+    end = row.stored_until_ms or row.paid_until_ms
+    return end is None, end or 0, -row.put_ms
 
 
 def _row(

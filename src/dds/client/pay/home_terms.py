@@ -19,10 +19,25 @@ from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
-from dds.erasure.geometry import contract_class
+from dds.erasure.geometry import built_in_contracts, contract_class
 from dds.erasure.savings import rows_of
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, PARAMS, ROLLBACKS, SEGMENTS, Table, contract_id
+from dds.ledger.params import ROOMS
+from dds.ledger.records import (
+    ACCOUNTS,
+    CHAIN,
+    CONTRACTS,
+    ENDOWMENTS,
+    PARAMS,
+    RENEWAL_BUDGETS,
+    ROLLBACKS,
+    SEGMENTS,
+    UPGRADE,
+    Contract,
+    Table,
+    Upgrade,
+    contract_id,
+)
 from dds.ledger.records import Segment as LedgerSegment
 from dds.ledger.rules.rates import is_rated, told_in_epochs
 from dds.ledger.rules.recovery import is_open
@@ -30,7 +45,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.protocol.outlook import in_grace, looking_ahead
-from dds.protocol.terms import Books, content_end, paid_until_ms
+from dds.protocol.terms import Books, Budget, content_end, paid_until_ms
 from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.client_state.care_notes import Keep, Look, Private
@@ -204,7 +219,7 @@ async def read_books(
     found = await find_all(ledger, SEGMENTS, wanted)
     payers = dict.fromkeys(entry.contract for segment in found if segment is not None for entry in segment.sponsors)
     contracts = await find_all(ledger, CONTRACTS, list(payers))
-    params, chain = await ledger.find_many([(PARAMS, b""), (CHAIN, b"")])
+    params, chain, upgrade = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b"")])
     if params is None or chain is None:
         raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
     own = {
@@ -212,13 +227,29 @@ async def read_books(
         for identifier, contract in zip(payers, contracts, strict=True)
         if contract is not None and contract.publisher == publisher
     }
-    renewing = list(own) if any(each is not None and is_rated(each) for each in found) else []
+    endowed = {name: each for name, each in zip(payers, contracts, strict=True) if each is not None and each.publisher == name}
+    renewing = [*own, *endowed] if any(each is not None and is_rated(each) for each in found) else []
     pools = zip(renewing, await find_all(ledger, ENDOWMENTS, renewing), strict=True)
     endowments = {identifier: each.pool for identifier, each in pools if each is not None and each.pool}
     epoch = max(chain.epoch, params.epoch_of(clock_ms()))
     # Epochs that pass without a block count for nobody where rent is paid by rate: the ends move with them.
     later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
-    return Books(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments)
+    budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
+    return Books(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments, endowed, budget)
+
+
+def has_budgets(upgrade: Upgrade | None) -> bool:
+    return upgrade is not None and upgrade.version >= ROOMS
+
+
+async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[bytes, Contract]) -> Budget | None:
+    """The ledger cannot list an account's contracts. Those of built-in classes are looked up, and `known` has the others."""
+    found, account = await ledger.find_many([(RENEWAL_BUDGETS, publisher), (ACCOUNTS, publisher)])
+    if found is None:
+        return None
+    names = [contract_id(publisher, name) for name in built_in_contracts()] if found.limit else []
+    contracts = {name: each for name, each in zip(names, await find_all(ledger, CONTRACTS, names), strict=True) if each}
+    return Budget(found.limit, 0 if account is None else account.balance, {**known, **contracts})
 
 
 def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
@@ -273,6 +304,11 @@ class Term:
         """What the ledger renews by itself has ended when the ledger says so, and not when a noted date has passed."""
         is_unsure = self.is_noted and self.kept_ms is not None
         return self.is_over or (self.ends_ms is not None and self.ends_ms <= at_ms and not is_unsure)
+
+    @property
+    def last_ms(self) -> int | None:
+        """Its end, with the renewals that there is money for."""
+        return None if self.ends_ms is None else max(self.ends_ms, self.kept_ms or 0)
 
     @property
     def renews(self) -> bool | None:

@@ -13,7 +13,7 @@ Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -30,7 +30,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.protocol.quote import parse_term
-from dds.protocol.terms import PUT_AGAIN, Books, Step, TermOver, Wish, own_end, paid_until_ms, plan_segment, wishes
+from dds.protocol.terms import PUT_AGAIN, Books, Step, TermOver, Wish, is_released, own_end, paid_until_ms, plan_segment, wishes
 from dds.runtime.ledger_client import LedgerClient, TxDone
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.clock import wall_clock_ms
@@ -97,6 +97,8 @@ class Renewal:
     contracts: Mapping[CID, OpenContract] = field(default_factory=dict)
     begin: Callable[[], Awaitable[None]] | None = None
     until: Mapping[CID, int] = field(default_factory=dict)  # the epoch that these are to end with, instead of `term` later
+    dependents: Mapping[CID, Collection[CID]] = field(default_factory=dict)  # each key lasts as long as these do
+    implied: Collection[CID] = ()  # of `found`, those that are only there because others depend on them
     _spent: dict[str, int] = field(default_factory=lambda: {"rent": 0, "fee": 0, "repair-reserve": 0})
     _problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # of segments that could not be renewed
     _begun: Mapping[CID, int] = field(default_factory=dict)  # until when equal renewals were to pay that were cut off
@@ -120,7 +122,7 @@ class Renewal:
             (self._needs(note), ends[note.cid], self._contract_of(note)) for note in self.found.notes if note.cid in ends
         )
         steps = self._plan(books, asked)
-        rows = [self._row(note, books, ends, refused) for note in self.found.notes]
+        rows = [self._row(note, books, ends, refused) for note in self.found.notes if note.cid not in self.implied]
         offer = await self._offer(books, rows, steps, epochs)
         if steps:
             if not self.confirm(offer):
@@ -134,6 +136,7 @@ class Renewal:
         done = {row.content: row.after_ms for row in rows if row.after_ms is not None}
         await asyncio.to_thread(self.catalog.terms.note_ends, done, self.clock_ms())
         await asyncio.to_thread(self.catalog.terms.finish, ends)
+        rows = [row for row in rows if row.content not in self.implied or (row.problem and row.content in ends)]
         return RenewalResult(rows, self._spent["rent"], self._spent["fee"], self._spent["repair-reserve"])
 
     # -- looking ----------------------------------------------------------------------------------------------------------
@@ -150,14 +153,15 @@ class Renewal:
         """Until which epoch each content will be paid, and why others cannot be: nothing is paid for part of a content."""
         ends: dict[CID, int] = {}
         refused: dict[CID, DDSError] = {}
-        for note in self.found.notes:
+        for note in sorted(self.found.notes, key=lambda note: len(self.dependents.get(note.cid, ()))):  # dependents first
+            least = max((ends.get(each, 0) for each in self.dependents.get(note.cid, ())), default=0)
             try:
-                ends[note.cid] = self._end(books, note, epochs)
+                ends[note.cid] = self._end(books, note, epochs, least)
             except UnavailableError as error:
                 refused[note.cid] = error
         return ends, refused
 
-    def _end(self, books: Books, note: ContentNote, epochs: int) -> int:
+    def _end(self, books: Books, note: ContentNote, epochs: int, least: int) -> int:
         """
         Raises:
             UnavailableError: nobody can renew it now.
@@ -173,6 +177,9 @@ class Renewal:
         own = own_end(books, needs) or 0
         fixed = self.until.get(note.cid) or self._begun.get(note.cid)
         end = max(own, fixed) if fixed else max(own, books.epoch) + epochs
+        end = max(own if note.cid in self.implied else end, least)
+        if note.cid in self.implied and (not least or is_released(books, needs)):
+            raise UnavailableError("nothing needs it any more")
         try:
             for segment_id, stripes in needs.items():
                 plan_segment(books, segment_id, Wish(stripes, end, contract))
@@ -266,24 +273,25 @@ class Renewal:
     async def _extend(self, contract: bytes, epochs: int, steps: Sequence[Step]) -> None:
         """All of them in one transaction; where that is refused, each by itself."""
         body = ExtendSegments(contract, [step.segment_id for step in steps], epochs)
-        if not await self._send(body, steps if len(steps) == 1 else ()):
+        if not await self._send(body, steps):
             for step in steps if len(steps) > 1 else ():
                 await self._send(ExtendSegments(contract, [step.segment_id], epochs), [step])
 
     async def _send(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None = None) -> bool:
-        """Whether the ledger did it; if not, that is the problem of `steps`. Where a put of this home has used up the escrow
-        meanwhile, it gets what the steps cost once more. `joining`: the contract that joins."""
+        """Whether the ledger did it; if not, that is a single step's problem. Where a put of this home has used up the escrow
+        meanwhile, it gets what a single step costs once more. `joining`: the contract that joins."""
         try:
             try:
                 done = await self._submit(body, steps, joining)
             except LedgerRefused as refusal:
-                if refusal.refusal != NO_ESCROW or not steps:
+                if refusal.refusal != NO_ESCROW or len(steps) > 1:
                     raise
                 await self.ledger.submit(self.key, TopUp(steps[0].contract, sum(step.cost.total for step in steps)))
                 done = await self._submit(body, steps, joining)
         except LedgerRefused as refusal:
             hint = RESCUE if refusal.refusal in TOO_LATE else refusal.hint
-            self._problems |= {step.segment_id: LedgerRefused(refusal.refusal, refusal.message, hint=hint) for step in steps}
+            if len(steps) == 1:
+                self._problems[steps[0].segment_id] = LedgerRefused(refusal.refusal, refusal.message, hint=hint)
             return False
         self._count(done)
         return True
@@ -295,11 +303,14 @@ class Renewal:
         Raises:
             LedgerRefused
         """
+        cost = sum(step.cost.total for step in steps)
         if joining is None or not steps[0].term:
-            return await self.ledger.submit(self.key, body)
+            return await self.ledger.submit(self.key, body, escrow_max=cost)
         identifier, most = steps[0].contract, joining.price_max
         usual = SetContract(identifier, joining.term_epochs, most)
-        _, done, after = await self.ledger.submit_many(self.key, [SetContract(identifier, steps[0].term, most), body, usual])
+        _, done, after = await self.ledger.submit_many(
+            self.key, [SetContract(identifier, steps[0].term, most), body, usual], escrow_max=[0, cost, 0]
+        )
         if isinstance(after, LedgerRefused):
             await self.ledger.submit(self.key, usual)
         if isinstance(done, LedgerRefused):

@@ -1,8 +1,8 @@
 """What happens when a sponsorship's paid time ends (rules 2): renewal, a grace period, or expiry.
 
 No transaction is needed: a segment is renewed one term at a time, at the current price, as long as its contract's escrow pays.
-If the escrow or the price limit does not allow it, the endowment pays. Without one, the reserve paid with the last term pays
-the holders for a while, and renewal is then tried once more.
+If the escrow or the price limit does not allow it, the endowment pays, and then the publisher's renewal budget. Failing
+that, the reserve paid with the last term pays the holders for a while, and renewal is then tried once more.
 Source: docs/spec/ledger.md, "Renewing".
 """
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from dds.ledger import money, rent
 from dds.ledger.params import RATE_DIVISOR, UNATTENDED
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Course, Segment, SponsorEntry
+from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.funding import Paid, book_rent, cost_of, pay_rent
 from dds.ledger.rules.rates import calm_price, pay_part
 from dds.ledger.state import State
@@ -32,6 +33,7 @@ def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry
     return (
         _renewed(state, segment_id, segment, entry, contract)
         or _endowed(state, segment_id, segment, entry, contract)
+        or _budgeted(state, segment_id, segment, entry, contract)
         or _in_grace(state, segment_id, segment, entry)
     )
 
@@ -41,7 +43,7 @@ def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     if not contract.renews or price > contract.price_max:
         return None
     price = rent.price_of(segment, entry, price)
-    epochs, amount = _term(segment_id, segment, entry, contract, price)
+    epochs, amount = _term(segment_id, segment, entry, contract.term_epochs, price)
     if cost_of(state, amount, entry.reserve).total > contract.escrow - contract.reserved:
         return None
     paid = pay_rent(state, entry.contract, amount, segment_id, reserve=entry.reserve, is_told=False)
@@ -60,7 +62,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
         own = replace(entry, prepaid=min(entry.from_pool, entry.prepaid + entry.reserve - bool(entry.part)), reserve=0, part=0)
     price = min(state.chain.lane(segment.role).price, calm_price(state, segment.role))
     price = rent.price_of(segment, own, price)
-    epochs, amount = _term(segment_id, segment, own, contract, price)
+    epochs, amount = _term(segment_id, segment, own, contract.term_epochs, price)
     cost = cost_of(state, amount, own.reserve)
     if cost.total > endowment.pool:
         return None
@@ -78,14 +80,34 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     return replace(longer, from_pool=own.pool_money + paid.prepaid + paid.reserve) if state.rules >= UNATTENDED else longer
 
 
+def _budgeted(
+    state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract
+) -> SponsorEntry | None:
+    """Out of the publisher's account. The budget's limit takes the place of the contract's price limit."""
+    if not contract.renews:
+        return None
+    price = rent.price_of(segment, entry, state.chain.lane(segment.role).price)
+    epochs, amount = _term(segment_id, segment, entry, renewal_budget.term_epochs(state.params, contract), price)
+    cost = cost_of(state, amount, entry.reserve)
+    about = {"contract": entry.contract, "segment": segment_id}
+    if not renewal_budget.draw(state, contract.publisher, cost.total, segment, entry.stripes, **about):
+        return None
+    paid = book_rent(state, entry.contract, cost, segment_id, is_told=False)
+    return _longer(state, segment_id, segment, entry, paid, epochs, price)
+
+
 def is_pools_alone(entry: SponsorEntry) -> bool:
     """Whether an endowment paid all that the sponsorship has left: a cancellation then has nothing to end or to refund."""
     return entry.from_pool > 0 and not entry.own_money
 
 
-def _term(segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract, price: int) -> tuple[int, int]:
+def renewal_epochs(segment_id: bytes, term_epochs: int) -> int:
+    return term_epochs + int.from_bytes(segment_id[:4], "big") % (term_epochs // SPREAD + 1)
+
+
+def _term(segment_id: bytes, segment: Segment, entry: SponsorEntry, term_epochs: int, price: int) -> tuple[int, int]:
     """For how many epochs it is renewed, and the rent that this takes."""
-    epochs = contract.term_epochs + int.from_bytes(segment_id[:4], "big") % (contract.term_epochs // SPREAD + 1)
+    epochs = renewal_epochs(segment_id, term_epochs)
     due = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), price, epochs) + (1 if entry.part else 0)
     return epochs, max(0, due - entry.prepaid)
 

@@ -26,15 +26,28 @@ def set_auto_renewal(session: Session, amount: str) -> None:
     limit = 0 if amount.lower() == OFF else parse_tokens(amount)
     _write_limit(session, limit)
     if not limit:
+        with_client(session, lambda client: _set_on_ledger(client, 0))
         left = "the ledger still renews from what is in escrow"
         session.result({"renew_limit": 0}, f"automatic renewal is off; {left}: {command_hint('contract list', session)}")
         return
     try:
-        funded = with_client(session, lambda client: client.fund_renewals(limit))
+        funded = with_client(session, lambda client: _turn_on(client, limit))
     except DDSError as error:
-        error.hint = "the limit is saved; the next put or the daemon makes the deposit"
+        error.hint = "the limit is saved in this home, but may not be in effect: run the command again"
         raise
     session.result({"renew_limit": limit, **fields(funded)}, "\n".join(_lines(session, limit, funded)))
+
+
+async def _set_on_ledger(client: Client, limit: int) -> None:
+    from dds.client.pay.renewal_budget import is_supported, set_budget
+
+    if await is_supported(client.ledger()):
+        await set_budget(client.ledger(), client.network.key, limit)
+
+
+async def _turn_on(client: Client, limit: int) -> Funded:
+    await _set_on_ledger(client, limit)
+    return await client.fund_renewals(limit)
 
 
 def is_first_put(session: Session) -> bool:
@@ -63,11 +76,8 @@ def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
         return
     _write_limit(session, limit)
 
-    async def work(client: Client) -> Funded:
-        return await client.fund_renewals(limit)
-
     try:
-        lines = _lines(session, limit, with_client(session, work))
+        lines = _lines(session, limit, with_client(session, lambda client: _turn_on(client, limit)))
     except DDSError as error:  # the put has succeeded
         lines = [f"the limit is saved, and the next put or the daemon makes the deposit: {error.message}"]
     for line in lines:
@@ -88,11 +98,15 @@ def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
     if funded.deposited:
         lines.append(f"moved {short_tokens(funded.deposited)} into escrow")
     if funded.covered_ms is not None:
+        payer = "escrow" if funded.budget is None else "your balance"
         lines.append(
-            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, escrow pays for about "
+            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, {payer} pays for about "
             f"{duration_text(funded.covered_ms)} of them at today's price"
         )
-    lines.append(f"each put refills the escrow, and so does the daemon: {command_hint('daemon start', session)}")
+    if funded.budget is None:
+        lines.append(f"each put refills the escrow, and so does the daemon: {command_hint('daemon start', session)}")
+    else:
+        lines.append("the ledger keeps this limit, for all your homes; none of them needs to run")
     for name in funded.not_renewing:
         lines.append(
             f"warning: the ledger does not renew contract {name}: {command_hint(f'contract set {name} --renew', session)}, "

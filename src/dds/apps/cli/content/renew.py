@@ -49,8 +49,8 @@ def renew(
         str | None,
         typer.Option(
             metavar="AMOUNT|off",
-            help="Keep everything renewed from your account, for at most AMOUNT tokens per month. Moves up to two years of "
-            "renewals into escrow, so that they continue while you are offline.",
+            help="Keep everything renewed from your account, for at most AMOUNT tokens per month. Renewals continue while "
+            "you are offline.",
         ),
     ] = None,
 ) -> None:

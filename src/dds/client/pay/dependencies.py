@@ -1,0 +1,83 @@
+"""What an object needs, besides its own segments, so that people can find and read it.
+
+    any object              the catalog, which lists it for the owner's other homes
+    a version of a site     the site's address: one head, or two with a build key
+    a pack of a bucket      the store's log
+
+Renewing and the date "stored until" ask here. The answer follows from the names in the home's catalog, so every
+home of an identity has the same. Source: docs/spec/lifetime.md, "Dependencies".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from dds.primitives.cid import CID
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import OWN_PREFIX
+from dds.wire import buckets
+
+if TYPE_CHECKING:
+    from dds.client.pay.home_terms import Term
+
+SITE_PREFIX: Final = "site/"  # of a version; no file that is put has such a name
+HEAD_ENDING: Final = ".head"
+LOG_ENDING: Final = ".log"
+SITE_ENDING: Final = ".site" + HEAD_ENDING
+STORE_ENDING: Final = buckets.LABEL_ENDING + LOG_ENDING
+
+
+class Dependencies:
+    def __init__(self, notes: Iterable[ContentNote]) -> None:
+        """`notes`: at least those that others may depend on."""
+        self._groups: dict[str, list[ContentNote]] = {}
+        for note in notes:
+            if group := _group_of(note.name):
+                self._groups.setdefault(group, []).append(note)
+
+    @classmethod
+    def read(cls, catalog: Catalog) -> Dependencies:
+        patterns = f"{OWN_PREFIX}*", f"*{HEAD_ENDING}", f"*{STORE_ENDING}"
+        return cls({note.cid: note for pattern in patterns for note in catalog.named(pattern)}.values())
+
+    def of(self, note: ContentNote) -> list[ContentNote]:
+        return [each for group in _groups_needed(note.name) for each in self._groups.get(group, ())]
+
+    def dependents(self, notes: Iterable[ContentNote]) -> dict[ContentNote, list[CID]]:
+        """By each dependency of these objects, which of them need it."""
+        found: dict[ContentNote, list[CID]] = {}
+        for note in notes:
+            for each in self.of(note):
+                found.setdefault(each, []).append(note.cid)
+        return found
+
+
+def _group_of(name: str) -> str:
+    """Under which name others ask for it; empty if nothing depends on it."""
+    if name.startswith(OWN_PREFIX):
+        return OWN_PREFIX
+    return name if name.endswith((HEAD_ENDING, STORE_ENDING)) else ""
+
+
+def _groups_needed(name: str) -> Sequence[str]:
+    """Logs are found from the key alone, without the catalog."""
+    if name.startswith(OWN_PREFIX) or name.endswith(STORE_ENDING) or name == "posts" + LOG_ENDING:
+        return ()
+    if name.startswith(buckets.CATALOG_PREFIX):
+        return (name.split("/")[1] + STORE_ENDING,)
+    if name.startswith(SITE_PREFIX):
+        return name.removeprefix(SITE_PREFIX) + SITE_ENDING, OWN_PREFIX
+    return (OWN_PREFIX,)
+
+
+def stored_until(notes: Sequence[ContentNote], terms: Mapping[CID, Term], now_ms: int) -> dict[CID, int]:
+    """Until when each object, and all that it depends on, is paid for or will be renewed.
+    A dependency that has already ended does not count: it is reported by itself."""
+    last = {cid: end for cid, term in terms.items() if (end := term.last_ms) is not None and not term.is_over}
+    dependencies = Dependencies(note for note in notes if last.get(note.cid, 0) > now_ms)
+    return {
+        note.cid: min([last[note.cid], *(last[each.cid] for each in dependencies.of(note))])
+        for note in notes
+        if note.cid in last
+    }
