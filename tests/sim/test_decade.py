@@ -10,6 +10,7 @@ import pytest
 
 from dds.apps.cli.common import exits
 from dds.harness import decade
+from dds.harness.sim.decade import publishers
 from dds.harness.sim.decade.decade import play
 from dds.harness.sim.decade.scenario import EVENTS, Scenario
 
@@ -19,13 +20,23 @@ def test_a_short_decade_loses_nothing_and_is_plotted(tmp_path: Path, capsys: pyt
     said = capsys.readouterr().out
     assert "108 nodes" in said and "shares repaired" in said and "segments registered again" in said
     assert "seed 1: nothing funded was lost or unfindable" in said
+    assert "30+20: " in said and "rooms of 10+10: " in said and "shares above its limit" in said
     assert set(EVENTS) <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
 
 
 def test_rules_6_lose_funded_content_in_the_years_that_rules_7_survive() -> None:
     small = Scenario(years=0.1, operators=12, segments=2)
     assert "is lost" in play(1, replace(small, rules=6)).broken
-    assert not play(1, small).broken
+    assert not play(1, replace(small, rules=7)).broken
+
+
+def test_content_ends_at_the_default_price_limit_without_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publishers, "BUDGET_LEVEL", 1)
+    assert "the ledger has ended a segment" in play(1, Scenario(years=0.1, operators=12, segments=2)).broken
+
+
+def test_a_segment_close_to_its_limit_fails_the_run() -> None:
+    assert "close to its limit" in play(1, Scenario(years=0.1, operators=5, segments=2)).broken
 
 
 @pytest.mark.parametrize("wrong", [["--years", "0"], ["--years", "nan"], ["--rules", "99"], ["--plot", "/no/such/plot.svg"]])

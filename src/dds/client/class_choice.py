@@ -122,7 +122,8 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
         term=options.term or decision.term,
         archive_after_days=decision.archive_after_days,
     )
-    return Choice(chosen, facts, decision, policy.where, tuple(said))
+    choice = Choice(chosen, facts, decision, policy.where, tuple(said))
+    return replace(choice, options=replace(chosen, by_default=choice.is_default))
 
 
 async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int) -> Choice:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.storage.homes.home import ClientConfig
@@ -33,6 +33,12 @@ class PutOptions:
     more_small: int = 0  # small puts that the caller makes beside this one, for that decision
     avoid: frozenset[NodeID] = frozenset()  # selected nodes that spares replace from the start; only with ack "all"
     previous: CID | None = None  # the version to deduplicate against; None: the newest of this name. Only with ack "all"
+    by_default: bool = False  # set when the class is chosen: nobody named it, so the content may be widened later
+
+
+def noted_geometry(options: PutOptions) -> tuple[int | None, int | None]:
+    """For the catalog. In class standard it is noted only for a default put, which tells that from a named class."""
+    return STANDARD if options.by_default and options.class_name == "standard" else (options.k, options.m)
 
 
 def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:

@@ -1,6 +1,7 @@
 """`python -m dds.harness.decade` (`make decade`): does funded content survive ten unattended years under default parameters?
 
-Exits with status 1 if a funded segment is lost or unfindable, or an honest operator gains nothing. Source: docs/decade.md.
+Exits with status 1 if a funded segment is lost, close to that or unfindable, or an honest operator gains nothing.
+Source: docs/decade.md.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ from statistics import median_low
 from typing import Final
 
 from dds.apps.cli.common import exits
-from dds.erasure.geometry import STANDARD
 from dds.harness.sim.decade.decade import Report, play
 from dds.harness.sim.decade.health import Sample
 from dds.harness.sim.decade.plot import plot
@@ -41,7 +41,8 @@ def summary(report: Report) -> str:
         "refused": _counted(report.refusals) or "nothing",
         "price": f"{min(prices):,} to {max(prices):,}",
         "no quorum": f"{report.unjudged_epochs:,} epochs",
-        "worst segment": f"{min(sample.shares_min for sample in report.samples)} of {STANDARD.n} shares, {STANDARD.k} needed",
+        "fewest shares": ", ".join(f"{shape}: {count}" for shape, count in sorted(report.fewest.items(), reverse=True)),
+        "worst segment": f"{min((n - shape.k for shape, n in report.fewest.items()), default=0)} shares above its limit",
         "repair": f"waited at most {report.due_epochs_max} epochs",
         "unfindable": f"at most {report.unfindable_epochs_max} epochs",
         "gains": f"{gains} token",
@@ -81,7 +82,7 @@ def _progress() -> Callable[[Sample], None]:
         nonlocal told_s
         if time.monotonic() - told_s >= PROGRESS_S:
             told_s, year = time.monotonic(), sample.epoch / EPOCHS_PER_YEAR
-            print(f"year {year:.2f}: price {sample.price:,}, worst segment {sample.shares_min} shares", file=sys.stderr)
+            print(f"year {year:.2f}: price {sample.price:,}, at least {sample.spare_min} spare shares", file=sys.stderr)
 
     return tell
 

@@ -1,4 +1,5 @@
-"""When a segment may move between its two encodings without its publisher (rules 7). Pure, so that nodes and rules agree.
+"""When a segment may move without its publisher: to the archive and back (rules 7), or to a wider encoding (rules 8).
+Pure, so that nodes and rules agree.
 
 rules/tiering.py applies these conditions and moves the money. Source: docs/spec/ledger.md, "Tiering".
 """
@@ -9,8 +10,10 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dds.ledger import rent
+from dds.ledger.months import month_price
 from dds.ledger.params import Params
-from dds.ledger.records import Chain, Contract, Course, Holding, Lease, MoveBudget, Segment, Tiering
+from dds.ledger.records import Chain, Contract, Course, Holding, Lease, MoveBudget, RenewalBudget, Segment, Tiering
+from dds.ledger.rules.renewal_budget import recent
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
@@ -18,6 +21,7 @@ from dds.wire.ledger import StripeRun
 
 VOTE_EPOCHS: Final = 48  # that a vote counts: a large node needs hours for one pass over its segments
 DOUBLINGS_MAX: Final = 20  # of the stay: a century, where it began as one hour
+WIDENING_PART: Final = 2  # widening uses only the first half of a renewal budget; the rest is for renewals alone
 
 
 class Obstacle(NamedTuple):
@@ -27,19 +31,36 @@ class Obstacle(NamedTuple):
     message: str
 
 
+class Means(NamedTuple):
+    """What a contract's publisher has for widening."""
+
+    budget: RenewalBudget | None
+    balance: int
+    is_endowed: bool  # the contract
+
+
 def total_bytes(stripes: Sequence[StripeRun]) -> int:
     """Of all fragments."""
     return sum(run.count * (run.k + run.m) * run.slot_bytes for run in stripes)
 
 
+def data_bytes(stripes: Sequence[StripeRun]) -> int:
+    """Of the data fragments."""
+    return sum(run.count * run.k * run.slot_bytes for run in stripes)
+
+
+def loss_tolerance(stripes: Sequence[StripeRun]) -> int:
+    return min(run.m for run in stripes)
+
+
 def move_pay(params: Params, stripes: Sequence[StripeRun]) -> int:
     """What the mover earns: the price of reading the segment once."""
-    return mul_div_ceil(sum(run.count * run.k * run.slot_bytes for run in stripes), params.retrieval_price, KIB)
+    return mul_div_ceil(data_bytes(stripes), params.retrieval_price, KIB)
 
 
 def earliest_epoch(segment: Segment, tiering: Tiering) -> int:
     """The first epoch in which it may move. Each return from the archive doubles the stay outside, which bounds flapping."""
-    if segment.role == ASN:
+    if segment.role == ASN or tiering.widens:
         return segment.registered_epoch + 1
     return segment.registered_epoch + (tiering.after_epochs << min(tiering.returns, DOUBLINGS_MAX))
 
@@ -80,12 +101,12 @@ def sponsorship_obstacle(segment: Segment, contract: bytes) -> Obstacle | None:
 
 
 def obstacle(
-    segment: Segment, tiering: Tiering, contract: Contract, budget: MoveBudget | None, chain: Chain, params: Params
+    segment: Segment, tiering: Tiering, contract: Contract, budget: MoveBudget | Means | None, chain: Chain, params: Params
 ) -> Obstacle | None:
-    """Everything but the votes, and the rent that the new encoding may lack."""
+    """Everything but the votes, and the rent that the new encoding may lack. `budget`: Means if the consent is to widen."""
     if contract.cancelled_epoch >= 0:
         return Obstacle("contract-cancelled", "the contract is cancelled")
-    if budget is None or not budget.pool:
+    if budget is None or (isinstance(budget, MoveBudget) and not budget.pool):
         return Obstacle("no-budget", "the publisher has no tiering budget")
     if (found := sponsorship_obstacle(segment, tiering.contract)) is not None:
         return found
@@ -94,6 +115,8 @@ def obstacle(
     role = storage_role(tiering.other.class_name)
     if (price := chain.lane(role).price) > contract.price_max:
         return Obstacle("price-above-limit", f"the price is {price} per MiB-epoch, above the limit of {contract.price_max}")
+    if isinstance(budget, Means):
+        return widening_obstacle(segment, tiering, contract, budget, move_pay(params, tiering.other.stripes), chain, params)
     now, then = total_bytes(segment.stripes) * chain.lane(segment.role).price, total_bytes(tiering.other.stripes) * price
     if role == ASN and then * MILLION > now * budget.archive_rent_ppm:
         percent, limit = mul_div_ceil(then, 100, now), budget.archive_rent_ppm * 100 // MILLION
@@ -105,6 +128,22 @@ def budget_obstacle(budget: MoveBudget, cost: int) -> Obstacle | None:
     if cost <= budget.pool:
         return None
     return Obstacle("over-budget", f"the move costs {format_tokens(cost)}, but the budget has {format_tokens(budget.pool)}")
+
+
+def widening_obstacle(
+    segment: Segment, tiering: Tiering, contract: Contract, means: Means, cost: int, chain: Chain, params: Params
+) -> Obstacle | None:
+    """Whether the renewal budget pays `cost` for it. Renewals come first: a wider segment that ends is no safer."""
+    if means.budget is None or not means.budget.limit or not contract.renews:
+        return Obstacle("no-budget", "no renewal budget renews the segment")
+    more_bytes = total_bytes(tiering.other.stripes) - total_bytes(segment.stripes)
+    if means.is_endowed and more_bytes > 0:
+        return Obstacle("endowed", "the contract's endowment was not sized for the wider encoding")
+    month = month_price(chain.lane(segment.role).price, contract.rent_bytes + more_bytes, params)
+    paid, part = sum(amount for _, amount in recent(params, means.budget, chain.epoch)), means.budget.limit // WIDENING_PART
+    if paid + cost > part or month > part or cost + WIDENING_PART * month > means.balance:
+        return Obstacle("over-budget", f"widening costs {format_tokens(cost)}, which would leave too little for renewals")
+    return None
 
 
 def lacking_rent(segment: Segment, stripes: Sequence[StripeRun], price: int) -> int:

@@ -1,4 +1,5 @@
-"""A paid node's part in automatic tiering: it votes by its own read counts, and moves a segment when it is its turn.
+"""A paid node's part in automatic tiering and widening: it votes by its own read counts or by the network's size, and moves a
+segment when it is its turn.
 
     its pass over the ledger -> segments with a consent -> votes
                                                         -> a majority has voted, and it is this node's turn -> lease -> move
@@ -12,15 +13,32 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from dds.client.move.leased import move_leased
-from dds.ledger import tiering
+from dds.client.pay.registry import count_established
+from dds.ledger import rent, tiering
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, CONTRACTS, MOVE_BUDGETS, NODES, NUMBERS, PARAMS, SEGMENTS, Chain, Segment, number_key
+from dds.ledger.records import (
+    ACCOUNTS,
+    CHAIN,
+    CONTRACTS,
+    ENDOWMENTS,
+    MOVE_BUDGETS,
+    NODES,
+    NUMBERS,
+    PARAMS,
+    RENEWAL_BUDGETS,
+    SEGMENTS,
+    Chain,
+    Contract,
+    MoveBudget,
+    Segment,
+    number_key,
+)
 from dds.ledger.turns import losers, repairer
 from dds.node.keep.let_go import LetGo
 from dds.node.part import Job, Part
@@ -28,6 +46,7 @@ from dds.node.reads.popularity import PopularityCounter
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.placement.roles import ASN
+from dds.placement.sizing import nodes_to_widen
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.tiering import wants_move
@@ -52,6 +71,7 @@ class NodeTiering(Part):
         self._heard: dict[SegmentID, Segment] = {}
         self.due: dict[SegmentID, None] = {}  # this node's to move, the oldest first
         self._attempts = Counter[bytes]()  # by lease
+        self._counted = -1, 0, 0  # in which epoch, up to how many, and how many established nodes there were
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
 
@@ -95,9 +115,11 @@ class NodeTiering(Part):
         chain, params, own = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b""), (NUMBERS, self._node.key.public)])
         if own is None:
             return
-        counts = await self._popularity.reads(list(heard))
+        counts, nodes = await self._popularity.reads(list(heard)), await self._established(heard.values(), chain, params)
         wanted = {
-            each for each, reads in zip(heard, counts, strict=True) if _votes(heard[each], own.number, reads, chain, params)
+            each
+            for each, reads in zip(heard, counts, strict=True)
+            if _votes(heard[each], own.number, reads, nodes, chain, params)
         }
         agreed = {each for each, entry in heard.items() if _is_agreed(entry, chain.epoch)}
         free = await self._free({each: heard[each] for each in wanted | agreed}, chain, params)
@@ -110,18 +132,33 @@ class NodeTiering(Part):
             with suppress(LedgerRefused):  # all of them have moved meanwhile
                 await self._ledger.submit(self._node.key, VoteMoves(votes[at : at + BATCH_MAX]))
 
+    async def _established(self, entries: Iterable[Segment], chain: Chain, params: Params) -> int:
+        """The network's size, as far as it decides on widening these. Newcomers do not count: all of a segment goes to them."""
+        enough = max((needed for each in entries if (needed := _nodes_needed(each)) <= chain.nodes), default=0)
+        if enough and (chain.epoch != self._counted[0] or enough > self._counted[1]):
+            self._counted = chain.epoch, enough, await count_established(self._ledger, chain, params, enough)
+        return self._counted[2] if enough else 0
+
+    async def _budget(self, name: bytes, contract: Contract, *, widens: bool) -> MoveBudget | tiering.Means | None:
+        if not widens:
+            return await self._ledger.find(MOVE_BUDGETS, contract.publisher)
+        budget, account, endowment = await self._ledger.find_many(
+            [(RENEWAL_BUDGETS, contract.publisher), (ACCOUNTS, contract.publisher), (ENDOWMENTS, name)]
+        )
+        return tiering.Means(budget, 0 if account is None else account.balance, endowment is not None and endowment.pool > 0)
+
     async def _free(self, entries: Mapping[SegmentID, Segment], chain: Chain, params: Params) -> set[SegmentID]:
         """Those whose move their publishers' terms allow now."""
         consents = {each: entry.tiering for each, entry in entries.items() if entry.tiering is not None}
         names = sorted({consent.contract for consent in consents.values()})
         contracts = dict(zip(names, await self._ledger.find_many([(CONTRACTS, name) for name in names]), strict=True))
-        found = await self._ledger.find_many([(MOVE_BUDGETS, contracts[name].publisher) for name in names])
-        budgets = dict(zip(names, found, strict=True))
+        kinds = sorted({(consent.contract, consent.widens) for consent in consents.values()})
+        budgets = {(name, widens): await self._budget(name, contracts[name], widens=widens) for name, widens in kinds}
         return {
             each
             for each, consent in consents.items()
             if not tiering.obstacle(
-                entries[each], consent, contracts[consent.contract], budgets[consent.contract], chain, params
+                entries[each], consent, contracts[consent.contract], budgets[consent.contract, consent.widens], chain, params
             )
         }
 
@@ -184,10 +221,20 @@ class NodeTiering(Part):
         event(_log, logging.INFO, "moved", segment=id_text(segment_id), to=entry.tiering.other.class_name, sent_bytes=sent)
 
 
-def _votes(entry: Segment, number: int, reads: int, chain: Chain, params: Params) -> bool:
-    """Whether node `number` has a vote to cast."""
+def _nodes_needed(entry: Segment) -> int:
+    """For its next widening; 0 if there is none."""
+    if entry.tiering is None or not entry.tiering.widens:
+        return 0
+    wider = entry.tiering.other.stripes
+    return nodes_to_widen(len(entry.assignments), rent.width(wider), tiering.loss_tolerance(wider), tiering.data_bytes(wider))
+
+
+def _votes(entry: Segment, number: int, reads: int, nodes: int, chain: Chain, params: Params) -> bool:
+    """Whether node `number` has a vote to cast. `nodes`: the network's established ones."""
     if entry.tiering is None or number not in tiering.voters(entry) - tiering.voted(entry, entry.tiering, chain.epoch):
         return False
+    if entry.tiering.widens:
+        return nodes >= _nodes_needed(entry)
     held_epochs = chain.epoch - next(each.first_epoch for each in entry.assignments if each.node == number)
     after_ms = entry.tiering.after_epochs * params.epoch_ms
     return wants_move(reads, held_epochs * params.epoch_ms, after_ms, is_archived=entry.role == ASN)

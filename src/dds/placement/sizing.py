@@ -19,7 +19,7 @@ from dds.erasure.geometry import (
     Geometry,
     stripe_shapes,
 )
-from dds.placement.draw import SPARES
+from dds.placement.draw import SPARES, spares_for
 from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
@@ -83,14 +83,47 @@ def width_of(geometry: Geometry, data_bytes: int) -> int:
     return stripe_shapes(geometry, min(max(data_bytes, 1), geometry.stripe_bytes))[0].k + geometry.m
 
 
+def upgrade_class(
+    nodes: int, holders: int, loss_tolerance: int, data_bytes: int, *, more_spares: bool = False
+) -> DefaultClass | None:
+    """The best class, up to the default, that survives more losses than a segment does now and that it can move to.
+
+    `more_spares`: the ledger follows rules 8, under which wide reservations have more.
+    """
+    defaults = {default_class(count, data_bytes) for count in _DEFAULT_CHANGES if count <= nodes}
+    better = [each for each in defaults if each is not None and each.geometry.m > loss_tolerance]
+    widths = {each: width_of(each.geometry, data_bytes) for each in better}
+    possible = [
+        each
+        for each, width in widths.items()
+        if nodes >= nodes_to_move(holders, width, spares_for(width) if more_spares else SPARES)
+    ]
+    return max(possible, key=lambda each: (each.geometry.m, each.geometry.k), default=None)
+
+
 def upgrade_geometry(nodes: int, holders: int, loss_tolerance: int, data_bytes: int) -> Geometry | None:
-    """The best geometry, up to the default, that survives more losses than a segment does now and that it can move to."""
-    default = default_geometry(nodes)
-    better = [each for each in (*SMALL_GEOMETRIES, STANDARD) if default and each <= default and each.m > loss_tolerance]
-    return max((each for each in better if nodes >= nodes_to_move(holders, width_of(each, data_bytes))), default=None)
+    found = upgrade_class(nodes, holders, loss_tolerance, data_bytes)
+    return None if found is None else found.geometry
 
 
-def nodes_to_move(holders: int, width: int) -> int:
+def nodes_to_move(holders: int, width: int, spares: int = SPARES) -> int:
     """The ledger accepts a new encoding only on nodes that do not hold the old one. It selects among all nodes, and only its
     spares can replace old holders: with more holders than spares, the network must be large enough that this is likely."""
-    return holders + width if holders <= SPARES else -(-holders * (width + SPARES) // SPARES)
+    return holders + width if holders <= spares else -(-holders * (width + spares) // spares)
+
+
+def widening_steps(loss_tolerance: int, data_bytes: int) -> list[DefaultClass]:
+    """What holders may re-encode a segment to without its publisher, in order. The publisher has to compute each of them in
+    advance, so they skip the defaults in between."""
+    steps = DefaultClass("standard", STANDARD), DefaultClass(WIDE_CLASS, widest_geometry(data_bytes))
+    return [each for each in steps if each.geometry.m > loss_tolerance]
+
+
+def nodes_to_widen(holders: int, width: int, loss_tolerance: int, data_bytes: int) -> int:
+    """For such a step: a new put would survive as many losses, and `width` nodes hold nothing of the segment yet."""
+    defaults = ((count, default_class(count, data_bytes)) for count in _DEFAULT_CHANGES)
+    usual = next((count for count, each in defaults if each and each.geometry.m >= loss_tolerance), _DEFAULT_CHANGES[-1])
+    return max(usual, holders + width)
+
+
+_DEFAULT_CHANGES: Final = (NODES_MIN, *(each.n + 1 for each in SMALL_GEOMETRIES), STANDARD.n, *map(nodes_for_wide, WIDE_LADDER))

@@ -30,7 +30,7 @@ DATA = Random(1).randbytes(200_000)
 def test_the_default_by_size_and_the_sizes_at_which_content_can_be_upgraded() -> None:
     first = {str(default_geometry(nodes)): nodes for nodes in reversed(range(40))}
     assert first == {"None": 0, "1+2": 3, "2+2": 5, "3+3": 7, "4+4": 9, "5+5": 11, "6+6": 13, "10+6": 16}
-    for holders, m, least in ((3, 2, 9), (4, 2, 10), (6, 3, 14), (8, 4, 18), (10, 5, 25), (12, 6, None)):
+    for holders, m, least in ((3, 2, 9), (4, 2, 10), (6, 3, 14), (8, 4, 18), (10, 5, 25), (12, 6, 42)):
         assert next((nodes for nodes in range(99) if upgrade_geometry(nodes, holders, m, MIB)), None) == least
     assert [str(upgrade_geometry(nodes, 3, 2, MIB)) for nodes in (18, 19)] == ["6+6", "10+6"]
 

@@ -115,6 +115,26 @@ class Tiers:
             self.counts[site].served(row.root, row.size)
 
 
+def start_tiering(
+    paid: PaidNetwork, stack: AsyncExitStack
+) -> tuple[dict[Site, NodeTiering], dict[Site, PopularityCounter], Callable[[Site], None]]:
+    """On every node; with their read counts, and a way to restart one."""
+    pool, parts = stack.enter_context(ThreadPoolExecutor(1)), {}
+    records = [node.record() for node in paid.nodes]
+    counts = {site: PopularityCounter(site.store, paid.directory) for site in paid.nodes}
+
+    def start(site: Site) -> None:
+        config = NodeConfig(f"node-{site.number}", NETWORK)
+        node = RepairContext(config, site.key, site.store, pool, Registry(), Bandwidth(), None, None, records.copy, Path())
+        client = OwnClient(node)
+        stack.push_async_callback(client.stop)
+        parts[site] = NodeTiering(node, client, paid.ledger, counts[site], paid.directory / "moving")
+
+    for site in paid.nodes:
+        start(site)
+    return parts, counts, start
+
+
 @asynccontextmanager
 async def tiers(directory: Path, size: int = 200_000) -> AsyncIterator[Tiers]:
     async with paid_network(directory, WARM.n, COLD.n) as paid, AsyncExitStack() as stack:
@@ -125,19 +145,7 @@ async def tiers(directory: Path, size: int = 200_000) -> AsyncIterator[Tiers]:
         assert (await creator.allow()).left == {content: NO_WAIT}
         assert (await creator.allow([content], AFTER)).allowed == [content]
         await creator.set_budget(TOKEN, 2 * MILLION)
-        pool, parts = stack.enter_context(ThreadPoolExecutor(1)), {}
-        records = [node.record() for node in paid.nodes]
-        counts = {site: PopularityCounter(site.store, directory) for site in paid.nodes}
-
-        def start(site: Site) -> None:
-            config = NodeConfig(f"node-{site.number}", NETWORK)
-            node = RepairContext(config, site.key, site.store, pool, Registry(), Bandwidth(), None, None, records.copy, Path())
-            client = OwnClient(node)
-            stack.push_async_callback(client.stop)
-            parts[site] = NodeTiering(node, client, paid.ledger, counts[site], directory / "moving")
-
-        for site in paid.nodes:
-            start(site)
+        parts, counts, start = start_tiering(paid, stack)
         await paid.pass_epochs(AFTER + 1)
         yield Tiers(paid, parts, counts, creator, content, segment_id, start)
 

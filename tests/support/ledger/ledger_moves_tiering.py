@@ -8,7 +8,18 @@ from random import Random
 from msgspec.structs import replace
 
 from dds.ledger import tiering
-from dds.ledger.records import CONTRACTS, MOVE_BUDGETS, REFUSALS, SEGMENTS, Refusals, Reservation, Segment, Tiering, number_key
+from dds.ledger.records import (
+    CONTRACTS,
+    MOVE_BUDGETS,
+    REFUSALS,
+    RENEWAL_BUDGETS,
+    SEGMENTS,
+    Refusals,
+    Reservation,
+    Segment,
+    Tiering,
+    number_key,
+)
 from dds.ledger.rules.upgrade import ROOMS, UNATTENDED
 from dds.ledger.turns import repairer
 from dds.placement.roles import ASN
@@ -82,6 +93,8 @@ def _movable(w: World) -> Iterator[tuple[bytes, Segment, Tiering]]:
         if contract is None or contract.cancelled_epoch >= 0:
             continue
         budget = w.get(MOVE_BUDGETS, contract.publisher)
+        if segment.tiering.widens:
+            budget = tiering.Means(w.get(RENEWAL_BUDGETS, contract.publisher), w.balance(contract.publisher), False)
         is_free = tiering.obstacle(segment, segment.tiering, contract, budget, w.chain, w.params) is None
         if is_free and segment.sponsors[0].end_epoch > segment.charged + 1:
             yield name, segment, segment.tiering

@@ -15,17 +15,17 @@ from dds.client.find.network import Network
 from dds.client.find.upkeep import upkeep
 from dds.client.heads.anchors import is_anchor
 from dds.client.move.restripe import restripe
+from dds.client.move.widening import named_encoding
 from dds.client.pay.home_terms import HomeNeeds, all_contents, needs_of_home, read_books
 from dds.client.repair.segment import open_stored
 from dds.client.results import Progress
 from dds.erasure.geometry import ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
 from dds.ledger import tiering
-from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget
+from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment
 from dds.ledger.rules.upgrade import UNATTENDED
 from dds.placement.roles import ASN
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, UnavailableError
-from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION
 from dds.protocol.popularity import DAY_MS
@@ -33,8 +33,8 @@ from dds.protocol.terms import Books
 from dds.protocol.tiering import ARCHIVED_BYTES_MIN, patience
 from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.wire.ledger import BATCH_MAX, AllowMoves, Encoding, ForbidMoves, SetMoveBudget, stripe_runs
-from dds.wire.segment import ENCODING_TAG, EncodingRecord
+from dds.wire.ledger import BATCH_MAX, AllowMoves, ForbidMoves, SetMoveBudget
+from dds.wire.segment import EncodingRecord
 
 ARCHIVE_RENT_PPM: Final = MILLION  # unless the publisher says otherwise, archiving never raises the rent
 NO_WAIT: Final = "no policy rule or archive_after_days archives it; pass --after"
@@ -97,7 +97,7 @@ class AutoTiering:
         done, outcomes = Consents(), dict[SegmentID, str | DDSError]()
         for segment_id in segments:
             entry = books.segments[segment_id]
-            has_consent = entry is not None and entry.tiering is not None and entry.tiering.contract in books.contracts
+            has_consent = _has_consent(entry, books)
             wanted = [waits[user] for user in users[segment_id]]
             try:
                 if has_consent and (after_epochs is None or not all(wanted)):
@@ -119,11 +119,7 @@ class AutoTiering:
             raise UnavailableError(f"the manifest of {cid_text(unknown[0])} is unavailable", hint="try again later")
         segments = {segment for content in chosen for segment in needs.get(content, ())}
         books = await read_books(self.ledger, self.network.key.public, segments)
-        allowed: list[bytes] = sorted(
-            segment_id
-            for segment_id, entry in books.segments.items()
-            if entry is not None and entry.tiering is not None and entry.tiering.contract in books.contracts
-        )
+        allowed: list[bytes] = sorted(segment_id for segment_id, entry in books.segments.items() if _has_consent(entry, books))
         for at in range(0, len(allowed), BATCH_MAX):
             await self.ledger.submit(self.network.key, ForbidMoves(allowed[at : at + BATCH_MAX]))
         return len(allowed)
@@ -156,7 +152,7 @@ class AutoTiering:
             return "this identity does not pay for it"
         if (obstacle := tiering.sponsorship_obstacle(entry, own[0])) is not None:
             return obstacle.message
-        if entry.tiering is not None and entry.tiering.contract == own[0]:
+        if entry.tiering is not None and not entry.tiering.widens and entry.tiering.contract == own[0]:
             if entry.tiering.after_epochs == after_epochs:
                 return ""
             present, other = entry.tiering.present, entry.tiering.other
@@ -165,16 +161,18 @@ class AutoTiering:
             class_name, geometry = ("standard", STANDARD) if entry.role == ASN else (ARCHIVE_CLASS, self.archive)
             if why := _unfit(stored.record, geometry):
                 return why
-            present, other = self._named(stored.record), self._named(await restripe(stored, class_name, geometry))
+            moved = await restripe(stored, class_name, geometry)
+            present, other = named_encoding(self.network, stored.record), named_encoding(self.network, moved)
             done.read_bytes += stored.record.data_bytes
             self.progress(Progress("reading", done.read_bytes, None))
         await self.ledger.submit(self.network.key, AllowMoves(own[0], segment_id, present, other, after_epochs))
         return ""
 
-    def _named(self, record: EncodingRecord) -> Encoding:
-        payload = record.encode()
-        signature = self.network.key.sign_tagged(ENCODING_TAG, self.network.name, payload)
-        return Encoding(record.class_name, record.root(), sha256(payload), stripe_runs(record.stripes), signature)
+
+def _has_consent(entry: Segment | None, books: Books) -> bool:
+    """This identity's, to archive it."""
+    consent = None if entry is None else entry.tiering
+    return consent is not None and not consent.widens and consent.contract in books.contracts
 
 
 def _stays(note: ContentNote) -> bool:

@@ -206,7 +206,9 @@ class TierDesk:
 def _automatic_of(books: Books, budget: MoveBudget, segments: Collection[SegmentID]) -> Automatic | None:
     entries = [entry for each in segments if (entry := books.segments[each]) is not None]
     allowed = [
-        (each, each.tiering) for each in entries if each.tiering is not None and each.tiering.contract in books.contracts
+        (each, each.tiering)
+        for each in entries
+        if each.tiering is not None and not each.tiering.widens and each.tiering.contract in books.contracts
     ]
     if not allowed:
         return None

@@ -221,7 +221,8 @@ class Move:
         desk.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
         target = contract_id(self.network.key.public, self.target.contract_name)
         is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
-        is_paid = is_in_lane and any(sponsor.contract == target for sponsor in entry.sponsors)
+        is_widened = entry.former is not None and entry.loss_tolerance > self.target.geometry.m
+        is_paid = is_in_lane and not is_widened and any(sponsor.contract == target for sponsor in entry.sponsors)
         if (is_paid or (is_in_lane and entry.role == ASN)) and list(entry.stripes) == stripe_runs(shapes):
             return entry, True
         if is_paid:

@@ -1,7 +1,8 @@
-"""Upgrades content of class small once the network has grown, one segment at a time.
+"""Upgrades content that was put with no class named once the network has grown, one segment at a time.
 
 upgrade_plan.py decides what moves, tiering.py re-encodes it, and handover.py keeps it paid as before. A run that is
-interrupted is finished by the next one. Source: docs/manual/network.md, "Growth".
+interrupted is finished by the next one. What is still narrow afterwards gets a consent for its holders (widening.py).
+Source: docs/manual/network.md, "Growth".
 """
 
 from __future__ import annotations
@@ -9,21 +10,32 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.segments import open_segment
 from dds.client.move.handover import complete_handover, plan_handover
 from dds.client.move.tiering import Move
-from dds.client.move.upgrade_plan import NODES_ENOUGH, Step, UpgradePlan, obstacle, plan_upgrades
+from dds.client.move.upgrade_plan import (
+    NODES_ENOUGH,
+    Step,
+    UpgradePlan,
+    narrow_segments,
+    obstacle,
+    plan_upgrades,
+    without_consent,
+)
+from dds.client.move.widening import allow_widening
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms, needs_of_home, read_books
 from dds.client.pay.offers import accept
 from dds.client.pay.registry import count_nodes
+from dds.client.repair.segment import open_stored
 from dds.client.results import Progress
-from dds.erasure.geometry import SMALL_CLASS
-from dds.ledger.records import CONTRACTS, Segment, contract_id
+from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
+from dds.ledger.params import ROOMS
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, Segment, contract_id
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
 from dds.primitives.cid import CID
@@ -44,18 +56,31 @@ class UpgradeResult:
     upgraded: list[CID] = field(default_factory=list)
     failed: dict[CID, DDSError] = field(default_factory=dict)
     waiting: dict[ContentNote, str] = field(default_factory=dict)
+    allowed: int = 0  # segments that their holders may widen from now on
 
 
 async def upgrade_notes(ledger: LedgerClient | None, found: HomeTerms) -> list[str]:
-    """What a listing says about content of class small."""
-    if ledger is not None and found.books is not None and any(note.class_name == SMALL_CLASS for note in found.notes):
+    """What a listing says about content of the classes small and wide."""
+    sized = replace(found, notes=[note for note in found.notes if note.class_name in SIZED_CLASSES])
+    if ledger is not None and found.books is not None and sized.notes:
         with suppress(DDSError):
-            return plan_upgrades(found, await count_nodes(ledger, SSN, NODES_ENOUGH)).notes()
+            return (await _plan(ledger, sized)).notes()
     return []
 
 
-def small_contents(catalog: Catalog) -> list[ContentNote]:
-    return [note for note in all_contents(catalog) if note.class_name == SMALL_CLASS]
+async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
+    if not narrow_segments(found):
+        return plan_upgrades(found, 0)
+    nodes, upgrade = await count_nodes(ledger, SSN, NODES_ENOUGH), await ledger.find(UPGRADE, b"")
+    return plan_upgrades(found, nodes, more_spares=upgrade is not None and upgrade.version >= ROOMS)
+
+
+def upgradable_contents(catalog: Catalog) -> list[ContentNote]:
+    """Those that were put with no class named, and are not as wide as a default gets. In class standard, they are the ones
+    whose geometry is noted."""
+    notes = [note for note in all_contents(catalog) if note.class_name in (*SIZED_CLASSES, FALLBACK_CLASS)]
+    geometries = {note: (tier.k, tier.m) for note in notes for tier in [catalog.tier(note.cid)]}
+    return [note for note in notes if geometries[note] not in ((None, None), WIDE_SHORT, WIDE_LADDER[-1])]
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +101,8 @@ class Upgrader:
         journal = UpgradeJournal(self.home.root)
         with journal.locked():
             await self._finish(journal)
-            notes = await asyncio.to_thread(small_contents, self.catalog)
-            found = await look_at_terms(self.network, self.catalog, self.ledger, notes)
-            plan = plan_upgrades(found, await count_nodes(self.ledger, SSN, NODES_ENOUGH))
+            found = await self._look()
+            plan = await _plan(self.ledger, found)
             steps, failed = approve(plan) if plan.steps else [], dict[CID, DDSError]()
             for step in steps:
                 try:
@@ -88,7 +112,26 @@ class Upgrader:
                 finally:  # after Ctrl-C too
                     await self._finish(journal)
         done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
-        return UpgradeResult(list(done), failed, plan.waiting)
+        allowed = await self._allow_widening(await self._look() if steps else found, failed)
+        return UpgradeResult(list(done), failed, plan.waiting, allowed)
+
+    async def _look(self) -> HomeTerms:
+        notes = await asyncio.to_thread(upgradable_contents, self.catalog)
+        return await look_at_terms(self.network, self.catalog, self.ledger, notes)
+
+    async def _allow_widening(self, found: HomeTerms, failed: dict[CID, DDSError]) -> int:
+        """For what was put before there was a renewal budget, or has just moved; for how many segments."""
+        narrow, allowed = without_consent(found), 0
+        budget = await self.ledger.find(RENEWAL_BUDGETS, self.network.key.public) if narrow else None
+        for each in narrow if budget is not None and budget.limit else ():
+            try:
+                stored = await open_stored(self.network, self.ledger, each.segment)
+                await allow_widening(self.network, self.ledger, each.entry.sponsors[0].contract, stored)
+            except DDSError as error:
+                failed.update({note.cid: error for note in each.contents})
+            else:
+                allowed += 1
+        return allowed
 
     async def _move(self, step: Step, journal: UpgradeJournal) -> None:
         key, name = self.network.key, step.target.contract_name
@@ -118,7 +161,7 @@ class Upgrader:
 
     async def _note_classes(self, moved: SegmentID) -> None:
         """Content is listed in the class of its weakest segment."""
-        notes = await asyncio.to_thread(small_contents, self.catalog)
+        notes = await asyncio.to_thread(upgradable_contents, self.catalog)
         needs = await needs_of_home(self.network, self.catalog, notes)
         users = [note for note in notes if moved in needs.get(note.cid, ())]
         books = await read_books(self.ledger, self.network.key.public, [each for note in users for each in needs[note.cid]])
@@ -130,7 +173,7 @@ class Upgrader:
             weakest = min(filter(None, map(books.contracts.get, paying)), key=lambda each: (each.m, each.k), default=None)
             if weakest is None:
                 continue
-            tier = Tier(FALLBACK_CLASS) if weakest.class_name == FALLBACK_CLASS else Tier(SMALL_CLASS, weakest.k, weakest.m)
+            tier = Tier(weakest.class_name.partition("-")[0], weakest.k, weakest.m)
             await asyncio.to_thread(self.catalog.note_move, note.cid, tier, self.network.now_ms(), note.holders)
 
     def _forget_stale(self, segment: SegmentID, entry: Segment | None) -> None:

@@ -33,6 +33,7 @@ from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contra
 from dds.ledger.records import (
     CONTRACTS,
     PARAMS,
+    RENEWAL_BUDGETS,
     RESERVATIONS,
     SEGMENTS,
     Contract,
@@ -99,6 +100,7 @@ class ContractDesk:
     sealed: bool = False  # whether all that the put stores or relies on is to be
     until_ms_min: int = 0  # the term is lengthened to reach it
     cost_max: int = 0  # known from `begin` on: the quote, or less if that is all that the spending limits leave
+    has_budget: bool = False  # the identity has a renewal budget; known from `offer` or `begin` on
     _paid_price: int = 0  # of the last segment
     _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
     _escrow: PutEscrow = field(init=False)
@@ -170,10 +172,11 @@ class ContractDesk:
         self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
     ) -> tuple[Offer, Contract | None]:
         identifier = contract_id(self.key.public, self.class_name)
-        wanted: list[Wanted] = [(PARAMS, b""), (CONTRACTS, identifier)]
+        wanted: list[Wanted] = [(PARAMS, b""), (CONTRACTS, identifier), (RENEWAL_BUDGETS, self.key.public)]
         if segment is not None:
             wanted += [(SEGMENTS, segment), *self.ledger.numbers.ahead()]
-        chain, account, params, contract, *rest = await self.ledger.find_before_signing(self.key, wanted)
+        chain, account, params, contract, budget, *rest = await self.ledger.find_before_signing(self.key, wanted)
+        self.has_budget = budget is not None and budget.limit > 0
         self._absent = segment if rest and rest[0] is None else None
         self._reservations = 0 if contract is None else contract.reservations
         if params is None or chain is None:

@@ -60,6 +60,20 @@ async def count_supply(ledger: LedgerClient, wanted: Geometry) -> Supply:
     return Supply(nodes, available)
 
 
+async def count_established(ledger: LedgerClient, chain: Chain, params: Params, enough: int) -> int:
+    """Available nodes that were registered at least `vetted_epochs` ago; counting may stop at `enough`."""
+    count = 0
+    for first in range(0, min(chain.nodes, SURVEYED_NODES_MAX), enough):
+        numbers = range(first, min(first + enough, chain.nodes))
+        page = await ledger.find_many([(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)])
+        for node, standing in zip(page[::2], page[1::2], strict=True):
+            if node is not None and (node.genesis or node.registered_epoch + params.vetted_epochs <= chain.epoch):
+                count += _stores(node, SSN) and _is_available(node, standing or Standing(), chain, params)
+        if count >= enough:
+            break
+    return count
+
+
 def _stores(node: Node, role: str) -> bool:
     return node.status == NodeStatus.ACTIVE and role in node.roles and node.term_epochs_max > 0
 

@@ -27,7 +27,7 @@ from dds.client.find.network import Network
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.home_terms import note_put
 from dds.client.pay.segment_lock import using_segments
-from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.results import Progress, PutOptions, PutResult, noted_geometry
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.lookahead import LookAhead
@@ -390,7 +390,7 @@ class Put:
                 put_ms=manifest.created_ms,
                 holders=tuple(self.manifest_holders),
             ),
-            TierNote(self.options.k, self.options.m, self.options.archive_after_days),
+            TierNote(*noted_geometry(self.options), self.options.archive_after_days),
         )
         self.catalog.care.note_manifest(manifest.content, manifest.sign(self.network.key, self.network.name))
         note_put(self.catalog, self.network.name, manifest, self._paid_until_ms(manifest.content))

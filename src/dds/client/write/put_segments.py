@@ -14,8 +14,10 @@ from typing import Any, Final
 
 from dds.client.find.hooks import NewHook
 from dds.client.find.network import Network
+from dds.client.move.widening import allow_widening
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.offers import Reserved
+from dds.client.repair.segment import StoredSegment
 from dds.client.results import PutOptions
 from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment
@@ -24,10 +26,11 @@ from dds.client.write.placing import Placing, Wanted
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.segment_sender import SegmentSender
 from dds.client.write.stored_segments import StoredSegments
-from dds.erasure.geometry import Geometry, class_geometry
+from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
+from dds.erasure.layout import SlotRange
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
-from dds.primitives.errors import LinkDown, NotEnoughNodes, RemoteError, UnavailableError
+from dds.primitives.errors import DDSError, LinkDown, NotEnoughNodes, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
 from dds.protocol.hooks import hooks_of
@@ -196,6 +199,7 @@ class NewSegments:
             outcome = await self._placing.finish(sender, self._reserved.get(segment), closed, encoding, manifest)
             if not await self._register(segment, closed.record, payload, outcome.receipts):
                 return await self._joined(segment, closed)
+            await self._allow_widening(closed.record, sender)
         except NotEnoughNodes as error:
             if not sender.enough.is_set():
                 raise
@@ -218,6 +222,23 @@ class NewSegments:
     async def _register(self, segment: int, record: EncodingRecord, payload: bytes, receipts: list[bytes]) -> bool:
         """Whether it is this put's; else another's of the same blocks was quicker."""
         return self.desk is None or await self.desk.register(self._reserved[segment], record, payload, receipts)
+
+    async def _allow_widening(self, record: EncodingRecord, sender: SegmentSender) -> None:
+        """Now, while the data is in the spool. Without a renewal budget nothing could pay for widening."""
+        desk, is_default = self.desk, self.options.by_default or self.options.class_name in SIZED_CLASSES
+        if desk is None or not desk.has_budget or not is_default or desk.sealed or sender.room is not None:
+            return
+
+        async def stripe_data(number: int) -> bytes:
+            shape = record.stripes[number]
+            starts = enumerate(range(0, shape.data_bytes, shape.slot_bytes))
+            ranges = [SlotRange(number, slot, 0, min(shape.slot_bytes, shape.data_bytes - start)) for slot, start in starts]
+            return await asyncio.to_thread(sender.read, ranges)
+
+        try:
+            await allow_widening(self.network, desk.ledger, desk.terms.contract, StoredSegment(record, stripe_data))
+        except DDSError as error:
+            self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
 
     async def _joined(self, segment: int, closed: ClosedSegment) -> SentSegment:
         """Rely on the segment that was registered meanwhile, which this put pays for now.

@@ -42,6 +42,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import AnyBody, LossFound, StripeRun, Tx, WitnessReport, stripes_hash
 from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
+from dds.wire.rooms import Room, room_terms
 from dds.wire.seal import plain_name
 
 _decoders: Final = {prefix: msgspec.msgpack.Decoder(table.kind) for prefix, table in BY_PREFIX.items()}
@@ -145,11 +146,18 @@ class Ledger:
     # -- what honest members sign -------------------------------------------------------------------------------------------
 
     def receipt(
-        self, node: SigningKey, contract: bytes, segment_id: bytes, root: bytes, stripes: Sequence[StripeRun], index: int
+        self,
+        node: SigningKey,
+        contract: bytes,
+        segment_id: bytes,
+        root: bytes,
+        stripes: Sequence[StripeRun],
+        index: int,
+        room: Room | None = None,
     ) -> bytes:
         """`contract`: the reservation, or `receipt_contract` of a later draw."""
         size, leaves = rent.stripes_bytes(stripes, index), rent.leaf_count(stripes, index)
-        network, about = plain_name(self.chain.network), contract + stripes_hash(stripes)
+        network, about = plain_name(self.chain.network), contract + stripes_hash(stripes) + room_terms(room)
         return sign_receipt(
             node, Receipt(RECEIPT_VERSION, network, about, segment_id, root, index, node.public, size, leaves, 0)
         )

@@ -19,7 +19,7 @@ from dds.ledger.rules.holding import end_encoding, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.reservations import find_reservation
 from dds.ledger.rules.segments import assign, begin_segment, check_entry
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.rules.upgrade import ROOMS, UNATTENDED
 from dds.ledger.scans import SEALED
 from dds.ledger.state import State
 from dds.placement.roles import storage_role
@@ -61,7 +61,9 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes)
         "foreign-sponsor",
         "the segment cannot be re-encoded: another publisher also pays for it",
     )
-    was_moved = state.rules >= UNATTENDED and old.role != storage_role(find_contract(state, target).class_name)  # by tiering
+    contract = find_contract(state, target)
+    was_moved = state.rules >= UNATTENDED and old.role != storage_role(contract.class_name)  # by tiering
+    was_moved |= state.rules >= ROOMS and old.former is not None and old.loss_tolerance > contract.m  # by widening
     require(
         was_moved or all(entry.contract != target for entry in old.sponsors),
         "same-contract",

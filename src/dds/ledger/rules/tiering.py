@@ -1,7 +1,8 @@
 """Tiering without the publisher (rules 7): its consent and budget, the holders' votes, the lease, and the move.
 
     AllowMoves     the publisher names the segment's other encoding by its hashes, so no mover can substitute anything
-    VoteMoves      holders say that their own read counts call for the other encoding
+    AllowWidening  rules 8: the same for wider encodings, one way and in order, paid by the renewal budget
+    VoteMoves      holders say that their own read counts, or the network's size, call for the other encoding
     BeginMove      with a majority of them, the holder whose turn it is has new nodes selected
     FinishMove     it brings a receipt for every index; the encodings change places, and the budget pays
 
@@ -19,8 +20,11 @@ from dds.ledger import money, rent
 from dds.ledger.awaited import members
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
+    ENDOWMENTS,
     MOVE_BUDGETS,
+    RENEWAL_BUDGETS,
     SEGMENTS,
+    Contract,
     Lease,
     MoveBudget,
     MoveVote,
@@ -29,6 +33,7 @@ from dds.ledger.records import (
     SponsorEntry,
     Tiering,
 )
+from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract, living_contract, own_contract
 from dds.ledger.rules.gaps import return_aid
@@ -40,9 +45,11 @@ from dds.ledger.rules.segments import assign
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
 from dds.ledger.tiering import (
+    Means,
     Obstacle,
     budget_obstacle,
     lacking_rent,
+    loss_tolerance,
     move_pay,
     obstacle,
     open_lease,
@@ -51,6 +58,7 @@ from dds.ledger.tiering import (
     voted,
     voters,
     votes_needed,
+    widening_obstacle,
 )
 from dds.ledger.turns import repairer
 from dds.placement.explain import Drawing
@@ -172,7 +180,7 @@ def move_begun(state: State, tx: Tx, body: BeginMove, *, explained: bool = False
     role = storage_role(other.class_name)
     price = state.chain.lane(role).price
     lacking = cost_of(state, lacking_rent(segment, other.stripes, price))
-    _refuse(budget_obstacle(budget, move_pay(state.params, other.stripes) + lacking.total))
+    _check_cost(state, segment, tiering, budget, move_pay(state.params, other.stripes) + lacking.total)
     identifier = tagged_hash(b"dds/move/v1", body.segment_id, segment.reservation, now.to_bytes(8, "big"))
     draws = Draws(
         state, Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1), barred=members(segment), explained=explained
@@ -198,9 +206,8 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     lacking = cost_of(state, lacking_rent(emptied, other.stripes, lease.price))
     pay = move_pay(state.params, other.stripes)
     cost = pay + lacking.total
-    _refuse(budget_obstacle(budget, cost))
-    spent = replace(budget, pool=budget.pool - cost, spent=budget.spent + cost, moves=budget.moves + 1)
-    state.put(MOVE_BUDGETS, find_contract(state, tiering.contract).publisher, spent)
+    _check_cost(state, old, tiering, budget, cost)
+    _spend(state, body.segment_id, old, tiering, budget, cost)
     mover, about = state.node(_node_number(state, tx)), {"contract": tiering.contract, "segment": body.segment_id}
     money.credit(state, mover.payout, pay, "move-pay", node=mover.number, **about)
     book_rent(state, tiering.contract, lacking, body.segment_id, is_told=False)
@@ -232,15 +239,41 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     state.emit("segment-moved", amount=cost, detail=detail, **about)
 
 
-def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget]:
+def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget | Means]:
     segment = touch_living(state, segment_id)
     if segment.tiering is None:
         raise Refused("no-consent", "the publisher has not allowed moves of the segment")
     contract = living_contract(state, segment.tiering.contract)
-    budget = state.find(MOVE_BUDGETS, contract.publisher) or MoveBudget()
+    budget = _budget(state, segment.tiering, contract)
     _refuse(obstacle(segment, segment.tiering, contract, budget, state.chain, state.params))
     require(segment.sponsors[0].end_epoch > segment.charged + 1, "term-ends", "the segment's term is ending")
     return segment, segment.tiering, budget
+
+
+def _budget(state: State, tiering: Tiering, contract: Contract) -> MoveBudget | Means:
+    if not tiering.widens:
+        return state.find(MOVE_BUDGETS, contract.publisher) or MoveBudget()
+    endowment = state.find(ENDOWMENTS, tiering.contract)
+    is_endowed = endowment is not None and endowment.pool > 0
+    return Means(state.find(RENEWAL_BUDGETS, contract.publisher), money.balance(state, contract.publisher), is_endowed)
+
+
+def _check_cost(state: State, segment: Segment, tiering: Tiering, budget: MoveBudget | Means, cost: int) -> None:
+    if isinstance(budget, Means):
+        contract = find_contract(state, tiering.contract)
+        _refuse(widening_obstacle(segment, tiering, contract, budget, cost, state.chain, state.params))
+    else:
+        _refuse(budget_obstacle(budget, cost))
+
+
+def _spend(state: State, segment_id: bytes, segment: Segment, tiering: Tiering, budget: MoveBudget | Means, cost: int) -> None:
+    publisher, about = find_contract(state, tiering.contract).publisher, {"contract": tiering.contract, "segment": segment_id}
+    if isinstance(budget, Means):
+        is_paid = renewal_budget.draw(state, publisher, cost, segment, segment.sponsors[0].stripes, **about)
+        require(is_paid, "over-budget", "the rest of the renewal budget is kept for heads, logs and indexes")
+    else:
+        spent = replace(budget, pool=budget.pool - cost, spent=budget.spent + cost, moves=budget.moves + 1)
+        state.put(MOVE_BUDGETS, publisher, spent)
 
 
 def _sponsorship(state: State, emptied: Segment, other: Encoding, price: int, more: rent.Quote) -> SponsorEntry:
@@ -259,13 +292,16 @@ def _sponsorship(state: State, emptied: Segment, other: Encoding, price: int, mo
     )
 
 
-def _turned(old: Segment, tiering: Tiering) -> Tiering:
-    """The consent after a move: the way back."""
+def _turned(old: Segment, tiering: Tiering) -> Tiering | None:
+    """The consent after a move: the way back, or the next wider encoding."""
+    if tiering.widens:
+        later = tiering.later
+        return Tiering(tiering.contract, 0, tiering.other, later[0], later=later[1:]) if later else None
     return Tiering(tiering.contract, tiering.after_epochs, tiering.other, tiering.present, tiering.returns + (old.role == ASN))
 
 
 def _loss_tolerance(encoding: Encoding) -> int:
-    return min(run.m for run in encoding.stripes)
+    return loss_tolerance(encoding.stripes)
 
 
 def _node_number(state: State, tx: Tx) -> int:

@@ -1,4 +1,4 @@
-"""The daemon upgrades content of class small when the network has grown, within the price limit that its owner accepted."""
+"""The daemon upgrades content of the default class when the network has grown, within the price limit that was accepted."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.move.upgrade import Upgrader, small_contents
+from dds.client.move.upgrade import Upgrader, upgradable_contents
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part
@@ -29,13 +29,13 @@ class Upgrading(Part):
         return {"home-upgrade": self.rounds.run}
 
     async def upgrade(self, now_ms: int) -> None:
-        """Asks nobody while the home has no content of class small.
+        """Asks nobody while the home has nothing that could be upgraded.
 
         Raises:
             UnavailableError, RemoteError: the network or the ledger does not answer.
         """
         home, catalog = self._session.home, await self._session.catalog()
-        if not await asyncio.to_thread(lambda: UpgradeJournal(home.root).path.exists() or small_contents(catalog)):
+        if not await asyncio.to_thread(lambda: UpgradeJournal(home.root).path.exists() or upgradable_contents(catalog)):
             return
         network = await self._session.network()
         if (ledger := self._session.ledger(network)) is None:

@@ -162,7 +162,7 @@ class MoveNote:
 class TierNote:
     """What tiering must know of a content beside its class."""
 
-    k: int | None = None  # where the class does not say it
+    k: int | None = None  # where the class does not say it; in class standard, where the put named no class
     m: int | None = None
     archive_after_days: int | None = None  # of the class policy's rule by which it was put; None: no rule says so
     before: Tier | None = None  # what it was before it moved to its present class
@@ -422,7 +422,9 @@ class Catalog:
         def note() -> None:
             was = self._db.execute("SELECT class FROM contents WHERE cid = ?", (cid,)).fetchone()
             tier = self._tier(cid)
-            before = tier.before if was is None or was[0] == to.class_name else Tier(was[0], tier.k, tier.m)
+            before = tier.before
+            if was is not None and was[0] != to.class_name:
+                before = Tier(was[0]) if was[0] == "standard" else Tier(was[0], tier.k, tier.m)
             self._put_tier(cid, TierNote(to.k, to.m, tier.archive_after_days, before))
             self._db.execute("INSERT OR REPLACE INTO moves VALUES (?, ?, ?)", (cid, to.class_name, moved_ms))
             update = "UPDATE contents SET class = ?, holders = ? WHERE cid = ?"

@@ -170,9 +170,10 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
 
 
 def upgrade(session: Session, yes: YesOption = False) -> None:
-    """Add redundancy to content stored while the network was small.
+    """Add redundancy to content stored while the network was smaller.
 
-    Re-encodes it to survive more node losses. Its end date does not change.
+    Re-encodes what was put with no class named, towards today's default. Its end date does not change. With a renewal budget,
+    it also allows the nodes to do so later, while this machine is off.
     """
     from dds.client.move.upgrade import Upgrader
     from dds.client.move.upgrade_plan import UpgradePlan
@@ -192,7 +193,12 @@ def upgrade(session: Session, yes: YesOption = False) -> None:
         "failed": [{"content": content, "error": error.to_dict()} for content, error in result.failed.items()],
         "waiting": [{"content": note.cid, "reason": reason} for note, reason in result.waiting.items()],
     }
-    session.result(data, ", ".join(f"{len(rows):,} {state}" for state, rows in data.items()))
+    summary = ", ".join(f"{len(rows):,} {state}" for state, rows in data.items())
+    session.result({**data, "allowed_segments": result.allowed}, summary)
+    if result.allowed:
+        session.say(
+            f"nodes will widen {counted(result.allowed, 'more segment')} as the network grows, within the renewal budget"
+        )
     for line in UpgradePlan(waiting=result.waiting).notes():
         session.say(line)
     for content, error in result.failed.items():

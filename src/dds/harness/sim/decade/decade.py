@@ -10,7 +10,7 @@ from statistics import median_low
 from typing import Final
 
 from dds.harness.sim.decade import scenario as events
-from dds.harness.sim.decade.health import Health, Sample
+from dds.harness.sim.decade.health import Health, Sample, Shape
 from dds.harness.sim.decade.network import Network
 from dds.harness.sim.decade.operators import Operators, first_hosts, genesis_entries
 from dds.harness.sim.decade.publishers import Publishers, genesis_accounts
@@ -36,6 +36,7 @@ class Report:
     broken: str
     epoch: int
     samples: tuple[Sample, ...]
+    fewest: dict[Shape, int]  # shares that a funded segment ever had
     counts: Counter[str]
     refusals: Counter[str]
     unfindable_epochs_max: int
@@ -91,6 +92,7 @@ class Decade:
             broken,
             network.epoch,
             tuple(self.samples),
+            self.health.fewest,
             network.counts,
             network.refusals,
             self.health.unfindable_epochs_max,
@@ -122,6 +124,7 @@ class Decade:
             self.operators.follow_market()
             if rounds % 4 == 0:
                 self.operators.collect_pay()
+            self.health.check_all()
             self._sample()
 
     def _audit(self) -> None:
@@ -162,7 +165,7 @@ class Decade:
 
     def _sample(self) -> None:
         gains, price = self.operators.gains(), self.ledger.chain.lane("ssn").price
-        health = self.health.take_shares_min(), self.health.shares_mean
+        health = self.health.take_spare_min(), self.health.spare_mean
         sample = Sample(self.network.epoch, *health, price, min(gains), median_low(gains), *self.publishers.funds())
         self.samples.append(sample)
         self._on_sample(sample)

@@ -3,25 +3,36 @@
 A funded segment is lost when fewer than k of its shares are on living nodes. It is findable while k of the holders that the
 ledger names are online and have their share. For a segment that the ledger does not have, the holders named by its manifest
 count instead. The DHT is not simulated and not relied on. Outages may make a segment unfindable, but not for long. Nor may a
-segment wait long for a repair that is due: surviving that would be luck.
+segment wait long for a repair that is due: surviving that would be luck. Under rules 8 no segment may come within
+`MARGIN_SHARES` of being lost.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
-from dds.erasure.geometry import STANDARD
 from dds.harness.sim.decade.network import Network, Stored
 from dds.harness.sim.decade.publishers import CUSTOMER
 from dds.harness.sim.decade.scenario import DAY_EPOCHS, WEEK_EPOCHS
 from dds.harness.sim.upload_run import Violation
+from dds.ledger.params import ROOMS
 from dds.ledger.records import SEGMENTS, Holding
 from dds.primitives.ids import SegmentID
+from dds.protocol.repair.policy import levels
 
 UNFINDABLE_EPOCHS_MAX: Final = DAY_EPOCHS
-DUE_SHARES: Final = STANDARD.n - 2  # the published level at which repair begins
+MARGIN_SHARES: Final = 2
 DUE_EPOCHS_MAX: Final = 2 * WEEK_EPOCHS
+
+
+class Shape(NamedTuple):
+    k: int
+    m: int
+    is_room: bool
+
+    def __str__(self) -> str:
+        return f"{'rooms of ' if self.is_room else ''}{self.k}+{self.m}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +40,12 @@ class Sample:
     """One point of the plot. Money in base units."""
 
     epoch: int
-    shares_min: int  # on living nodes, of the worst funded segment since the last sample
-    shares_mean: float
+    spare_min: int  # shares beyond k on living nodes, of the worst funded segment since the last sample
+    spare_mean: float
     price: int
     gain_min: int  # of the operators
     gain_median: int
-    escrow: int
+    budgeted: int  # what the owners who are gone have left
     endowment: int
 
 
@@ -42,8 +53,9 @@ class Health:
     def __init__(self, network: Network) -> None:
         self.network = network
         self.unfindable_epochs_max = self.due_epochs_max = 0
-        self.shares_mean = float(STANDARD.n)
-        self._shares_min = STANDARD.n
+        self.spare_mean = 0.0
+        self.fewest: dict[Shape, int] = {}  # shares that any funded segment ever had
+        self._spare_min: int | None = None
         self._unfindable: dict[SegmentID, int] = {}  # since when
         self._due: dict[SegmentID, int] = {}  # since when
         self._online = 0
@@ -67,12 +79,17 @@ class Health:
     def _check_shares(self, funded: list[Stored]) -> None:
         epoch, due = self.network.epoch, {}
         counts = [len(each.indices()) for each in funded]
-        self._shares_min = min([self._shares_min, *counts])
-        self.shares_mean = sum(counts) / len(counts) if counts else self.shares_mean
+        if spare := [count - each.k for each, count in zip(funded, counts, strict=True)]:
+            self._spare_min = min(spare if self._spare_min is None else [self._spare_min, *spare])
+            self.spare_mean = sum(spare) / len(spare)
         for each, count in zip(funded, counts, strict=True):
-            if count < STANDARD.k:
+            shape = Shape(each.k, each.m, each.room is not None)
+            self.fewest[shape] = min(count, self.fewest.get(shape, count))
+            if count < each.k:
                 raise Violation(f"a segment funded by the {each.publisher} is lost: {count} of its shares are left")
-            if count <= DUE_SHARES and self.network.ledger.find(SEGMENTS, each.segment_id) is not None:
+            if count <= each.k + MARGIN_SHARES and self.network.scenario.rules >= ROOMS:
+                raise Violation(f"a segment of the {each.publisher} is close to its limit: {count} shares are left ({shape})")
+            if count <= levels(each.k, each.m).due and self.network.ledger.find(SEGMENTS, each.segment_id) is not None:
                 since = due[each.segment_id] = self._due.get(each.segment_id, epoch)
                 self.due_epochs_max = max(self.due_epochs_max, epoch - since)
                 if epoch - since > DUE_EPOCHS_MAX:
@@ -81,7 +98,7 @@ class Health:
 
     def _check_findable(self, funded: list[Stored]) -> None:
         epoch = self.network.epoch
-        found = {each.segment_id: count for each in funded if (count := self._findable(each)) < STANDARD.k}
+        found = {each.segment_id: count for each in funded if (count := self._findable(each)) < each.k}
         self._unfindable = {each: self._unfindable.get(each, epoch) for each in found}
         for segment_id, since in self._unfindable.items():
             self.unfindable_epochs_max = max(self.unfindable_epochs_max, epoch + 1 - since)
@@ -89,10 +106,10 @@ class Health:
                 publisher = self.network.stored[segment_id].publisher
                 raise Violation(f"a segment funded by the {publisher} was unfindable for a day: {found[segment_id]} holders")
 
-    def take_shares_min(self) -> int:
+    def take_spare_min(self) -> int:
         """The minimum since the last call."""
-        found, self._shares_min = self._shares_min, STANDARD.n
-        return found
+        found, self._spare_min = self._spare_min, None
+        return found or 0
 
     def _findable(self, stored: Stored) -> int:
         segment, hosts = self.network.ledger.find(SEGMENTS, stored.segment_id), self.network.hosts

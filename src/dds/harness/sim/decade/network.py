@@ -9,9 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from random import Random
-from typing import Final
 
-from dds.erasure.geometry import STANDARD
 from dds.harness.sim.decade.scenario import Scenario
 from dds.harness.sim.ledger import Ledger
 from dds.harness.sim.upload_run import Violation
@@ -19,11 +17,8 @@ from dds.ledger.events import Event
 from dds.ledger.machine import INTERNAL, TxResult
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.units import SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import AnyBody, StripeRun, tx_name
-
-STRIPES: Final = [StripeRun(STRIPES_PER_SEGMENT_MAX, STANDARD.k, STANDARD.m, SLOT_BYTES_MAX)]  # the largest standard segment
-SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * SLOT_BYTES_MAX
+from dds.wire.rooms import Room
 
 
 @dataclass(slots=True, eq=False)
@@ -41,13 +36,24 @@ class Host:
 
 @dataclass(slots=True)
 class Stored:
-    """One segment. Its root is its id."""
+    """One segment, of stripes that are all alike."""
 
     segment_id: SegmentID
     publisher: str
     funded_until: int  # epoch
+    stripes: list[StripeRun]
+    root: bytes
+    room: Room | None = None
     shares: dict[tuple[Host, int], None] = field(default_factory=dict)  # on the disks of living nodes: (node, index), in order
     first_holders: list[tuple[Host, int]] = field(default_factory=list)  # as its manifest names them
+
+    @property
+    def k(self) -> int:
+        return self.stripes[0].k
+
+    @property
+    def m(self) -> int:
+        return self.stripes[0].m
 
     def indices(self, *, online: bool = False) -> set[int]:
         return {index for host, index in self.shares if host.is_online or not online}
@@ -102,4 +108,4 @@ class Network:
     def receipt(self, stored: Stored, host: Host, index: int, contract: bytes) -> bytes:
         """Store the share on the host, which signs for it."""
         stored.shares[host, index] = None
-        return self.ledger.receipt(host.key, contract, stored.segment_id, stored.segment_id, STRIPES, index)
+        return self.ledger.receipt(host.key, contract, stored.segment_id, stored.root, stored.stripes, index, stored.room)

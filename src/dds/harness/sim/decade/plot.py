@@ -6,7 +6,6 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from dds.erasure.geometry import STANDARD
 from dds.harness.sim.decade.decade import Report
 from dds.harness.sim.decade.scenario import EVENTS
 from dds.ledger.params import EPOCHS_PER_YEAR, Params
@@ -56,9 +55,9 @@ def plot(report: Report) -> str:
 def _panels(report: Report) -> list[Panel]:
     samples, start = report.samples, Params().price_start
     shares = [
-        Line("mean", BLUE, [each.shares_mean for each in samples]),
-        Line("worst segment", ORANGE, [each.shares_min for each in samples]),
-        Line("needed to read", RED, [STANDARD.k] * len(samples)),
+        Line("mean", BLUE, [each.spare_mean for each in samples]),
+        Line("worst segment", ORANGE, [each.spare_min for each in samples]),
+        Line("needed to read", RED, [0] * len(samples)),
     ]
     prices = [math.log2(max(1, each.price) / start) for each in samples]
     levels = range(min(-2, round(min(prices))), max(2, round(max(prices))) + 1)
@@ -68,11 +67,10 @@ def _panels(report: Report) -> list[Panel]:
     ]
     funds = [
         Line("endowment", BLUE, [100 * each.endowment / max(1, samples[0].endowment) for each in samples]),
-        Line("escrow", ORANGE, [100 * each.escrow / max(1, samples[0].escrow) for each in samples]),
+        Line("owners' accounts", ORANGE, [100 * each.budgeted / max(1, samples[0].budgeted) for each in samples]),
     ]
-    least = min(STANDARD.k - 2, *(each.shares_min // 2 * 2 for each in samples))
     return [
-        Panel("Shares of funded segments on living nodes", [(n, str(n)) for n in range(least, STANDARD.n + 1, 2)], shares),
+        Panel("Spare shares of funded segments", _ticks(min(0, *shares[1].values), max(shares[0].values), 4), shares),
         Panel(
             "Price, as a multiple of the first", [(n, f"{2.0**n:g}") for n in levels], [Line("clearing price", BLUE, prices)]
         ),

@@ -1,23 +1,32 @@
-"""Who stores: two publishers who fund their segments for good and then vanish, and a customer who keeps putting for one term.
+"""Who stores: publishers who fund their segments for good and then vanish, and a customer who keeps putting for one term.
 
-The customer is the market's demand, without which prices do not fall, and shows whether puts still work.
+The owners of a site, a catalog and a bucket set a renewal budget, and a fourth publisher endows. All use the default geometry
+and price limit. The customer is the market's demand, without which prices do not fall, and shows whether puts still work.
+Before rules 8 there are no budgets and no rooms: the owners fill escrows and raise their price limits, and all is 10+6.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
-from dds.erasure.geometry import STANDARD
-from dds.harness.sim.decade.network import SHARE_BYTES, STRIPES, Network, Stored
+from dds.client.buckets.store import ROOM_BYTES as BUCKET_LOG_BYTES
+from dds.client.log.choice import ROOM_BYTES as POSTS_LOG_BYTES
+from dds.content.anchors import anchor_bytes, find_anchor
+from dds.erasure.geometry import STANDARD, Geometry, contract_class, stored_bytes, stripe_shapes
+from dds.erasure.rooms import blank_segment
+from dds.harness.sim.decade.network import Network, Stored
+from dds.harness.sim.decade.scenario import MONTH_EPOCHS
 from dds.harness.sim.ledger import key_of
 from dds.harness.sim.rollback import register_held
 from dds.ledger import rent
 from dds.ledger.genesis import GenesisAccount
-from dds.ledger.params import EPOCHS_PER_YEAR
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, RESERVATIONS, SEGMENTS, contract_id, reservation_id
+from dds.ledger.params import EPOCHS_PER_YEAR, ROOMS
+from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, RESERVATIONS, SEGMENTS, contract_id, reservation_id
+from dds.placement.sizing import DefaultClass, class_within
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, TOKEN
+from dds.primitives.units import KIB
 from dds.protocol.upload import enough_receipts
 from dds.wire.ledger import (
     CancelReservations,
@@ -27,55 +36,106 @@ from dds.wire.ledger import (
     Reserve,
     SegmentEntry,
     SetContract,
+    SetRenewalBudget,
     SetRenewing,
+    Transfer,
+    stripe_runs,
 )
+from dds.wire.rooms import Room
 
-ESCROW, ENDOWMENT, CUSTOMER = "escrow", "endowment", "customer"
-KEYS: Final = {name: key_of(f"publisher {name}") for name in (ESCROW, ENDOWMENT, CUSTOMER)}
-CLASS: Final = "standard"
+SITE, CATALOG, BUCKET, ENDOWMENT, CUSTOMER = "site", "catalog", "bucket", "endowment", "customer"
+OWNERS: Final = (SITE, CATALOG, BUCKET)
+KEYS: Final = {name: key_of(f"publisher {name}") for name in (*OWNERS, ENDOWMENT, CUSTOMER)}
 BALANCE: Final = 10_000 * TOKEN
 DEFAULT_LIMIT: Final = 2  # times the price of the day, as `dds put` sets it
 OPEN_EPOCHS: Final = 2  # that the rent's clock is behind the epoch
-ESCROW_LIMIT: Final = 5  # times the first price: the escrow's publisher agrees to pay through the peak
-ESCROW_LEVEL: Final = 2  # times the first price: what the escrow is filled for, over the whole run
+ESCROW_LIMIT: Final = 5  # times the first price: before rules 8, the owners agree to pay through the peak
+BUDGET_LEVEL: Final = 10  # times the first month's cost: the limit of an owner's budget
+FUNDS_LEVEL: Final = 2  # times the first price: what an owner leaves behind, for the whole run
+INDEX_BYTES: Final = 256 * KIB  # of a part of a catalog, or of a bucket's index
+PAGE_BYTES: Final = 8 * KIB  # of a site's last change
+
+
+class Part(NamedTuple):
+    """A segment to put."""
+
+    publisher: str
+    data_bytes: int | None = None  # None: as large as its geometry allows
+    room: Room | None = None
 
 
 def genesis_accounts() -> list[GenesisAccount]:
     return [GenesisAccount(key.public, BALANCE) for key in KEYS.values()]
 
 
-def contract_of(publisher: str) -> bytes:
-    return contract_id(KEYS[publisher].public, CLASS)
+def _anchor(publisher: str, log_bytes: int = 0) -> Part:
+    return Part(publisher, anchor_bytes(log_bytes), Room(key_of(f"{publisher} {log_bytes}").public, log_bytes))
+
+
+def _funded_parts(segments: int) -> list[Part]:
+    return [
+        *(_anchor(SITE), Part(SITE, PAGE_BYTES)),
+        *(_anchor(CATALOG), _anchor(CATALOG, POSTS_LOG_BYTES), Part(CATALOG, INDEX_BYTES)),
+        *(_anchor(BUCKET, BUCKET_LOG_BYTES), Part(BUCKET, INDEX_BYTES)),
+        *(Part((BUCKET, ENDOWMENT, SITE, ENDOWMENT)[number % 4]) for number in range(segments)),
+    ]
 
 
 class Publishers:
     def __init__(self, network: Network) -> None:
         self.network = network
-        self._half = network.scenario.segments // 2
-        self._wanted = [ESCROW, ENDOWMENT] * self._half  # puts that are still to be made
+        self._is_budgeted = network.scenario.rules >= ROOMS
+        self._wanted = _funded_parts(network.scenario.segments)  # puts that are still to be made
+        self._owned = [self._contract(part) for part in self._wanted if part.publisher in OWNERS]
         self._made = 0
 
+    def _class(self, part: Part) -> DefaultClass:
+        nodes = self.network.scenario.nodes
+        if not self._is_budgeted:
+            return DefaultClass("standard", STANDARD)
+        return class_within(nodes, nodes, 0 if part.room else part.data_bytes)
+
+    def _contract(self, part: Part) -> bytes:
+        name, geometry = self._class(part)
+        return contract_id(KEYS[part.publisher].public, contract_class(name, *geometry))
+
+    def _stored_bytes(self, parts: list[Part]) -> int:
+        geometries = [self._class(part).geometry for part in parts]
+        sizes = [part.data_bytes or geometry.segment_bytes for part, geometry in zip(parts, geometries, strict=True)]
+        return sum(stored_bytes(stripe_shapes(*each)) for each in zip(geometries, sizes, strict=True))
+
+    def _cost(self, parts: list[Part], epochs: int, level: int) -> int:
+        params = self.network.ledger.params
+        return rent.quote(params, [self._stored_bytes(parts)], level * params.price_start, epochs).total
+
     def open_contracts(self) -> None:
-        network, scenario, params = self.network, self.network.scenario, self.network.ledger.params
-        price, term = params.price_start, scenario.term_epochs
+        network, term, price = self.network, self.network.scenario.term_epochs, self.network.ledger.params.price_start
+        lifetime = network.scenario.epochs + 2 * term
+        for contract, first in {self._contract(part): part for part in self._wanted}.items():
+            parts = [part for part in self._wanted if self._contract(part) == contract]
+            if first.publisher in OWNERS and not self._is_budgeted:
+                self._open(first, ESCROW_LIMIT * price, self._cost(parts, lifetime, FUNDS_LEVEL))
+            else:
+                self._open(first, DEFAULT_LIMIT * price, self._cost(parts, term, DEFAULT_LIMIT))
+        for owner in OWNERS:
+            parts, key = [part for part in self._wanted if part.publisher == owner], KEYS[owner]
+            if self._is_budgeted:
+                network.send(key, SetRenewalBudget(self._cost(parts, MONTH_EPOCHS, BUDGET_LEVEL)))
+            left = self._cost(parts, lifetime, FUNDS_LEVEL) if self._is_budgeted else 0
+            network.send(key, Transfer(KEYS[CUSTOMER].public, self._balance(owner) - left))
+        self._open(Part(CUSTOMER), DEFAULT_LIMIT * price, BALANCE // 2)
+        network.send(KEYS[CUSTOMER], SetRenewing(self._contract(Part(CUSTOMER)), False))
+        endowed = self._stored_bytes([part for part in self._wanted if part.publisher == ENDOWMENT])
+        pool = rent.rent(endowed, price, EPOCHS_PER_YEAR) * MILLION // network.ledger.params.cost_decline_ppm
+        network.send(KEYS[ENDOWMENT], Endow(self._contract(Part(ENDOWMENT)), pool))
 
-        def cost(epochs: int, level: int = 1) -> int:
-            return self._half * rent.quote(params, [SHARE_BYTES] * STANDARD.n, level * price, epochs).total
-
-        offers = {
-            ESCROW: (ESCROW_LIMIT * price, cost(scenario.epochs + 2 * term, ESCROW_LEVEL)),
-            ENDOWMENT: (DEFAULT_LIMIT * price, cost(term, DEFAULT_LIMIT)),
-            CUSTOMER: (DEFAULT_LIMIT * price, BALANCE // 2),
-        }
-        for name, (limit, deposit) in offers.items():
-            network.send(KEYS[name], OpenContract(CLASS, STANDARD.k, STANDARD.m, term, limit, deposit))
-        network.send(KEYS[CUSTOMER], SetRenewing(contract_of(CUSTOMER), False))
-        yearly = rent.rent(self._half * STANDARD.n * SHARE_BYTES, price, EPOCHS_PER_YEAR)
-        network.send(KEYS[ENDOWMENT], Endow(contract_of(ENDOWMENT), yearly * MILLION // params.cost_decline_ppm))
+    def _open(self, part: Part, limit: int, deposit: int) -> None:
+        (name, geometry), term = self._class(part), self.network.scenario.term_epochs
+        self.network.send(KEYS[part.publisher], OpenContract(contract_class(name, *geometry), *geometry, term, limit, deposit))
 
     def put_funded(self) -> None:
         """A put that fails is tried again in the next epoch."""
-        self._wanted = [name for name in self._wanted if not self._put(name, self.network.scenario.epochs + 1)]
+        self._wanted = [part for part in self._wanted if not self._put(part, self.network.scenario.epochs + 1)]
 
     @property
     def unstored(self) -> int:
@@ -83,42 +143,57 @@ class Publishers:
 
     def put_for_a_term(self) -> None:
         self._set_limit()
-        self._put(CUSTOMER, self.network.epoch + self.network.scenario.term_epochs - OPEN_EPOCHS)
+        self._put(Part(CUSTOMER), self.network.epoch + self.network.scenario.term_epochs - OPEN_EPOCHS)
 
     def register_lost(self) -> None:
         """The customer learns of the restore, and registers what the ledger has lost without uploading it again."""
-        network = self.network
+        network, contract = self.network, self._contract(Part(CUSTOMER))
         self._set_limit()
         for stored in network.stored.values():
             name = stored.segment_id
             if network.epoch < stored.funded_until and network.ledger.find(SEGMENTS, name) is None:
                 holders = {index: host.key for host, index in stored.shares if host.is_online}
-                body = register_held(network.ledger, contract_of(CUSTOMER), name, name, STRIPES, holders)
+                body = register_held(network.ledger, contract, name, stored.root, stored.stripes, holders)
                 network.counts["segments registered again"] += network.send(KEYS[CUSTOMER], body).ok
 
     def _set_limit(self) -> None:
         network = self.network
         limit = DEFAULT_LIMIT * network.ledger.chain.lane("ssn").price
-        network.send(KEYS[CUSTOMER], SetContract(contract_of(CUSTOMER), network.scenario.term_epochs, limit))
+        network.send(KEYS[CUSTOMER], SetContract(self._contract(Part(CUSTOMER)), network.scenario.term_epochs, limit))
 
     def funds(self) -> tuple[int, int]:
-        """What is left in the escrow, and in the endowment."""
+        """What the owners have left in their accounts and escrows, and what is left in the endowment."""
         ledger = self.network.ledger
-        contract, endowment = ledger.find(CONTRACTS, contract_of(ESCROW)), ledger.find(ENDOWMENTS, contract_of(ENDOWMENT))
-        return contract.escrow if contract else 0, endowment.pool if endowment else 0
+        escrows = sum(found.escrow for each in set(self._owned) if (found := ledger.find(CONTRACTS, each)))
+        endowment = ledger.find(ENDOWMENTS, self._contract(Part(ENDOWMENT)))
+        return escrows + sum(map(self._balance, OWNERS)), endowment.pool if endowment else 0
 
-    def _put(self, publisher: str, funded_until: int) -> bool:
+    def _balance(self, publisher: str) -> int:
+        account = self.network.ledger.find(ACCOUNTS, KEYS[publisher].public)
+        return 0 if account is None else account.balance
+
+    def _put(self, part: Part, funded_until: int) -> bool:
         self._made += 1
-        stored = Stored(SegmentID(sha256(f"segment {self._made}".encode())), publisher, funded_until)
-        is_stored = self._register(stored)
+        stored = self._segment(part, *self._class(part), funded_until)
+        is_stored = self._register(stored, self._contract(part))
         if is_stored:
             self.network.stored[stored.segment_id] = stored
         self.network.counts["puts" if is_stored else "puts failed"] += 1
         return is_stored
 
-    def _register(self, stored: Stored) -> bool:
-        network, key, contract = self.network, KEYS[stored.publisher], contract_of(stored.publisher)
-        if not network.send(key, Reserve(contract, 1, STANDARD.n, STANDARD.m, SHARE_BYTES)).ok:
+    def _segment(self, part: Part, class_name: str, geometry: Geometry, funded_until: int) -> Stored:
+        if part.room is not None and self._is_budgeted:
+            record = blank_segment(part.room.key, find_anchor(part.room).entries, class_name, geometry).record
+            return Stored(
+                record.segment_id, part.publisher, funded_until, stripe_runs(record.stripes), record.root(), part.room
+            )
+        name = SegmentID(sha256(f"segment {self._made}".encode()))
+        stripes = stripe_runs(stripe_shapes(geometry, part.data_bytes or geometry.segment_bytes))
+        return Stored(name, part.publisher, funded_until, stripes, name)
+
+    def _register(self, stored: Stored, contract: bytes) -> bool:
+        network, key, width = self.network, KEYS[stored.publisher], stored.k + stored.m
+        if not network.send(key, Reserve(contract, 1, width, stored.m, rent.stripes_bytes(stored.stripes, 0))).ok:
             return False
         known = network.ledger.find(CONTRACTS, contract)
         assert known is not None
@@ -129,8 +204,8 @@ class Publishers:
         hosts = [host if (host := network.hosts[number]).is_online else next(spares, None) for number in reservation.chosen]
         stored.first_holders = [(host, index) for index, host in enumerate(hosts) if host is not None]
         receipts = [network.receipt(stored, host, index, name) for host, index in stored.first_holders]
-        if len(receipts) < enough_receipts(STANDARD.n, STANDARD.m):
+        if len(receipts) < enough_receipts(width, stored.m):
             network.send(key, CancelReservations([name]))
             return False
-        root = stored.segment_id
-        return network.send(key, RegisterSegments([SegmentEntry(name, root, root, root, STRIPES, receipts)])).ok
+        entry = SegmentEntry(name, stored.segment_id, stored.root, stored.root, stored.stripes, receipts)
+        return network.send(key, RegisterSegments([entry])).ok

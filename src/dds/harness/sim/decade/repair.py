@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dds.erasure.geometry import STANDARD
 from dds.harness.sim.decade.network import Host, Network, Stored
 from dds.harness.sim.repair import Checkers
 from dds.ledger.awaited import awaited
@@ -53,7 +52,7 @@ class Repairs:
         """Why the segment is not healthy afterwards; empty if it is."""
         network, answers, known = self.network, Answers.of(stored), self.checkers.assigned(stored.segment_id)
         assert known is not None, "it is due"
-        if len(stored.indices(online=True)) < STANDARD.k:
+        if len(stored.indices(online=True)) < stored.k:
             return "too few shares are online"
         for request, indices in ((Redraw, Assigned.to_draw), (HandOver, Assigned.to_hand_over)):
             if wanted := sorted(indices(known, answers)):

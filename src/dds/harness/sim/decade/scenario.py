@@ -43,7 +43,7 @@ ROUNDS_MIN: Final = 40  # of asks, puts and samples in a run; they are weekly wh
 class Scenario:
     years: float = 10.0
     operators: int = 27
-    segments: int = 48  # funded for the whole run: half by an escrow, half by an endowment
+    segments: int = 16  # of the largest size, funded for the whole run: half a site's and a bucket's, half endowed
     rules: int = NEWEST
 
     @property

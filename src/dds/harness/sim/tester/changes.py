@@ -16,6 +16,8 @@ JOINING_MAX: Final = 6  # nodes at a time
 ABSENCE_DAYS: Final = (1, 2, 8, 20, 35, 100, 400)
 EXIT_S: Final = 8.0  # for its handovers
 EXIT_EPOCHS: Final = Params().reservation_epochs + 2
+WIDENED_NODES_MIN: Final = 13  # from which holders widen small objects
+WIDENING_EPOCHS: Final = 4  # a heartbeat, the votes and the move
 PRICE_FACTORS: Final = (0.25, 4)
 
 
@@ -28,6 +30,25 @@ class Changes:
         world = self._world
         count = min(self._random.randint(3, JOINING_MAX), NODES_MAX - len(world.nodes))
         await asyncio.gather(*(self._join() for _ in range(count)))
+
+    async def grow_unattended(self) -> None:
+        """Users set budgets and go away. Nodes join, and widen their content once the newcomers count as established."""
+        world = self._world
+        for user in self._users.all:
+            await self._users.dds(user.homes[0], "renew", "--auto", "1", "--yes")
+            await self._users.dds(user.homes[0], "tier upgrade", "--yes")
+        self._note("all users' machines are off while the network grows")
+        for home in [home for user in self._users.all for home in user.homes]:
+            world.power_off(home)
+        await self.grow()
+        while len(world.nodes) < WIDENED_NODES_MIN:
+            await self.grow()
+        await world.leap(Params().vetted_epochs * HOUR_S)
+        for _ in range(WIDENING_EPOCHS):
+            await world.leap(HOUR_S)
+            await asyncio.sleep(EXIT_S)
+        for user in self._users.all:
+            user.promises.lapse(world.now_ms())
 
     async def _join(self) -> None:
         world = self._world

@@ -205,7 +205,7 @@ class Run:
             "departures": (faults.node_gone, faults.node_damaged, objects.repair, changes.shrink),
             "homes": (faults.kill_commands, faults.home_lost, faults.home_restored),
             "reverts": (faults.home_restored, faults.server_reverted if has_bucket else faults.kill_commands),
-            "growth": (growth, growth, changes.shrink),
+            "growth": (growth, growth, changes.grow_unattended, changes.shrink),
             "money": (changes.empty_wallet, changes.empty_wallet, changes.prices, changes.manage_money, changes.manage_money),
             "time": (changes.minutes, changes.minutes, changes.epochs, changes.absence, changes.absence),
             "ledger-restore": (faults.ledger_restored,),
@@ -214,8 +214,23 @@ class Run:
         kinds = self._options.faults or random.sample(FAULTS, random.choice((1, 2, 2, 3)))
         self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
         self._traffic = buckets.put_small if has_bucket else None
-        self._alone = (repair, objects.move, self._outage_and_reading, changes.minutes, changes.epochs, changes.absence)
-        self._once = (growth, changes.shrink, changes.epochs, changes.absence, changes.prices, faults.ledger_restored)
+        self._alone: tuple[Step, ...] = (
+            repair,
+            objects.move,
+            self._outage_and_reading,
+            changes.minutes,
+            changes.epochs,
+            changes.absence,
+        )
+        self._once: tuple[Step, ...] = (
+            growth,
+            changes.shrink,
+            changes.epochs,
+            changes.absence,
+            changes.prices,
+            faults.ledger_restored,
+        )
+        self._alone, self._once = (*self._alone, changes.grow_unattended), (*self._once, changes.grow_unattended)
         weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]

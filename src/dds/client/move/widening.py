@@ -1,0 +1,35 @@
+"""A publisher's consent that the holders widen a segment when the network has grown.
+
+The consent fixes each wider encoding by its hashes, so the segment is encoded once more for each, without storing it.
+The holders do the rest as in automatic tiering (node/tiering.py). Source: docs/spec/tiering.md, "Widening".
+"""
+
+from __future__ import annotations
+
+from dds.client.find.network import Network
+from dds.client.move.restripe import restripe
+from dds.client.repair.segment import StoredSegment
+from dds.placement.sizing import widening_steps
+from dds.primitives.hashing import sha256
+from dds.runtime.ledger_client import LedgerClient
+from dds.wire.ledger import AllowWidening, Encoding, stripe_runs
+from dds.wire.segment import ENCODING_TAG, EncodingRecord
+
+
+def named_encoding(network: Network, record: EncodingRecord) -> Encoding:
+    """As a consent has it, with this home's signature."""
+    payload = record.encode()
+    signature = network.key.sign_tagged(ENCODING_TAG, network.name, payload)
+    return Encoding(record.class_name, record.root(), sha256(payload), stripe_runs(record.stripes), signature)
+
+
+async def allow_widening(network: Network, ledger: LedgerClient, contract: bytes, stored: StoredSegment) -> None:
+    """Does nothing for a segment that is as wide as a default gets.
+
+    Raises:
+        DDSError: the segment cannot be read, or the ledger refuses.
+    """
+    record = stored.record
+    if steps := widening_steps(record.loss_tolerance, record.data_bytes):
+        wider = [named_encoding(network, await restripe(stored, *step)) for step in steps]
+        await ledger.submit(network.key, AllowWidening(contract, record.segment_id, named_encoding(network, record), wider))
