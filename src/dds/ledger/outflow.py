@@ -1,7 +1,7 @@
 """The most that a transaction can take from its sender, by its body alone.
 
 Pure. runtime/spending.py charges it to the spending limits. Not covered: the fee of a congested epoch (rules/traffic.py), and
-what a node's operator forfeits. Source: docs/spec/ledger.md, "Spending limits".
+what a node's operator forfeits. Source: docs/spec/quotes.md.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ _FREE: Final = frozenset(
     {
         *(tx.Unbond, tx.ReleaseBond, tx.DrainPool, tx.SetAsk, tx.RetireNode, tx.SetRoles, tx.CollectPay),
         *(tx.SetContract, tx.CancelContract, tx.SetRenewing, tx.Reserve, tx.CancelReservations, tx.AddReceipts, tx.Unsponsor),
+        tx.SetRenewalBudget,  # its own limit bounds what it takes later
         *(tx.Settle, tx.Redraw, tx.ReportLoss, tx.HandOver, tx.TakeUp, tx.ReportRollback, tx.ConvertAnchor),
         *(tx.RequestWithdrawal, tx.Withdraw, tx.RedeemVouchers, tx.ClaimReads, tx.StopReads, tx.RefundReads, tx.SpendEndowment),
         *(tx.WitnessReport, tx.SubmitEvidence, tx.Heartbeat, tx.ReportRefusals, tx.AcceptRules),
