@@ -18,6 +18,7 @@ SPLIT: Final[dict[str, tuple[str, ...]]] = {  # packages whose modules kept thei
 }
 PACKAGES: Final[dict[str, str]] = {"dds.apps.soak": "dds.harness.soak", "dds.sim": "dds.harness.sim"}  # moved whole
 MODULES: Final[dict[str, str]] = {  # old name: new name
+    "dds.client.move.restripe": "dds.client.write.restripe",
     "dds.apps.decade": "dds.harness.decade",
     "dds.apps.demo": "dds.harness.demo.__main__",
     "dds.apps.demo_files": "dds.harness.demo.files",

@@ -9,6 +9,7 @@ from dds.primitives.units import MIB
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
+    from dds.ledger.records import RenewalBudget
 
 MONTH_MS: Final = 30 * 86_400_000
 
@@ -21,3 +22,8 @@ def month_epochs(params: Params) -> int:
 def month_price(price: int, size: int, params: Params) -> int:
     """What `size` bytes of fragments cost in 30 days at `price` per MiB-epoch; base units, ceiled."""
     return mul_div_ceil(size * price, month_epochs(params), MIB)
+
+
+def recent(params: Params, budget: RenewalBudget, epoch: int) -> list[tuple[int, int]]:
+    """The payments that count against the limit in `epoch`."""
+    return [(paid_epoch, amount) for paid_epoch, amount in budget.paid if epoch < paid_epoch + month_epochs(params)]

@@ -10,10 +10,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dds.ledger import rent
-from dds.ledger.months import month_price
+from dds.ledger.months import month_price, recent
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract, Course, Holding, Lease, MoveBudget, RenewalBudget, Segment, Tiering
-from dds.ledger.rules.renewal_budget import recent
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil
 from dds.primitives.units import KIB

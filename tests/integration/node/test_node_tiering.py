@@ -15,7 +15,6 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.move import leased
 from dds.client.move.consent import NO_WAIT, AutoTiering
-from dds.client.move.restripe import restripe
 from dds.client.move.tiering import Move, Target
 from dds.client.pay import patronage
 from dds.client.pay.adopting import Adoption
@@ -26,6 +25,7 @@ from dds.client.pay.offers import accept
 from dds.client.pay.stored_share import Share, shares_owed
 from dds.client.repair.segment import open_stored
 from dds.client.results import PutOptions
+from dds.client.write.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes
 from dds.ledger import rent

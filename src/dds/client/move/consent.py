@@ -14,11 +14,11 @@ from typing import Final
 from dds.client.find.network import Network
 from dds.client.find.upkeep import upkeep
 from dds.client.heads.anchors import is_anchor
-from dds.client.move.restripe import restripe
-from dds.client.move.widening import named_encoding
 from dds.client.pay.home_terms import HomeNeeds, all_contents, needs_of_home, read_books
 from dds.client.repair.segment import open_stored
 from dds.client.results import Progress
+from dds.client.write.restripe import restripe
+from dds.client.write.widening import named_encoding
 from dds.erasure.geometry import ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
 from dds.ledger import tiering
 from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment

@@ -14,8 +14,8 @@ from pathlib import Path
 from dds.client.find.network import Network
 from dds.client.find.newcomers import find_newcomers
 from dds.client.move.holding_proof import prove_holding
-from dds.client.move.restripe import restripe
 from dds.client.repair.segment import AtHand, open_stored
+from dds.client.write.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import SEGMENTS, Lease

@@ -26,13 +26,13 @@ from dds.client.move.upgrade_plan import (
     plan_upgrades,
     without_consent,
 )
-from dds.client.move.widening import allow_widening
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms, needs_of_home, read_books
 from dds.client.pay.offers import accept
 from dds.client.pay.registry import count_nodes
 from dds.client.repair.segment import open_stored
 from dds.client.results import Progress
+from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
 from dds.ledger.params import ROOMS
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, Segment, contract_id

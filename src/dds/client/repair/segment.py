@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -27,6 +27,7 @@ from dds.client.repair.places import Assigned, Place, assigned, draw_places, pai
 from dds.client.repair.rebuilder import RUN_BYTES_MAX, Rebuilder
 from dds.client.repair.rebuilder import AtHand as AtHand
 from dds.client.transfer.share import ShareUpload
+from dds.client.write.restripe import StoredSegment as StoredSegment
 from dds.ledger.records import SEGMENTS
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -36,7 +37,7 @@ from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.transport.heap import keeping_freed
 from dds.wire.ledger import AddReceipts, HandOver
-from dds.wire.segment import EncodingRecord, FragmentRecord
+from dds.wire.segment import FragmentRecord
 
 STRIPES_AT_ONCE: Final = 2  # of 10+6: some 20 MiB each while they are rebuilt
 ROUNDS_MAX: Final = 3  # after a round some of the new holders have failed, or old ones turned out to have nothing
@@ -133,14 +134,6 @@ async def check_segment(
     one = _SegmentRepair(network, ledger, segment_id, named, encoding, None, None, lambda sent: None, stripe_room())
     await one.look()
     return one.result()
-
-
-@dataclass(frozen=True, slots=True)
-class StoredSegment:
-    """A segment in the encoding that the ledger pays for, to be read as a repair reads."""
-
-    record: EncodingRecord
-    stripe_data: Callable[[int], Awaitable[bytes]]  # verified; raises NotEnoughFragments, IntegrityError
 
 
 async def open_stored(

@@ -14,18 +14,18 @@ from typing import Any, Final
 
 from dds.client.find.hooks import NewHook
 from dds.client.find.network import Network
-from dds.client.move.widening import allow_widening
 from dds.client.pay.contract_desk import ContractDesk
 from dds.client.pay.offers import Reserved
-from dds.client.repair.segment import StoredSegment
 from dds.client.results import PutOptions
 from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.packer import Twin
 from dds.client.write.placing import Placing, Wanted
 from dds.client.write.put_origin import PutOrigin
+from dds.client.write.restripe import StoredSegment
 from dds.client.write.segment_sender import SegmentSender
 from dds.client.write.stored_segments import StoredSegments
+from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
 from dds.erasure.layout import SlotRange
 from dds.erasure.segment_builder import ClosedSegment

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import money
-from dds.ledger.months import month_epochs, month_price
+from dds.ledger.months import month_epochs, month_price, recent
 from dds.ledger.params import Params
 from dds.ledger.records import RENEWAL_BUDGETS, Contract, RenewalBudget, Segment
 from dds.ledger.rent import sponsored_bytes
@@ -47,11 +47,6 @@ def window_epochs(params: Params) -> int:
 
 def margin(params: Params, limit: int, price: int) -> int:
     return min(month_price(price, MARGIN_BYTES, params), limit // MARGIN_PART)
-
-
-def recent(params: Params, budget: RenewalBudget, epoch: int) -> list[tuple[int, int]]:
-    """The payments that count against the limit in `epoch`."""
-    return [(paid_epoch, amount) for paid_epoch, amount in budget.paid if epoch < paid_epoch + month_epochs(params)]
 
 
 def draw(state: State, account: bytes, amount: int, segment: Segment, stripes: int, /, **about: bytes) -> bool:

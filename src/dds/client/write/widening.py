@@ -7,8 +7,7 @@ The holders do the rest as in automatic tiering (node/tiering.py). Source: docs/
 from __future__ import annotations
 
 from dds.client.find.network import Network
-from dds.client.move.restripe import restripe
-from dds.client.repair.segment import StoredSegment
+from dds.client.write.restripe import StoredSegment, restripe
 from dds.placement.sizing import widening_steps
 from dds.primitives.hashing import sha256
 from dds.runtime.ledger_client import LedgerClient

@@ -9,13 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
-from dds.client.repair.segment import StoredSegment
 from dds.erasure.geometry import Geometry, stripe_shapes
 from dds.erasure.stripes import EncodedStripe, encode_stripe
 from dds.wire.segment import EncodingRecord
 
 TakeStripe = Callable[[EncodedStripe], Awaitable[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredSegment:
+    """A segment in the encoding that the ledger pays for, to be read as a repair reads."""
+
+    record: EncodingRecord
+    stripe_data: Callable[[int], Awaitable[bytes]]  # verified; raises NotEnoughFragments, IntegrityError
 
 
 async def restripe(
