@@ -152,7 +152,7 @@ def keep_the_site_up(world: World, home: Home, address: str) -> None:
     listed = world.said(home, "list")
     assert "(blog v6, live)" in listed and "(blog v5)" in listed and anchor not in listed
     world.dds(home, "renew", new["content"], "--term", "5y", "--yes")
-    assert "(address of blog)" in world.said(home, "list"), "it ends before the live version now"
+    assert world.paid_until_ms(home, anchor) >= world.paid_until_ms(home, new["content"]) > prepaid_ms
 
     for name, harm in [(new["content"], "live version"), (anchor, "the address"), ("blog", "live version")]:
         assert harm in str(world.dds(home, "rm", name, "--yes", status=2))
