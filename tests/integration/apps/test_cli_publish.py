@@ -280,3 +280,17 @@ def test_retention_rollback_and_a_build_key(tmp_path: Path, capsys: pytest.Captu
         (tmp_path / "album" / "photo").write_bytes(random.Random(1).randbytes(100_000))
         said = world.said(home, "publish", str(tmp_path / "album"), "--name", "album", "--yes")
         assert "it moves to the archive and back automatically" in said
+
+
+def test_the_renewal_budget_is_the_same_in_every_home(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with world_of(tmp_path, 4, capsys) as world:
+        home, other = world.creator("laptop"), world.creator("other")
+        world.publish(home, "one")
+        assert world.dds(home, "renew", "--auto", "1")["deposited"] == 0
+        years_ms = 10 * 365 * 86_400_000
+        rows = world.dds(home, "list")["contents"]
+        assert [row["stored_until_ms"] > row["paid_until_ms"] + years_ms for row in rows] == [True, True]
+        assert world.dds(other, "list")["renew_limit"] == TOKEN
+        world.dds(other, "renew", "--auto", "off")
+        world.publish(home, "two")
+        assert world.dds(home, "list")["renew_limit"] == 0, "the first home's setting does not turn it on again"

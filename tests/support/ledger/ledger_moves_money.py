@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, Final
 
+from dds.ledger.params import ROOMS
 from dds.ledger.records import (
     CONTRACTS,
     DEPOSITS,
@@ -126,6 +127,8 @@ def set_renewing(w: World, rng: Random) -> Attempt | None:
 
 
 def set_renewal_budget(w: World, rng: Random) -> Attempt | None:
+    if w.state.rules < ROOMS:
+        return None
     return rng.choice(w.publishers), wire.SetRenewalBudget(rng.choice((0, 10**3, 10**6, 10**12, 10**12)))
 
 
