@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.ledger.records import CONTRACTS, Course, contract_id
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, Course, RenewalBudget, contract_id
 from dds.primitives.money import TOKEN, format_tokens
 from dds.storage.client_state.term_notes import DAY_MS
 from dds.storage.disk.clock import wall_clock_ms
@@ -81,5 +81,6 @@ def test_the_first_put_offers_it_and_asks_only_a_person(
         source.write_bytes(source.read_bytes()[::-1] * 4)
         assert paid.desk.run(*put) == 0
         said = capsys.readouterr().err
-        assert "--auto" not in said and ("into escrow for automatic renewal" in said) != is_script
+        assert "--auto" not in said and "into escrow for automatic renewal" not in said
+        assert paid.desk.replica.find(RENEWAL_BUDGETS, CREATOR.public) == (None if is_script else RenewalBudget(TOKEN))
         assert len(questions) == (0 if is_script else 3)

@@ -33,7 +33,7 @@ from dds.client.write.put import KeptSource
 from dds.client.write.renaming import renaming_notes
 from dds.erasure.geometry import Geometry
 from dds.ledger.rent import stripe_count
-from dds.primitives.errors import DDSError, InputError, LogFenced, LogFull, NotFoundError
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
 from dds.primitives.money import format_tokens
 from dds.primitives.text import valid_name
 from dds.protocol.log_anchor import anchor_bytes
@@ -79,8 +79,15 @@ class Posting:
     """One session's. `pack` empties the log. `paid` hears that the anchor's entry in the catalog has changed."""
 
     def __init__(
-        self, network: Network, catalog: Catalog, posts: PostLog, pack: Callable[[], Awaitable[int]], paid: Callable[[], object]
+        self,
+        network: Network,
+        catalog: Catalog,
+        posts: PostLog,
+        pack: Callable[[], Awaitable[int]],
+        paid: Callable[[], object],
+        default_geometry: Callable[[int], Awaitable[Geometry]],
     ) -> None:
+        self._default_geometry = default_geometry
         self._network, self._catalog, self._posts, self._pack, self._paid = network, catalog, posts, pack, paid
         self._prices: _Prices | None = None
         self._paid_until_ms = self._failed_ms = self._packs = 0
@@ -273,9 +280,12 @@ class Posting:
         if not await has_log_nodes(self._network):
             return False
         try:
+            # On a small network a post may fit class standard, where the anchor gets a geometry with more overhead.
+            geometry = await self._default_geometry(anchor_bytes(ROOM_BYTES))
+            prices = replace(prices, geometry=max(prices.geometry, geometry, key=lambda each: each.n / each.k))
             anchor = packed_bytes_max(prices.geometry, anchor_bytes(ROOM_BYTES), ANCHOR_BLOCKS_MAX)
             return confirm(replace(prices.quote(anchor, size, more_epochs=_slack_epochs(prices.terms) + 1), with_log=True))
-        except InputError:
+        except (InputError, NotEnoughNodes, LedgerRefused):
             return False
 
     async def _pay(self, terms: PutTerms, notes: list[str]) -> Payment | None:

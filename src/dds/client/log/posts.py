@@ -29,7 +29,7 @@ from dds.client.pay.segment_lock import only_packing
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.dedup import HOME, OFF
 from dds.client.write.put import KeptPack, KeptSource, Packed
-from dds.erasure.geometry import class_geometry
+from dds.erasure.geometry import Geometry, class_geometry
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -62,7 +62,11 @@ class Posts:
     ) -> None:
         self._network, self._catalog, self._storing, self._sync = network, catalog, storing, sync
         self._log = PostLog(logs)
-        self.posting = Posting(network, catalog, self._log, self.pack, changed)
+        self.posting = Posting(network, catalog, self._log, self.pack, changed, self._default_geometry)
+
+    async def _default_geometry(self, size: int) -> Geometry:
+        options = await self._storing.in_default_class(size, PutOptions())
+        return class_geometry(options.class_name, options.k, options.m)
 
     async def anchor(self) -> CID:
         return await asyncio.to_thread(lambda: self._log.key.anchor.content)
