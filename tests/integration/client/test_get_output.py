@@ -20,7 +20,7 @@ from dds.client.find.network import Network
 from dds.client.read.get import Reading
 from dds.client.read.size_guard import SizeGuard
 from dds.client.results import PutOptions
-from dds.client.write import put as put_module
+from dds.client.write import put_source
 from dds.content.block import Built, Ref
 from dds.content.builder import Output, PostOrder, Sink
 from dds.content.dagpb import PBLink, PBNode, encode_node
@@ -175,7 +175,7 @@ async def put_huge(network: Network, home: Path, monkeypatch: pytest.MonkeyPatch
         return BuiltTree(huge_file(sink), 1, 0, 0, said_bytes)
 
     with monkeypatch.context() as patched:
-        patched.setattr(put_module, "build_dag", build)
+        patched.setattr(put_source, "build_dag", build)
         return (await put(network, home, home, OPTIONS)).content
 
 

@@ -11,7 +11,7 @@ import pytest
 from dds.client.find.network import Network
 from dds.client.read.get import Reading
 from dds.client.results import LeftOut, PutOptions
-from dds.client.write import put as put_module
+from dds.client.write import put_source
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.content.unixfs import DIRECTORY_DATA, DataType, UnixFSData, encode_unixfs
@@ -65,7 +65,7 @@ async def put_made(
         return BuiltTree(Built(root, blocks.size, 0), 1, 1, 0, size)
 
     with monkeypatch.context() as patched:
-        patched.setattr(put_module, "build_dag", build)
+        patched.setattr(put_source, "build_dag", build)
         return (await put(network, home, home, OPTIONS)).content
 
 
