@@ -15,6 +15,7 @@ ROWS = st.builds(
     st.integers(1, 64),
     st.lists(st.sampled_from([0, 1, 2, 3, 70_000, NOBODY]), min_size=1, max_size=80).map(tuple),
     st.lists(st.sampled_from([0, 4, 70_000]), max_size=3).map(tuple),
+    st.just(False),  # is_room is not stored
 )
 BOUNDS = st.tuples(st.sampled_from([b"", *IDS]), st.sampled_from([*IDS, b"\xff" * 32])).filter(lambda pair: pair[0] < pair[1])
 

@@ -67,6 +67,7 @@ NAMES: Final[dict[str, str]] = {
     "freed": "an assignment ended and its collateral is free",
     # tiering
     "budget-renewal": "paid for automatic renewal",
+    "renewal-budget": "the renewal budget was set",
     "move-budget": "put into the tiering budget",
     "move-budget-returned": "taken out of the tiering budget",
     "moves-allowed": "the publisher allowed the holders to move the segment",

@@ -24,7 +24,6 @@ from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
 HOLDERS_PER_SPARE_MAX: Final = 4  # in class wide
-HOLDERS_PER_PRICED_SPARE: Final = 10
 WIDE_BYTES_MIN: Final = MIB  # less is not worth a connection, a receipt and a ledger entry for each of 50 nodes
 
 
@@ -56,12 +55,6 @@ def class_within(nodes: int, available: int, data_bytes: int | None = None) -> D
 def widest_geometry(data_bytes: int | None) -> Geometry:
     """The default for so much data on the largest network."""
     return WIDE_SHORT if data_bytes is not None and data_bytes < WIDE_BYTES_MIN else WIDE_LADDER[-1]
-
-
-def asks_needed(nodes: int) -> int:
-    """How many of so many nodes the market's price must include, so that a default put finds its holders and some spares."""
-    name, geometry = class_within(nodes, nodes)
-    return geometry.n + (geometry.n // HOLDERS_PER_PRICED_SPARE if name == WIDE_CLASS else 0)
 
 
 def nodes_for_wide(geometry: Geometry) -> int:

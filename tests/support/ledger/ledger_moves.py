@@ -182,8 +182,8 @@ MAY_BE_REFUSED: Final = {  # the draw is not foreseen, nor what of an escrow cam
     "ExtendSegments": {"not-endowed"},
     "WithdrawEscrow": {"endowed"},
     "EndowContent": {"too-small"},
-    "BeginMove": {"not-enough-nodes", "over-budget"},
-    "FinishMove": {"over-budget"},
+    "BeginMove": {"not-enough-nodes", "over-budget", "endowed"},
+    "FinishMove": {"over-budget", "endowed"},
 }
 
 

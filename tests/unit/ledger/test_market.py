@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from dds.ledger.genesis import GenesisNode, GenesisOperator
-from dds.ledger.params import ROOMS, Params
-from dds.ledger.records import OPERATORS, STANDINGS, UPGRADE, Lane, NodeStatus, Standing, Upgrade, number_key
+from dds.ledger.params import Params
+from dds.ledger.records import OPERATORS, STANDINGS, Lane, NodeStatus, Standing, number_key
 from dds.ledger.rules.market import WIDTHS, asks, clear, percentile_price
 from dds.placement.roles import ASN, SSN
 from dds.primitives.money import AMOUNT_MAX, TOKEN
@@ -389,10 +389,3 @@ def test_a_price_is_told_when_it_changes_and_not_when_it_stays() -> None:
     assert told[0] == "standard: 1000 per MiB-epoch from epoch 1 on, before 1000; reference 980"
     ledger.go_to(200)
     assert [event.detail for event in ledger.events if event.name == "price"] == told
-
-
-def test_under_rules_8_the_price_includes_enough_asks_for_a_wide_put() -> None:
-    ledger = market(*range(1_100, 1_170))
-    ledger.state.put(UPGRADE, b"", Upgrade(version=ROOMS))
-    ledger.go_to(1)
-    assert sum(ask.price <= ledger.state.chain.lane(SSN).price for ask in asks(ledger.state)) == 55

@@ -21,12 +21,11 @@ from typing import Final
 import msgspec
 
 from dds.erasure.geometry import ARCHIVE, STANDARD
-from dds.ledger.params import RATE_DIVISOR, ROOMS, Params
+from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import LANES, OPERATORS, Lane, Node, NodeStatus, Operator
 from dds.ledger.rules.standing import is_offline, is_suspended
 from dds.ledger.state import State
 from dds.placement.roles import ASN, SSN, STORAGE_ROLES
-from dds.placement.sizing import asks_needed
 from dds.primitives.money import AMOUNT_MAX, MILLION, mul_div_ceil, share_ppm
 from dds.primitives.units import MIB
 
@@ -99,7 +98,7 @@ def clear(state: State, ending: int, beginning: int) -> None:
         standing = asks_at(state, first)
         for role in LANES:
             offers = [ask for ask in standing if role in ask.roles]
-            lanes[role] = _cleared(state.params, lanes[role], offers, demands[role], _width(state, role, offers), end - first)
+            lanes[role] = _cleared(state.params, lanes[role], offers, demands[role], WIDTHS[role], end - first)
         demands = dict.fromkeys(LANES, NO_DEMAND)
     for role, before in zip(LANES, state.chain.lanes, strict=True):
         after = lanes[role]
@@ -107,11 +106,6 @@ def clear(state: State, ending: int, beginning: int) -> None:
             moved = f"{after.price} per MiB-epoch from epoch {beginning} on, before {before.price}; reference {after.reference}"
             state.emit("price", detail=f"{LANE_NAMES[role]}: {moved}")
     state.set_chain(lanes=tuple(lanes.values()))
-
-
-def _width(state: State, role: str, offers: Sequence[Ask]) -> int:
-    """Rules 8: the default geometry widens with the network, and the price must leave it enough nodes."""
-    return asks_needed(len(offers)) if role == SSN and state.rules >= ROOMS else WIDTHS[role]
 
 
 def _cleared(params: Params, lane: Lane, offers: Sequence[Ask], demand: Demand, width: int, epochs: int) -> Lane:
