@@ -82,6 +82,10 @@ def contract_class(name: str, k: int, m: int) -> str:
     return f"{name}-{k}-{m}" if name == CUSTOM_CLASS or name in SIZED_CLASSES else name
 
 
+def is_wide_contract(name: str) -> bool:
+    return any(name == contract_class(WIDE_CLASS, *each) for each in SIZED_CLASSES[WIDE_CLASS])
+
+
 def built_in_contracts() -> list[str]:
     """The names of all contracts that puts can open, except those of custom geometries."""
     sized = (contract_class(name, *each) for name, geometries in SIZED_CLASSES.items() for each in geometries)

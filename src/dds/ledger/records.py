@@ -17,7 +17,7 @@ from msgspec.structs import astuple
 from dds.ledger.params import Params
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
-from dds.ledger.segment_records import Ended, Segment, segment_fields
+from dds.ledger.segment_records import Ended, HolderAsk, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
 from dds.primitives.hashing import tagged_hash
 from dds.wire.codec import Message
@@ -145,6 +145,7 @@ class Reservation(Message, frozen=True):
     bends: tuple[str, ...] = ()  # rules that the draw had to bend
     loss_tolerance: int = 0
     earmarked: int = 0  # of the contract's escrow, until it is used or gone
+    asks: tuple[HolderAsk, ...] = ()  # rules 8, class wide: of the selected nodes that ask more than `price`
 
 
 class Endowment(Message, frozen=True):
@@ -396,6 +397,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode(segment_fields(record))
     if type(record) is Standing and not record.refusing_ppm:
         return _encoder.encode(astuple(record)[: -1 if record.silent else -2])
+    if type(record) is Reservation and not record.asks:
+        return _encoder.encode(astuple(record)[:-1])
     if type(record) is Endowment and not record.content:
         return _encoder.encode(astuple(record)[:-2])
     if type(record) is Params:

@@ -80,7 +80,7 @@ class SponsorEntry(Message, frozen=True):
 
 
 class HolderAsk(Message, frozen=True):
-    """Rules 7: a node that came by a repair or a handover and asks more than the segment's sponsors pay."""
+    """Rules 7: a node that was selected although it asks more than the segment's sponsors pay."""
 
     node: int
     price: int  # per MiB-epoch
@@ -150,6 +150,7 @@ class Lease(Message, frozen=True):
     expires_epoch: int
     chosen: tuple[int, ...]  # node numbers by index
     spares: tuple[int, ...]
+    asks: tuple[HolderAsk, ...] = ()  # rules 8, widening: of the selected nodes that ask more than `price`
 
 
 class Tiering(Message, frozen=True):
@@ -215,8 +216,8 @@ def segment_fields(segment: Segment) -> list[Any]:
     fields = list(astuple(segment))
     if (former := segment.former) is not None and former.room is None:
         fields[_FORMER] = astuple(former)[: -1 if former.seals else -2 if former.role else -3]
-    if (tiering := segment.tiering) is not None and not tiering.later:
-        fields[_TIERING] = astuple(tiering)[:-1]
+    if segment.tiering is not None:
+        fields[_TIERING] = _tiering_fields(segment.tiering)
     if segment.charged < 0:
         fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
         return fields[: _FIRST_FIELDS[Segment]]
@@ -224,6 +225,13 @@ def segment_fields(segment: Segment) -> list[Any]:
     while not fields[-1] and len(fields) > _RATED_FIELDS:
         fields.pop()
     return fields
+
+
+def _tiering_fields(tiering: Tiering) -> list[Any]:
+    fields = list(astuple(tiering))
+    if tiering.lease is not None and not tiering.lease.asks:
+        fields[_LEASE] = astuple(tiering.lease)[:-1]
+    return fields if tiering.later else fields[:-1]
 
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
@@ -236,4 +244,5 @@ _FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}
 _RATED_FIELDS: Final = 14  # of a segment, that rules 2 write
 _FORMER: Final = Segment.__struct_fields__.index("former")
 _TIERING: Final = Segment.__struct_fields__.index("tiering")
+_LEASE: Final = Tiering.__struct_fields__.index("lease")
 _SPONSORS: Final = Segment.__struct_fields__.index("sponsors")

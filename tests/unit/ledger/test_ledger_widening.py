@@ -8,8 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from dds.ledger import money
+from dds.ledger.awaited import members
 from dds.ledger.params import ROOMS, UNATTENDED
-from dds.ledger.records import RENEWAL_BUDGETS
+from dds.ledger.records import NODES, RENEWAL_BUDGETS, number_key
+from dds.placement.roles import SSN
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
 from dds.wire.ledger import AllowWidening, Encoding, Endow, SetRenewalBudget, SetRenewing, StripeRun, Transfer, WithdrawEscrow
@@ -63,6 +65,16 @@ def test_the_budget_goes_on_renewing_a_widened_segment() -> None:
     ledger.pass_until(TERM + 4)
     assert ledger.named("renewed") and not ledger.named("grace") and ledger.segment().loss_tolerance == 2
     ledger.assert_sound()
+
+
+def test_nodes_above_the_price_fill_in_and_their_asks_are_noted() -> None:
+    ledger = Widened()
+    price, holders = ledger.state.chain.lane(SSN).price, members(ledger.segment())
+    for node in [each for each in ledger.state.nodes() if SSN in each.roles and each.number not in holders]:
+        ledger.state.put(NODES, number_key(node.number), replace(node, ask_price=price + 1))
+    ledger.move()
+    after = ledger.segment()
+    assert after.price == price and {each.node: each.price for each in after.asks} == dict.fromkeys(members(after), price + 1)
 
 
 def cost_of_a_step() -> int:

@@ -9,8 +9,9 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from dds.erasure.geometry import WIDE_LADDER, Geometry
-from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, Chain, Node, NodeStatus, Standing, number_key
+from dds.ledger.params import ROOMS, Params
+from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
+from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.standing import is_gone, is_offline, is_suspended
 from dds.placement.roles import SSN
 from dds.placement.sizing import nodes_for_wide
@@ -50,25 +51,26 @@ async def count_supply(ledger: LedgerClient, wanted: Geometry) -> Supply:
     while first < min(ledger.numbers.count, SURVEYED_NODES_MAX) and (nodes < enough or available <= wanted.n):
         numbers = range(first, min(max(first * 2, enough), ledger.numbers.count))
         entries = [(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)]
-        chain, params, *page = await ledger.find_many([(CHAIN, b""), (PARAMS, b""), *entries])
+        chain, params, upgrade, *page = await ledger.find_many([(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *entries])
+        rules = (upgrade or Upgrade()).version
         for node, found in zip(page[::2], page[1::2], strict=True):
             standing = found or Standing()
             if node is not None and _stores(node, SSN) and not is_gone(standing, params):
                 nodes += 1
-                available += _is_available(node, standing, chain, params)
+                available += _is_available(node, standing, chain, params, rules)
         first = numbers.stop
     return Supply(nodes, available)
 
 
 async def count_established(ledger: LedgerClient, chain: Chain, params: Params, enough: int) -> int:
-    """Available nodes that were registered at least `vetted_epochs` ago; counting may stop at `enough`."""
+    """For widening: available nodes that were registered at least `vetted_epochs` ago; counting may stop at `enough`."""
     count = 0
     for first in range(0, min(chain.nodes, SURVEYED_NODES_MAX), enough):
         numbers = range(first, min(first + enough, chain.nodes))
         page = await ledger.find_many([(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)])
         for node, standing in zip(page[::2], page[1::2], strict=True):
             if node is not None and (node.genesis or node.registered_epoch + params.vetted_epochs <= chain.epoch):
-                count += _stores(node, SSN) and _is_available(node, standing or Standing(), chain, params)
+                count += _stores(node, SSN) and _is_available(node, standing or Standing(), chain, params, ROOMS)
         if count >= enough:
             break
     return count
@@ -78,11 +80,11 @@ def _stores(node: Node, role: str) -> bool:
     return node.status == NodeStatus.ACTIVE and role in node.roles and node.term_epochs_max > 0
 
 
-def _is_available(node: Node, standing: Standing, chain: Chain, params: Params) -> bool:
+def _is_available(node: Node, standing: Standing, chain: Chain, params: Params, rules: int) -> bool:
     """The usual reasons of ledger/rules/weights.py. The others show when the ledger refuses the reservation."""
     is_out = is_offline(standing, params) or is_suspended(standing, params, chain.epoch)
     has_room = node.capacity_bytes - node.promised_bytes >= SLOT_BYTES_MAX and node.pool_free > 0
-    return not is_out and has_room and node.ask_price <= chain.lane(SSN).price
+    return not is_out and has_room and node.ask_price <= wide_ask_max(chain.lane(SSN), params, rules)
 
 
 class NodeCounts:

@@ -29,12 +29,14 @@ from dds.primitives.ids import NodeID
 
 SEED_TAG: Final = b"dds/placement/v2"
 DEAL_TAG: Final = b"dds/placement-deal/v1"
+TIE_TAG: Final = b"dds/placement-tie/v1"
 WORDS_A_SEAT: Final = 6  # dealt for each node that is wanted, spares too
 MORE_WORDS: Final = 10  # times as many, where the first did not do
 
 
 class Draws:
     """One after another, for fragments alike. `holders` have one already. `barred` are not to have one.
+    `ask_max`: nodes that ask more than the price, up to this, fill in where the others do not suffice.
     `explained`: each node that is not drawn is named."""
 
     def __init__(
@@ -44,9 +46,11 @@ class Draws:
         holders: Sequence[int] = (),
         barred: Collection[int] = (),
         *,
+        ask_max: int = 0,
         explained: bool = False,
     ) -> None:
         self._state, self._wanted, self._explained = state, wanted, explained
+        self._ask_max = ask_max
         self._holders = frozenset((*holders, *barred))
         self._held = tuple(candidate_of(state.node(number), 1) for number in holders)
         self._drawn: Counter[int] = Counter()
@@ -86,7 +90,7 @@ class Draws:
 
     def _among_all(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing:
         screened = self._everybody()
-        pool, role = screened.candidates, self._wanted.role
+        pool, role = self._cheapest_first(screened.candidates, count, seed), self._wanted.role
         try:
             found = draw(
                 pool, count, Rules.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
@@ -101,8 +105,20 @@ class Draws:
 
     def _everybody(self) -> Screened:
         """Weighed when they were needed first: what is drawn in between makes nobody lighter."""
-        self._screened = _without(self._screened or screen(self._state, self._wanted, self._holders), self._full)
+        screened = self._screened or screen(self._state, self._wanted, self._holders, ask_max=self._ask_max)
+        self._screened = _without(screened, self._full)
         return self._screened
+
+    def _cheapest_first(self, pool: tuple[Candidate, ...], count: int, seed: bytes) -> tuple[Candidate, ...]:
+        """Of the nodes above the price, only those needed to reach `count` keep their weight. The rest get the least, so
+        they are selected only for the spread rules and as the last spares. Equal asks are ordered by the seed."""
+        if self._ask_max <= self._wanted.price:
+            return pool
+        asks = {node.node_id: node.ask_price for node in self._state.nodes() if node.ask_price > self._wanted.price}
+        dearer = [each.node_id for each in pool if each.node_id in asks]
+        dearer.sort(key=lambda node_id: (asks[node_id], tagged_hash(TIE_TAG, seed, node_id)))
+        unneeded = set(dearer[max(0, count - len(pool) + len(dearer)) :])
+        return tuple(replace_fields(each, weight=1) if each.node_id in unneeded else each for each in pool)
 
     # -- among those dealt ----------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ sponsor pays the difference by rate, like rent, as far as these last until its p
     aid                  from the common repair reserve: at most half of what the failed holder's fault burned, so that a loss
                          on purpose always costs more than it brings. What is not needed goes back; no publisher gets it
 
+From rules 8 on the same pays the first holders of a wide segment that ask more than the market's price.
 Where they do not last, the sponsor's `ceiling` limits the price that it pays, and the segment is repaired all the same.
 Source: docs/spec/ledger.md, "Repairs above the price".
 """
@@ -74,6 +75,11 @@ def with_asks(state: State, segment: Segment, numbers: Collection[int]) -> Segme
     """These nodes were just selected, at what they ask now. Later they can lower that, but not raise it."""
     others = [each for each in segment.asks if each.node not in numbers]
     return replace(segment, asks=(*others, *(HolderAsk(number, state.node(number).ask_price) for number in numbers)))
+
+
+def asks_above(state: State, price: int, numbers: Collection[int]) -> tuple[HolderAsk, ...]:
+    """Rules 8: of the nodes just selected for a wide segment, those that ask more than its price."""
+    return tuple(HolderAsk(number, ask) for number in numbers if (ask := state.node(number).ask_price) > price)
 
 
 def covered(state: State, segment: Segment) -> Segment:

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from dds.erasure.geometry import ARCHIVE, STANDARD
-from dds.ledger.params import RATE_DIVISOR, Params
+from dds.ledger.params import RATE_DIVISOR, ROOMS, Params
 from dds.ledger.records import LANES, OPERATORS, Lane, Node, NodeStatus, Operator
 from dds.ledger.rules.standing import is_offline, is_suspended
 from dds.ledger.state import State
@@ -32,6 +32,7 @@ from dds.primitives.units import MIB
 WIDTHS: Final = {SSN: STANDARD.n, ASN: ARCHIVE.n}  # nodes that must be had at the price: those of one segment
 LANE_NAMES: Final = {SSN: "standard", ASN: "archive"}  # for people
 OFFER_BYTES_MIN: Final = MIB  # who has room or collateral for less offers nothing
+WIDE_ASK_MULTIPLE: Final = 2  # of the price; by default a full node asks twice as much as an empty one
 PRICE_MIN: Final = 1  # a price of 0 could never rise by a share of itself
 
 
@@ -153,6 +154,14 @@ NO_DEMAND: Final = Demand(0, 0)
 def ceiling(reference: int, params: Params) -> int:
     """No clearing price is above."""
     return min(AMOUNT_MAX, max(PRICE_MIN, reference * params.price_ceiling_multiple))
+
+
+def wide_ask_max(lane: Lane, params: Params, rules: int) -> int:
+    """The highest ask that is selected for a wide segment. The price itself makes sure of only `WIDTHS` nodes: if it included
+    50 of 70, the dearest third of the nodes could set it."""
+    if rules < ROOMS:
+        return lane.price
+    return max(lane.price, min(lane.price * WIDE_ASK_MULTIPLE, ceiling(lane.reference, params)))
 
 
 def percentile_price(offers: Sequence[Ask], share: int) -> int | None:

@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.erasure.geometry import is_wide_contract
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
@@ -28,9 +29,9 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import find_contract, own_contract, require_escrow, require_price
-from dds.ledger.rules.gaps import with_asks
+from dds.ledger.rules.gaps import asks_above, with_asks
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
-from dds.ledger.rules.market import ceiling
+from dds.ledger.rules.market import ceiling, wide_ask_max
 from dds.ledger.rules.passing_over import SINCE_RULES, has_tried_all, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
@@ -70,7 +71,8 @@ def reservations_drawn(state: State, tx: Tx, body: Reserve, *, explained: bool =
     require_price(contract, price)
     each = rent.quote(state.params, [body.fragment_bytes_max] * body.width, price, contract.term_epochs).total
     require_escrow(contract, each * body.count)
-    draws = Draws(state, Wanted(role, body.fragment_bytes_max, price, contract.term_epochs), explained=explained)
+    ask_max = wide_ask_max(state.chain.lane(role), state.params, state.rules) if is_wide_contract(contract.class_name) else 0
+    draws = Draws(state, Wanted(role, size, price, contract.term_epochs), ask_max=ask_max, explained=explained)
     drawings: dict[bytes, Drawing] = {}
     for counter in range(contract.reservations, contract.reservations + body.count):
         identifier = reservation_id(body.contract, counter)
@@ -107,16 +109,18 @@ def _sweep(state: State, contract_id: bytes) -> Contract:
 
 
 def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked: int) -> Reservation:
+    chosen, spares = numbers_of(state, found.chosen), numbers_of(state, found.spares)
     return Reservation(
         contract=body.contract,
         price=price,
         expires_epoch=state.epoch + state.params.reservation_epochs,
         fragment_bytes_max=body.fragment_bytes_max,
-        chosen=numbers_of(state, found.chosen),
-        spares=numbers_of(state, found.spares),
+        chosen=chosen,
+        spares=spares,
         bends=tuple(bend.describe(body.loss_tolerance) for bend in found.bends),
         loss_tolerance=body.loss_tolerance,
         earmarked=earmarked,
+        asks=asks_above(state, price, chosen + spares),
     )
 
 

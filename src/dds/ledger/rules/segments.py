@@ -135,7 +135,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
 
 def assign(state: State, entry: SegmentEntry, segment: Segment, reservation: Reservation) -> Segment:
     """Receipted indices to their signers; the rest pending with the node drawn, unless that one stands in elsewhere."""
-    allowed = {*reservation.chosen, *reservation.spares}
+    allowed, segment = {*reservation.chosen, *reservation.spares}, replace(segment, asks=reservation.asks)
     receipts = [receipt_of(state, raw) for raw in entry.receipts]
     require_ascending([receipt.index for receipt in receipts], "receipts' indices")
     segment = with_room(state, entry.segment_id, segment, receipts[0]) if receipts else segment

@@ -36,8 +36,9 @@ from dds.ledger.records import (
 from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.draws import Draws
 from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract, living_contract, own_contract
-from dds.ledger.rules.gaps import return_aid
+from dds.ledger.rules.gaps import asks_above, return_aid
 from dds.ledger.rules.holding import FREED, release_holders, touch_living
+from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reencoding import former_of
 from dds.ledger.rules.reservations import numbers_of
@@ -182,12 +183,13 @@ def move_begun(state: State, tx: Tx, body: BeginMove, *, explained: bool = False
     lacking = cost_of(state, lacking_rent(segment, other.stripes, price))
     _check_cost(state, segment, tiering, budget, move_pay(state.params, other.stripes) + lacking.total)
     identifier = tagged_hash(b"dds/move/v1", body.segment_id, segment.reservation, now.to_bytes(8, "big"))
-    draws = Draws(
-        state, Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1), barred=members(segment), explained=explained
-    )
+    ask_max = 0 if tiering.after_epochs else wide_ask_max(state.chain.lane(role), state.params, state.rules)
+    wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1)
+    draws = Draws(state, wanted, barred=members(segment), ask_max=ask_max, explained=explained)
     drawing = draws.draw(rent.width(other.stripes), _loss_tolerance(other), identifier)
     chosen, spares = numbers_of(state, drawing.found.chosen), numbers_of(state, drawing.found.spares)
-    lease = Lease(identifier, body.segment_id, tx.sender, price, now + state.params.reservation_epochs, chosen, spares)
+    asks = asks_above(state, price, chosen + spares)
+    lease = Lease(identifier, body.segment_id, tx.sender, price, now + state.params.reservation_epochs, chosen, spares, asks)
     keep(state, body.segment_id, replace(segment, tiering=replace(tiering, lease=lease)))
     about = {"node": _node_number(state, tx), "contract": tiering.contract, "segment": body.segment_id}
     state.emit("move-begun", detail=f"to {other.class_name}, on {votes} votes", evidence=identifier, **about)
@@ -231,7 +233,7 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     entry = SegmentEntry(
         lease.identifier, body.segment_id, other.segment_root, other.encoding_hash, other.stripes, body.receipts
     )
-    drawn = Reservation(tiering.contract, lease.price, lease.expires_epoch, 0, lease.chosen, lease.spares)
+    drawn = Reservation(tiering.contract, lease.price, lease.expires_epoch, 0, lease.chosen, lease.spares, asks=lease.asks)
     keep(state, body.segment_id, assign(state, entry, begun, drawn))
     detail = (
         f"from {tiering.present.class_name} to {other.class_name}; {format_tokens(pay)} of it to the mover, the rest is rent"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.ledger import rent
@@ -50,13 +50,15 @@ class Screened:
     unvetted: frozenset[NodeID]  # of the candidates
 
 
-def screen(state: State, wanted: Wanted, exclude: Collection[int] = ()) -> Screened:
-    """Who can take a fragment as wanted; `exclude` are node numbers that hold one already.
+def screen(state: State, wanted: Wanted, exclude: Collection[int] = (), *, ask_max: int = 0) -> Screened:
+    """Who can take a fragment as wanted; `exclude` are node numbers that hold one already. `ask_max`: asks up to this
+    pass too. Collateral goes by the price.
 
     Unvetted nodes together weigh at most `unvetted_share_ppm` of all; where vetted ones cannot fill a draw, it takes unvetted
     ones however little they weigh, for nobody else is left to be drawn.
     """
     params, epoch, collateral = state.params, state.epoch, wanted.collateral(state.params)
+    wanted = replace(wanted, price=max(wanted.price, ask_max))
     able: list[Member] = []
     left_out: list[LeftOut] = []
     for member in state.members():
