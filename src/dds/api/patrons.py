@@ -5,7 +5,7 @@ That module loads the ledger's rules, so each function imports it when it is cal
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -17,6 +17,7 @@ from dds.primitives.money import parse_tokens
 
 if TYPE_CHECKING:
     from dds.client.client import Client
+    from dds.client.pay.renewal import RenewalOffer, RenewalResult
 
 
 def _units(amount: object) -> int:
@@ -59,14 +60,34 @@ async def stop_sponsoring(client: Client, content: CID) -> Sponsorship:
     return Sponsorship(**asdict(await patronage.stop(ledger, key.public, content, lambda body: ledger.submit(key, body))))
 
 
-async def endow(client: Client, content: CID, amount: object) -> Endowed:
+async def endow(client: Client, target: CID | str, amount: object) -> Endowed:
+    """`target`: an object, or the name in a site's address."""
+    from dds.client.endowing import gift_for_object, prepay_replaceable
     from dds.client.pay import patronage
+    from dds.client.sites.by_address import contents_at
     from dds.ledger.records import ENDOWMENTS
     from dds.ledger.rules.content_endowments import endowed_contract_id
 
     units, ledger = _units(amount), client.ledger()
-    body = await patronage.endowing(client.network, ledger, await client.parts_of(content), units)
-    await ledger.submit(client.network.key, body)
+    content, *anchors = await contents_at(client, target) if isinstance(target, str) else [target]
+    gift = await gift_for_object(client, found := await client.parts_of(content), units, anchors)
+    body = await patronage.endowing(client.network, ledger, found, gift.rest)
+    for each in (*gift.anchors, body):
+        await ledger.submit(client.network.key, each)
+    await prepay_replaceable(client)
     contract = endowed_contract_id(content, body.parts)
     (pool,) = await ledger.find_many([(ENDOWMENTS, contract)])
     return Endowed(cid_text(content), id_text(contract), pool.given, pool.spent, pool.pool)
+
+
+async def renew(
+    client: Client, targets: Sequence[CID | str], term: str, confirm: Callable[[RenewalOffer], bool]
+) -> RenewalResult:
+    """`targets`: as of `endow`."""
+    from dds.client.sites.by_address import renew_with_sites
+
+    contents, addresses = (
+        [each for each in targets if not isinstance(each, str)],
+        [each for each in targets if isinstance(each, str)],
+    )
+    return await renew_with_sites(client, contents, addresses, term, confirm)

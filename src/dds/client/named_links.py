@@ -44,6 +44,12 @@ def find_name(text: str) -> NamedLink | None:
     return None
 
 
+def find_address(text: str) -> str:
+    """The name, if `text` stands for a whole site and not for a path in one; else empty."""
+    named = find_name(text)
+    return "" if named is None or parse_link(named.at(cid_text(_STAND_IN))).path else named.name
+
+
 def _name_in(text: str) -> NamedLink | None:
     found = _NAME.search(text)
     if found is None:

@@ -70,9 +70,9 @@ class OwnTerms:
         if self._ledger is None:
             raise InputError("this network has no ledger: there is nothing to register")
         notes = await asyncio.to_thread(all_contents, self._catalog)
-        if not contents:
-            found = await look_at_terms(self.network, self._catalog, self._ledger, notes)
-            contents = [cid for cid, each in found.terms.items() if each.is_unregistered]
+        if also := await asyncio.to_thread(Dependencies.needed_by, self._catalog, contents) if contents else notes:
+            found = await look_at_terms(self.network, self._catalog, self._ledger, also)
+            contents = [*(cid for cid, each in found.terms.items() if each.is_unregistered), *contents]
         known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
         own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
         with quoted(confirm) as limiting:

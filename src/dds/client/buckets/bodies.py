@@ -124,19 +124,20 @@ class Bodies:
                 async for chunk in chunks:
                     yield cipher.update(chunk)
 
-    async def pack(self, pieces: AsyncIterable[tuple[bytes, bytes]]) -> Change:
-        """Store these pieces, each an id and ciphertext, as one pack. Returns the change that moves them there."""
+    async def pack(self, pieces: AsyncIterable[tuple[bytes, bytes]], until_ms: int) -> Change:
+        """Store these pieces, each an id and ciphertext, as one pack that is paid at least until `until_ms`.
+        Returns the change that moves them there."""
         ids = []
         with self._packs.draft() as draft:
             draft.add_block(os.urandom(ID_BYTES))  # or it might be the same content as a pack that is being released
             async for piece_id, body in pieces:
                 ids.append(piece_id)
                 draft.add_block(body)
-            pack = await self._packs.store(draft, is_urgent=True)
+            pack = await self._packs.store(draft, until_ms, is_urgent=True)
         return lambda change: change.move_pieces(draft.content, pack, dict(zip(ids, draft.places[1:], strict=True)))
 
-    async def move(self, pieces: Sequence[tuple[bytes, Piece]], pieces_max: int) -> AsyncIterator[Change]:
-        """Copy these pieces into new packs, and yield the change for each pack."""
+    async def move(self, pieces: Sequence[tuple[bytes, Piece]], pieces_max: int, log_end_ms: int = 0) -> AsyncIterator[Change]:
+        """Copy these pieces into new packs, each paid as long as its sources, and yield the change for each pack."""
         small = []
         for piece_id, piece in pieces:
             if piece.pack and not piece.block:
@@ -148,7 +149,9 @@ class Bodies:
         for end, (_, piece) in enumerate(small, 1):
             size += piece.size
             if size >= PACK_BYTES_MAX or end - start == pieces_max or end == len(small):
-                yield await self.pack(self._read_small(small[start:end]))
+                sources = {each.pack for _, each in small[start:end]}
+                until_ms = max(await self._packs.end_ms(sources - {b""}), log_end_ms if b"" in sources else 0)
+                yield await self.pack(self._read_small(small[start:end]), until_ms)
                 start, size = end, 0
 
     async def _read_small(self, pieces: Sequence[tuple[bytes, Piece]]) -> AsyncIterator[tuple[bytes, bytes]]:
@@ -166,7 +169,7 @@ class Bodies:
             async with aclosing(self._packs.read(piece.pack, piece.position, piece.position + piece.size)) as chunks:
                 async for chunk in chunks:
                     draft.write(chunk)
-            pack = await self._packs.store(draft)
+            pack = await self._packs.store(draft, await self._packs.end_ms({piece.pack}))
         return lambda change: change.move_pieces(draft.content, pack, {piece_id: (b"", ID_BYTES)})
 
 

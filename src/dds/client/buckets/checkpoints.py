@@ -15,6 +15,7 @@ from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.journal import Journal, NoRoom
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import Packs
+from dds.client.buckets.terms import Terms
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.view import View
 from dds.runtime.tasks import cancel_all
@@ -25,8 +26,11 @@ T = TypeVar("T")
 
 
 class Checkpoints:
-    def __init__(self, index: BucketIndex, journal: Journal, packs: Packs, bodies: Bodies, layers: Layers) -> None:
+    def __init__(
+        self, index: BucketIndex, journal: Journal, packs: Packs, bodies: Bodies, layers: Layers, terms: Terms
+    ) -> None:
         self._index, self._journal, self._packs, self._bodies, self._layers = index, journal, packs, bodies, layers
+        self._terms = terms
         self._task: asyncio.Task[None] | None = None
 
     async def commit(self, change: Callable[[Transaction], T]) -> T:
@@ -53,15 +57,15 @@ class Checkpoints:
     async def _make(self) -> None:
         journal, view = self._journal, View(self._index)
         cut = await journal.cut()
-        root = cut.root
+        root, until_ms = cut.root, await self._terms.log_end_ms()
         logged = [each for each in self._index.logged_pieces(cut.stamp) if (piece := view.piece(each)) and not piece.pack]
         if logged:
-            await journal.commit(await self._bodies.pack(self._read(logged)), is_checkpoint=True)
+            await journal.commit(await self._bodies.pack(self._read(logged), until_ms), is_checkpoint=True)
         widen = root.is_narrow and await self._packs.can_widen()
         until = self._index.stamp  # with the moves: the next layer need not repeat them
         with self._packs.draft() as draft:
             kept, count = await self._layers.write(draft, root, until, merge_all=widen)
-            pack = await self._packs.store(draft, is_urgent=True)
+            pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
         self._layers.note(root, draft.content, until)
         layers, is_narrow = [*kept, Layer(draft.content, count, pack.entry)], pack.is_narrow or (root.is_narrow and bool(kept))
         # Before the root forgets them. Nothing that the root names is released, even if it is marked so.

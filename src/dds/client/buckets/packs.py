@@ -1,6 +1,7 @@
 """Packs: the ordinary content that holds a store's pieces and index layers. Storing, reading, renewing and releasing them.
 
-The home's catalog lists each as `bucket/NAME/STORE-TURN`, so one that never got into the index is found and released.
+The home's catalog lists each as `bucket/NAME/STORE-TURN`, or a layer as `bucket/NAME/STORE-index/STORE-TURN`, so one that
+never got into the index is found and released.
 Source: docs/spec/buckets.md, "Pieces and packs".
 """
 
@@ -19,6 +20,8 @@ from weakref import WeakSet
 
 from dds.client.buckets.outage import Outage
 from dds.client.client import Client
+from dds.client.pay.dependencies import INDEX_MARK
+from dds.client.pay.home_terms import look_at_terms
 from dds.client.pay.reviving import Reviver
 from dds.client.results import PutOptions
 from dds.content.block import Block, Ref
@@ -124,22 +127,31 @@ class Packs:
     def drafted(self) -> set[bytes]:
         return {draft.content for draft in self._drafts}
 
-    async def store(self, draft: Draft, *, is_urgent: bool = False) -> Pack:
-        """`is_urgent`: it does not wait for large ones.
+    async def store(self, draft: Draft, until_ms: int = 0, *, is_urgent: bool = False, is_layer: bool = False) -> Pack:
+        """`until_ms`: the term is lengthened to reach it. `is_urgent`: it does not wait for large ones.
 
         Raises:
             OutOfMoney. As `Client.put`.
         """
-        name = self._own_name()
+        name = self._own_name(is_layer=is_layer)
         put = partial(self._client.storing.put_blocks, name, draft, draft.size, leaves_max=draft.leaves_max)
         async with self._small if is_urgent or draft.size < LARGE_PACK_BYTES else self._large:
             with paying():
-                is_narrow = await self._outage.put(put)
+                is_narrow = await self._outage.put(lambda options: put(replace(options, until_ms_min=until_ms)))
         catalog, content = self._client.catalog, CID(draft.content)
         note, tier = await asyncio.to_thread(lambda: (catalog.content(content), catalog.tier(content)))
         assert note is not None
         entry = Entry(name, note.size_bytes, note.class_name, note.kind, note.put_ms, tier=(tier.k, tier.m, *(None,) * 4))
         return Pack(draft.size, draft.size, entry, is_narrow)
+
+    async def end_ms(self, contents: Collection[bytes]) -> int:
+        """Until when the longest of these is prepaid, by the ledger: another home may have renewed it. 0 if none is."""
+        client, ledger = self._client, self._client.network.configured_ledger()
+        notes = await asyncio.to_thread(lambda: [note for each in contents if (note := client.catalog.content(CID(each)))])
+        if ledger is None or not notes:
+            return 0
+        found = await look_at_terms(client.network, client.catalog, ledger, notes)
+        return max((term.ends_ms or 0 for term in found.terms.values() if not term.is_over), default=0)
 
     async def can_widen(self) -> bool:
         return await self._outage.is_over()
@@ -175,6 +187,9 @@ class Packs:
         entries = {CID(content): pack.entry for content, pack in packs.items()}
         entries |= {CID(layer.content): layer.entry for layer in self.writer.layers}
         await asyncio.to_thread(SyncNotes(self._client.catalog.database).adopt, entries)
+        for layer in self.writer.layers:  # an older release named them like other packs
+            if (name := layer.entry.name).count("/") == self._prefix().count("/"):
+                await asyncio.to_thread(self._client.catalog.rename, CID(layer.content), _layer_name(name))
 
     async def revive(self, contents: Collection[bytes]) -> None:
         """Pay again for those whose payment ran out. Asks nobody while all are known to be paid for.
@@ -216,8 +231,14 @@ class Packs:
     def _prefix(self) -> str:
         return f"{CATALOG_PREFIX}{self._name}/{self.writer.store.hex()}-"
 
-    def _own_name(self) -> str:
-        return f"{self._prefix()}{self.writer.turn}"
+    def _own_name(self, *, is_layer: bool = False) -> str:
+        name = f"{self._prefix()}{self.writer.turn}"
+        return _layer_name(name) if is_layer else name
+
+
+def _layer_name(name: str) -> str:
+    """It begins and ends like the pack's name `name`, which is all that older releases look at."""
+    return f"{name.rpartition('-')[0]}{INDEX_MARK}{name.rpartition('/')[2]}"
 
 
 def writer_of(note: ContentNote) -> Root:

@@ -17,6 +17,7 @@ from dds.client.buckets.finding import Finder, Found
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import Health, Packs, paying, writer_of
 from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
+from dds.client.buckets.terms import Terms
 from dds.client.client import Client
 from dds.client.log.keys import LogKey
 from dds.client.results import PutOptions
@@ -211,12 +212,13 @@ class _Repair:
         index, before = self._index, self._found.stretch.root
         logged = [(each, piece) for each, piece in self._view.pieces() if not piece.pack]
         unpaid = [(each, piece) for each, piece in self._endangered() if piece.pack]
-        async for change in self._bodies.move([*logged, *unpaid], pack_pieces_max(self._key.room_bytes)):
+        until_ms = await Terms(self._client, self._key, self._packs.options).log_end_ms()
+        async for change in self._bodies.move([*logged, *unpaid], pack_pieces_max(self._key.room_bytes), until_ms):
             self._change(change)
         self._change(lambda change: change.retire_layers(before.layers))
         with self._packs.draft() as draft:
             _, count = await self._layers.write(draft, Root(), index.stamp, merge_all=True)
-            pack = await self._packs.store(draft, is_urgent=True)
+            pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
         writer = self._packs.writer
         await self._replace_root(Root(writer.store, writer.turn, [Layer(draft.content, count, pack.entry)], pack.is_narrow))
 

@@ -99,8 +99,9 @@ class Store(View):
         super().__init__(_CurrentRows(index, self._journal, self.missing))
         self._layers = Layers(key.signer.seed, index, packs)
         self._bodies = Bodies(key.signer.seed, index, packs, room_bytes // LOGGED_SHARE)
-        self._checkpoints = Checkpoints(index, self._journal, packs, self._bodies, self._layers)
-        terms, pieces_max = Terms(client, key, packs.options), pack_pieces_max(room_bytes)
+        self._terms = terms = Terms(client, key, packs.options)
+        self._checkpoints = Checkpoints(index, self._journal, packs, self._bodies, self._layers, terms)
+        pieces_max = pack_pieces_max(room_bytes)
         self._upkeep = Upkeep(self, self._journal, self._checkpoints, packs, self._bodies, terms, pieces_max=pieces_max)
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -112,6 +113,11 @@ class Store(View):
     def turn(self) -> int:
         """The number of writers so far."""
         return self._journal.root.turn
+
+    @property
+    def renew_limit(self) -> int | None:
+        """Of the identity's renewal budget, as the writer saw it last; None if the ledger has no budgets."""
+        return None if self._terms.funded is None else self._terms.funded.budget
 
     @property
     def position(self) -> int:
@@ -173,6 +179,7 @@ class Store(View):
         await self._load_whole(found)
         journal.follow(found.stretch, found.commits)
         await self._packs.adopt(self.packs())
+        await self._upkeep.provide_budget()
         works = journal.run(), self._upkeep.keep_log_short(), self._upkeep.run(), self._keep_progress()
         self._tasks = [asyncio.create_task(work) for work in works]
 

@@ -1,79 +1,96 @@
-"""Keeping a store's packs and log paid for, and telling ahead when the money will not do. Source: docs/spec/buckets.md."""
+"""Has a store's packs and log renewed, and tells ahead when the money will not do. Source: docs/spec/buckets.md, "Upkeep"."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
-from contextlib import suppress
 from typing import Final
 
 from dds.client.buckets.packs import paying
 from dds.client.client import Client
 from dds.client.log.keys import LogKey
 from dds.client.log.logs import ANCHOR_ENDING
-from dds.client.pay.home_terms import all_contents, look_at_terms
+from dds.client.pay.keeping import Keeper, is_due
+from dds.client.pay.prepaying import anchor_ends_ms, prepay
 from dds.client.pay.put_terms import TERM
+from dds.client.pay.renewal_budget import Funded, budget_limit, ensure_budget, is_supported, provide_budget
 from dds.client.results import PutOptions
-from dds.ledger.records import PARAMS
 from dds.primitives.cid import CID
-from dds.primitives.errors import InputError, InsufficientBalance, UnavailableError
+from dds.primitives.errors import UnavailableError
 from dds.protocol.buckets.errors import REPAIR_HINT
-from dds.protocol.quote import parse_term
-from dds.runtime.dates import date_text
+from dds.protocol.terms import MONTH_MS
 
-FORECAST_MS: Final = 6 * 3_600_000  # between two forecasts that found enough money: each reads every pack's term
+BUDGET_OFF: Final = "automatic renewal is off, so the buckets end with their term: turn it on with 'dds renew --auto AMOUNT'"
 
 
 class Terms:
     def __init__(self, client: Client, key: LogKey, options: PutOptions) -> None:
         self._client, self._key = client, key
         self._ledger, self._term = client.network.configured_ledger(), options.term or TERM
-        self._forecast: tuple[int, int] = (0, 0)  # when the last good one was made, and for how many packs
+        self.funded: Funded | None = None  # None: the ledger has no budgets, or was not asked yet
+        self.chosen_limit: int | None = None  # the limit that a server chose, and so may raise
 
     @property
     def is_paid(self) -> bool:
         return self._ledger is not None
 
+    @property
+    def warning(self) -> str:
+        return "" if self.funded is None else self.funded.problem if self.funded.budget else BUDGET_OFF
+
+    async def provide_budget(self) -> None:
+        """A limit that the user has set stays as it is.
+
+        Raises:
+            LedgerRefused, RemoteError, UnavailableError
+        """
+        client, ledger, key = self._client, self._ledger, self._client.network.key
+        if ledger is None or not await is_supported(ledger):
+            return
+        if limit := client.home.client_config().renew_limit:
+            await ensure_budget(ledger, key, limit)
+        before = await budget_limit(ledger, key)
+        self.funded = await provide_budget(ledger, key, client.catalog, self.chosen_limit)
+        if self.funded.budget != before:
+            self.chosen_limit = self.funded.budget
+
     async def renew(self, packs: Collection[bytes]) -> None:
-        """Add a term to whatever has less than half of one left.
+        """Pay for what no budget can renew.
 
         Raises:
             OutOfMoney. UnavailableError: one cannot be renewed. RemoteError: the ledger does not answer.
         """
         assert self._ledger is not None
-        client, params = self._client, await self._ledger.find(PARAMS, b"")
-        assert params is not None, "the log's anchor is on this ledger"
-        until_ms = client.network.now_ms() + parse_term(self._term, params.epoch_ms) * params.epoch_ms // 2
-        with paying():
-            # Not `logs.keep`: if the ledger has lost the anchor, that stores it on other nodes, with an empty log.
-            await client.heads.anchors.extend(self._key.label, self._key.anchor.content, self._term, until_ms, ANCHOR_ENDING)
-            ends, notes = await asyncio.to_thread(lambda: (client.catalog.terms.ends(), all_contents(client.catalog)))
-            notes = [
-                each for each in notes if each.cid in packs and (each.cid not in ends or ends[each.cid].ends_ms < until_ms)
-            ]
-            if not notes:
-                return
-            # The escrow or another home may have renewed them.
-            found = await look_at_terms(
-                client.network, client.catalog, self._ledger, notes, wanted=[each.cid for each in notes]
-            )
-            due = [cid for cid, term in found.terms.items() if (term.ends_ms or 0) < until_ms]
-            rows = (await client.renew(due, self._term)).contents if due else []
-        if failed := [row for row in rows if row.problem is not None]:
-            raise UnavailableError(f"{len(failed)} of the packs cannot be renewed: {failed[0].problem}", hint=REPAIR_HINT)
+        client, catalog, anchor = self._client, self._client.catalog, self._key.anchor.content
+        with paying():  # Lists it in this home. Not `logs.keep`: if the ledger has lost the anchor, that stores an empty log.
+            await client.heads.anchors.extend(self._key.label, anchor, self._term, None, ANCHOR_ENDING)
+        if self.funded is not None and not self.funded.not_renewing:
+            return
+        contents, now_ms = [anchor, *map(CID, sorted(packs))], client.network.now_ms()
+        marked, ends, kept = await asyncio.to_thread(lambda: (catalog.care.kept(), catalog.terms.ends(), catalog.terms.kept()))
+        await asyncio.to_thread(catalog.care.keep, [cid for cid in contents if cid not in marked], self._term)
+        due = [cid for cid in contents if is_due(ends.get(cid), now_ms, kept.get(cid))]
+        await Keeper(client.network, catalog, self._ledger).renew(due, now_ms)
+        marked = await asyncio.to_thread(catalog.care.kept)
+        if failed := [marked[cid] for cid in due if cid in marked and marked[cid].problem]:
+            problem = f"{len(failed)} of the packs cannot be renewed: {failed[0].problem}"
+            raise UnavailableError(problem, hint=failed[0].hint or REPAIR_HINT)
 
-    async def shortfall(self, packs: Collection[bytes]) -> str | None:
-        """A warning, if account and escrow cannot pay another term for everything."""
-        client, (made_ms, count) = self._client, self._forecast
-        if client.network.now_ms() < made_ms + FORECAST_MS and len(packs) <= count + count // 8:
-            return None
-        ends = await asyncio.to_thread(client.catalog.terms.ends)
-        contents = [cid for cid in [*map(CID, packs), self._key.anchor.content] if cid in ends]
-        with suppress(InputError):  # the quote is declined
-            try:
-                await client.renew(contents, self._term, confirm=lambda offer: False)
-            except InsufficientBalance as error:
-                until = date_text(min(ends[cid].ends_ms for cid in contents))
-                return f"the buckets are paid for until {until}, and cannot be renewed: {error.message}; add tokens before then"
-        self._forecast = client.network.now_ms(), len(packs)
-        return None
+    async def log_end_ms(self) -> int:
+        """Until when the log is prepaid; 0 on an unpaid network. What leaves the log must last as long."""
+        if self._ledger is None:
+            return 0
+        return (await anchor_ends_ms(self._client.network, self._ledger, self._key.anchor.segment))[0]
+
+    async def match_endowment(self, layers: Collection[bytes]) -> None:
+        """Prepay the index for as long as the log is endowed. Raises as `renew`."""
+        if self._ledger is None or not layers:
+            return
+        network, catalog = self._client.network, self._client.catalog
+        _, until_ms = await anchor_ends_ms(network, self._ledger, self._key.anchor.segment)
+        ends = await asyncio.to_thread(catalog.terms.ends, [CID(each) for each in layers])
+        if due := [cid for cid, end in ends.items() if end.ends_ms < until_ms]:
+            with paying():
+                rows = (await prepay(network, catalog, self._ledger, due, until_ms + MONTH_MS)).contents
+            if failed := [row for row in rows if row.problem is not None]:
+                raise UnavailableError(f"the index cannot be renewed: {failed[0].problem}", hint=REPAIR_HINT)

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Final
 
 from dds.client.buckets.bodies import Bodies
@@ -27,10 +26,9 @@ log = logging.getLogger(__name__)
 ROUND_S: Final = 600.0
 CHECKPOINT_RETRY_S: Final = 10.0
 SCAN_PIECES_MAX: Final = 2000  # before the loop serves requests again
-NARROW: Final = (
-    "some data was stored while nodes were down, under a separate contract that may not renew itself from escrow: "
-    "keep this server running, which renews it, and repacks it when enough nodes are back"
-)
+LIMIT_SETTING: Final = "renew-limit"  # of the renewal budget, if a server chose it
+LIMIT_BYTES: Final = 16
+NARROW: Final = "some data was stored while nodes were down: keep this server running, which repacks it when enough are back"
 
 
 class Upkeep:
@@ -55,6 +53,7 @@ class Upkeep:
             await self._journal.half_full.wait()
             if not await self._trying("a checkpoint of the buckets", self._checkpoints.make):
                 await asyncio.sleep(CHECKPOINT_RETRY_S)
+            await self._trying("prepaying the index", self._prepay_index)
             self._journal.half_full.clear()
 
     async def run(self) -> None:
@@ -74,6 +73,7 @@ class Upkeep:
             await self._trying("releasing deleted data", self._release)
             if self._terms.is_paid:
                 await self._trying("renewing the buckets", self._renew)
+                await self._trying("prepaying the index", self._prepay_index)
 
     async def _trying(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
         try:
@@ -99,16 +99,25 @@ class Upkeep:
     async def _revive(self) -> None:
         await self._packs.revive({self._journal.key.anchor.content, *self._needed()})
 
+    async def provide_budget(self) -> None:
+        """Before the first write, and in every round."""
+        terms, saved = self._terms, self._view.setting(LIMIT_SETTING)
+        terms.chosen_limit = terms.chosen_limit or (int.from_bytes(saved) if saved else None)
+        await self._trying("setting the renewal budget", terms.provide_budget)
+        if terms.warning:
+            self._warn("money", terms.warning)
+        else:
+            self.warnings.pop("money", None)
+
     async def _renew(self) -> None:
-        needed = self._needed()
-        try:
-            await self._terms.renew(needed)
-        finally:
-            with suppress(DDSError):
-                if (text := await self._terms.shortfall(needed)) is None:
-                    self.warnings.pop("money", None)
-                else:
-                    self._warn("money", text)
+        await self.provide_budget()
+        await self._terms.renew(self._needed())
+        chosen = (self._terms.chosen_limit or 0).to_bytes(LIMIT_BYTES)
+        if self._terms.chosen_limit and chosen != self._view.setting(LIMIT_SETTING):
+            await self._checkpoints.commit(lambda change: change.set_setting(LIMIT_SETTING, chosen))
+
+    async def _prepay_index(self) -> None:
+        await self._terms.match_endowment(self._layers())
 
     def _layers(self) -> set[bytes]:
         return {layer.content for layer in self._journal.root.layers}

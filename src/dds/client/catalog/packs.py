@@ -18,8 +18,10 @@ from dds.client.heads.anchors import Anchors
 from dds.client.heads.keys import HeadKey
 from dds.client.own_terms import OwnTerms
 from dds.client.pay.content_removal import end_rent, sponsorships
-from dds.client.pay.home_terms import look_at_terms, read_books
-from dds.client.pay.renewal import Renewal, RenewalResult
+from dds.client.pay.dependencies import CATALOG_HEAD
+from dds.client.pay.home_terms import read_books
+from dds.client.pay.prepaying import anchor_ends_ms, prepay
+from dds.client.pay.renewal import RenewalResult
 from dds.client.pay.reviving import Reviver
 from dds.client.read.get import Reading
 from dds.client.reader import silent
@@ -30,15 +32,17 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.protocol.terms import MONTH_MS
+from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_notes import SyncNotes
 from dds.storage.client_state.term_notes import OWN_PREFIX, unpack_needs
 from dds.storage.homes.home import Home
 from dds.wire.catalog import PACK_BYTES_MAX, Pack
+from dds.wire.heads import Anchor
 from dds.wire.rooms import Room
 
 PACK_NAME: Final = OWN_PREFIX + "pack"
-ANCHOR_NAME: Final = OWN_PREFIX + "head"
+ANCHOR_NAME: Final = CATALOG_HEAD
 AHEAD_MS: Final = MONTH_MS  # paid beyond the longest object, so that not every put needs a renewal
 FORECAST_MS_MAX: Final = 120 * MONTH_MS  # of an object's renewals from escrow, so much is matched in advance
 
@@ -101,24 +105,29 @@ class Packs:
         if ledger is not None and due:
             self._count(await Reviver(self._network, self._catalog, ledger).revive(due))
 
-    async def keep_paid(self) -> None:
-        """For as long as the longest object.
+    async def keep_paid(self, anchor: Anchor) -> None:
+        """For as long as the longest object, and the packs also for as long as the anchor's endowment.
 
         Raises:
             UnavailableError: one cannot be renewed. InputError: the account has too little.
         """
         ledger, now_ms = self._network.configured_ledger(), self._network.now_ms()
         until_ms = await asyncio.to_thread(self._notes.last_end_ms, now_ms + FORECAST_MS_MAX)
-        due = [cid for cid, each in (await asyncio.to_thread(self._notes.own)).items() if (each.ends_ms or 0) < until_ms]
-        if ledger is None or not due or until_ms <= now_ms:
+        own = await asyncio.to_thread(self._notes.own)
+        if ledger is None:
             return
-        await self.revive()
-        notes = await asyncio.to_thread(lambda: [note for cid in due if (note := self._catalog.content(cid))])
-        found = await look_at_terms(self._network, self._catalog, ledger, notes, wanted=due)
-        assert found.books is not None
-        renewal = Renewal(ledger, self._network.key, self._catalog, found, clock_ms=self._network.now_ms)
-        renewal.until = dict.fromkeys(due, found.books.params.epoch_of(until_ms + AHEAD_MS))
-        for row in self._count(await renewal.run()).contents:
+        ends = dict.fromkeys(own, until_ms)
+        if packs := own.keys() - {anchor.content}:
+            _, endowed_ms = await anchor_ends_ms(self._network, ledger, anchor.segment)
+            ends |= dict.fromkeys(packs, max(until_ms, endowed_ms - AHEAD_MS))
+        due = {cid: end for cid, end in ends.items() if max(now_ms, own[cid].ends_ms or 0) < end}
+        if due:
+            await self.revive()
+        for end in sorted(set(due.values())):
+            await self._prepay(ledger, [cid for cid in due if due[cid] == end], end + AHEAD_MS)
+
+    async def _prepay(self, ledger: LedgerClient, contents: Sequence[CID], until_ms: int) -> None:
+        for row in self._count(await prepay(self._network, self._catalog, ledger, contents, until_ms)).contents:
             if row.problem is not None:
                 raise UnavailableError(f"the catalog is not paid for as long as your objects: {row.problem}")
 

@@ -194,7 +194,7 @@ class CatalogSync:
                 await asyncio.sleep(random.SystemRandom().uniform(0, attempt * RETRY_PAUSE_S))
         notes = await self._reinstate()
         try:
-            await self._packs.keep_paid()
+            await self._packs.keep_paid(self._key.anchor)
         except DDSError as error:
             notes.append(f"the catalog may expire before your objects do: {error.message}; {SYNC_HINT} again")
         return SyncResult(self._received, sent, self._packs.spent, notes)

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from dds.client.pay.home_terms import read_books
-from dds.client.pay.renewal_budget import SHORT_MS, budget_state, ensure_budget, is_supported
+from dds.client.pay.renewal_budget import SHORT_MS, budget_state, ensure_budget, is_supported, read_budget_books
 from dds.client.pay.renewal_budget import Funded as Funded
 from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
 from dds.ledger.records import ACCOUNTS, CHAIN, CONTRACTS, PARAMS, contract_id
@@ -31,7 +30,7 @@ async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog,
     """
     if await is_supported(ledger):  # a home from before rules 8 moves its limit to the ledger here
         await ensure_budget(ledger, key, limit)
-        return budget_state(await read_books(ledger, key.public, ()))
+        return budget_state(await read_budget_books(ledger, key, catalog))
     names = [*built_in_contracts(), CUSTOM_CLASS]
     names += [contract_class(CUSTOM_CLASS, *each) for each in sorted(await asyncio.to_thread(catalog.geometries))]
     identifiers = [contract_id(key.public, name) for name in names]

@@ -2,15 +2,15 @@
 
     any object              the catalog, which lists it for the owner's other homes
     a version of a site     the site's address: one head, or two with a build key
-    a pack of a bucket      the store's log
+    a pack of a bucket      the store's log, and the layers of its index
 
-Renewing and the date "stored until" ask here. The answer follows from the names in the home's catalog, so every
-home of an identity has the same. Source: docs/spec/lifetime.md, "Dependencies".
+Renewing, reviving, recovering, endowing and the date "stored until" ask here. The answer follows from the names in the
+home's catalog, so every home of an identity has the same. Source: docs/spec/lifetime.md, "Dependencies".
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dds.primitives.cid import CID
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from dds.client.pay.home_terms import Term
 
 SITE_PREFIX: Final = "site/"  # of a version; no file that is put has such a name
+ADDRESS_PREFIX: Final = "/ipns/"  # of what this home renews of another publisher's site
+INDEX_MARK: Final = "-index/"  # in the name of a layer
+CATALOG_HEAD: Final = OWN_PREFIX + "head"
 HEAD_ENDING: Final = ".head"
 LOG_ENDING: Final = ".log"
 SITE_ENDING: Final = ".site" + HEAD_ENDING
@@ -38,11 +41,18 @@ class Dependencies:
 
     @classmethod
     def read(cls, catalog: Catalog) -> Dependencies:
-        patterns = f"{OWN_PREFIX}*", f"*{HEAD_ENDING}", f"*{STORE_ENDING}"
+        patterns = f"{OWN_PREFIX}*", f"*{HEAD_ENDING}", f"*{STORE_ENDING}", f"{buckets.CATALOG_PREFIX}*/*{INDEX_MARK}*"
         return cls({note.cid: note for pattern in patterns for note in catalog.named(pattern)}.values())
 
     def of(self, note: ContentNote) -> list[ContentNote]:
         return [each for group in _groups_needed(note.name) for each in self._groups.get(group, ())]
+
+    @classmethod
+    def needed_by(cls, catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
+        """What those of `contents` that the catalog lists depend on, besides each other."""
+        wanted = set(contents)
+        needed = cls.read(catalog).dependents(filter(None, map(catalog.content, contents)))
+        return [note for note in needed if note.cid not in wanted]
 
     def dependents(self, notes: Iterable[ContentNote]) -> dict[ContentNote, list[CID]]:
         """By each dependency of these objects, which of them need it."""
@@ -53,10 +63,21 @@ class Dependencies:
         return found
 
 
+def is_replaceable(note: ContentNote) -> bool:
+    """Whether a dependency is rewritten as its owner goes on. Such a part is prepaid, which is refunded, and never endowed."""
+    return note.name != CATALOG_HEAD and (note.name.startswith(OWN_PREFIX) or _is_layer(note.name))
+
+
+def _is_layer(name: str) -> bool:
+    return name.startswith(buckets.CATALOG_PREFIX) and INDEX_MARK in name.split("/", 2)[-1]
+
+
 def _group_of(name: str) -> str:
     """Under which name others ask for it; empty if nothing depends on it."""
     if name.startswith(OWN_PREFIX):
         return OWN_PREFIX
+    if _is_layer(name):
+        return name.split("/")[1] + INDEX_MARK
     return name if name.endswith((HEAD_ENDING, STORE_ENDING)) else ""
 
 
@@ -65,7 +86,10 @@ def _groups_needed(name: str) -> Sequence[str]:
     if name.startswith(OWN_PREFIX) or name.endswith(STORE_ENDING) or name == "posts" + LOG_ENDING:
         return ()
     if name.startswith(buckets.CATALOG_PREFIX):
-        return (name.split("/")[1] + STORE_ENDING,)
+        store = name.split("/")[1]
+        return (store + STORE_ENDING,) if _is_layer(name) else (store + STORE_ENDING, store + INDEX_MARK)
+    if name.startswith(ADDRESS_PREFIX) and not name.endswith(HEAD_ENDING):
+        return name + HEAD_ENDING, OWN_PREFIX
     if name.startswith(SITE_PREFIX):
         return name.removeprefix(SITE_PREFIX) + SITE_ENDING, OWN_PREFIX
     return (OWN_PREFIX,)

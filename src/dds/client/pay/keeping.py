@@ -1,9 +1,9 @@
-"""Automatically renews the content that its owner marked with `dds renew --keep`.
+"""Renews marked objects (`dds renew --keep`, an S3 store's packs) where the renewal budget cannot: under ledger rules before 8,
+or under a contract that does not renew.
 
-Decides when content is due and prevents double payment: it queries the ledger before each payment, leaves renewals from the
-escrow to the ledger, and after an unfinished payment waits until the ledger must have settled it. It never pays for lost
-content or for past time. renewal.py performs the renewal within the contract's price limit; node/home/renewing.py schedules the
-checks.
+It prevents double payment: it queries the ledger before each payment, leaves renewals from the escrow to the ledger, and after
+an unfinished payment waits until the ledger must have settled it. It never pays for lost content or for past time.
+Source: docs/spec/lifetime.md, "Without a budget".
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.pay.home_list import health_of
-from dds.client.pay.home_terms import HomeTerms, look_at_terms
+from dds.client.pay.home_terms import HomeTerms, contract_of, look_at_terms
 from dds.client.pay.recovering import Recovering
 from dds.client.pay.renewal import Renewal
 from dds.client.pay.segment_lock import using_segments
@@ -116,7 +116,8 @@ class Keeper:
         ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept()))
         lost = {note.cid: problem for note in notes if (problem := _lost(found.looks.get(note.cid)))}
         due = [note for note in notes if is_due(ends.get(note.cid), now_ms, kept.get(note.cid))]
-        wanted = [note for note in due if note.cid not in lost and not found.terms[note.cid].renews]
+        left = [note for note in due if note.cid not in lost and not found.terms[note.cid].renews]
+        wanted = await asyncio.to_thread(lambda: [note for note in left if not self._is_budgeted(found, note)])
         await self._note(lost | {note.cid: ("", "") for note in notes if note.cid not in lost and note not in wanted})
         if not wanted:
             return []
@@ -132,6 +133,13 @@ class Keeper:
         if done:
             event(_log, logging.INFO, "renewed", contents=len(done), term=term, paid=result.rent + result.fee + result.reserve)
         return done
+
+    def _is_budgeted(self, found: HomeTerms, note: ContentNote) -> bool:
+        """Then paying here would go round the budget's limit."""
+        if found.books is None or found.books.budget is None or not found.books.budget.limit:
+            return False
+        contract = found.books.contracts.get(contract_of(self.catalog, self.network.key.public, note))
+        return contract is not None and contract.renews
 
     async def _note(self, problems: Mapping[CID, tuple[str, str]]) -> None:
         """And log what is new: the same trouble is told once, however long it lasts."""

@@ -71,6 +71,11 @@ class ReadSponsorship:
     refund_epoch: int | None = None  # of a stopped one: from when on the rest can be taken back
 
 
+async def has_rules(ledger: LedgerClient) -> bool:
+    upgrade = await ledger.find(UPGRADE)
+    return upgrade is not None and upgrade.version >= UNATTENDED
+
+
 async def require_rules(ledger: LedgerClient) -> None:
     """
     Raises:

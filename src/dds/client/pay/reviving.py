@@ -13,7 +13,8 @@ from dataclasses import dataclass, replace
 
 from dds.client.find.network import Network
 from dds.client.pay.adopting import find_foreign
-from dds.client.pay.home_terms import all_contents, needs_of_home
+from dds.client.pay.dependencies import Dependencies
+from dds.client.pay.home_terms import needs_of_home
 from dds.client.pay.recovering import Recovering, accepting_up_to, find_revivable
 from dds.client.pay.renewal import RenewalOffer, RenewalResult, require_balance
 from dds.client.pay.segment_lock import using_segments
@@ -80,10 +81,13 @@ class Reviver:
             stored = await asyncio.to_thread(
                 lambda: [cid for cid in stored if cid in anchors.values() or self.catalog.content(cid)]
             )
-        if not (ended := dict.fromkeys(await self.ended(stored))):
+        needed = [note.cid for note in await asyncio.to_thread(Dependencies.needed_by, self.catalog, stored)]
+        ended = dict.fromkeys(await self.ended(stored))
+        hidden = await self.ended(needed, is_unasked=True) if needed else []
+        if not ended and not hidden:
             return await renew(contents, confirm)
         others = [cid for cid in contents if anchors.get(cid, cid) not in ended]
-        result = await self._revive_and_renew([*ended], others, term, confirm, renew)
+        result = await self._revive_and_renew([*ended], hidden, others, term, confirm, renew)
         rows = {row.content: row for row in result.contents}
         for post in await asyncio.to_thread(self.catalog.posts.unpacked):
             if anchors.get(post.cid) in ended and anchors[post.cid] in rows:
@@ -92,12 +96,9 @@ class Reviver:
         return replace(result, contents=[row for cid, row in rows.items() if cid not in unlisted])
 
     async def _revive_and_renew(
-        self, ended: Sequence[CID], others: Sequence[CID], term: str, confirm: Confirm, renew: Renew
+        self, ended: Sequence[CID], hidden: Sequence[CID], others: Sequence[CID], term: str, confirm: Confirm, renew: Renew
     ) -> RenewalResult:
-        """With the catalog that lists them."""
-        own = [note.cid for note in await asyncio.to_thread(all_contents, self.catalog) if note.holds_catalog]
-        hidden = [cid for cid in await self.ended(own) if cid not in ended]
-        others = [cid for cid in others if cid not in hidden]
+        """`hidden`: the dependencies that have ended. They are reported only if they fail."""
         other = await _quote(renew, others)
         balance = await require_balance(self.ledger, self.network.key, 0 if other is None else other.deposit)
         agreed = 0

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from msgspec import structs
 
 from dds.client.client import Client
+from dds.client.pay.renewal_budget import budget_limit, is_supported, set_budget
 from dds.client.results import PutOptions
 from dds.client.sites.site_head import (
     SiteHead,
@@ -85,6 +86,8 @@ async def create_build_key(
     await write_head(client, own, structs.replace(own.history, build_salt=salt), path=f"/ipns/{key.name}")
     if ledger is not None:  # after the salt is in the head, from which revoking finds the account
         await ledger.submit(client.network.key, Transfer(identity.public, budget))
+        if await is_supported(ledger):  # the site outlives its last build for as long as the key has money
+            await set_budget(ledger, identity, budget)
     secret = BuildSecret(name, identity.seed, replace(config, accept_quotes=True, ack="all", host="127.0.0.1"))
     if directory is not None:
         await asyncio.to_thread(secret.make_home, directory)
@@ -115,6 +118,8 @@ async def revoke_build_key(
             error.hint = "try again, or add --discard to go back to the versions from before the key"
             raise
     identity, returned = build_identity(client, name, salt), 0
+    if ledger is not None and await is_supported(ledger) and await budget_limit(ledger, identity):
+        await set_budget(ledger, identity, 0)
     if ledger is not None and (returned := await _balance(client, identity)):  # before the head forgets the salt
         with suppress(LedgerRefused):  # the build server has just spent some of it
             await ledger.submit(identity, Transfer(client.network.key.public, returned))

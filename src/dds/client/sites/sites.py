@@ -40,6 +40,7 @@ from dds.primitives.ipns_names import ed25519_public
 from dds.runtime.dates import date_text
 from dds.runtime.spending import counting, quoted
 from dds.storage.homes.build_home import build_site_of
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import readable
 from dds.storage.trees.source import SourceOptions, build_dag
 from dds.wire.heads import anchor_of
@@ -137,6 +138,7 @@ async def publish(
         raise InputError(f"this build key publishes only the site {only}, not {name}", hint=f"pass --name {only}")
     await client.refresh_catalog()
     head = require_unrevoked(await find_site(client, name), name)
+    await _use_build_catalog(client, head)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
     end = None if replaced is None else await asyncio.to_thread(client.catalog.terms.end, replaced)
     if end is not None and not options.term:
@@ -152,6 +154,14 @@ async def publish(
     if stored.payment is not None:  # with what the address cost
         stored = replace(stored, payment=structs.replace(stored.payment, **spent))
     return replace(done, stored=stored)
+
+
+async def _use_build_catalog(client: Client, head: SiteHead) -> None:
+    """A build server may start clean each time, so only a catalog on the network tells it which versions it pays for."""
+    is_builder = head.history.parent and head.key.name == client.heads.key(head.key.label).name
+    if is_builder and catalog_mode(client.home) == CatalogMode.UNSET:
+        await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
+        await client.refresh_catalog()
 
 
 async def _show(
@@ -205,6 +215,7 @@ async def rollback(
     """
     await client.refresh_catalog()
     head = require_unrevoked(require_published(await find_site(client, name), name), name)
+    await _use_build_catalog(client, head)
     wanted = _version(head.history, name, number)
     await client.ls(CID(wanted.content))  # unlike `open`, never from a cache of this home
     until_ms = None

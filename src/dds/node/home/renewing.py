@@ -1,5 +1,6 @@
-"""The daemon's renewal round: refills the escrow, and pays for kept contents that the ledger will not renew.
+"""The daemon's renewal round: revives what has ended, and moves the settings of older releases to the renewal budget.
 
+Before ledger rules 8 it refills the escrow, and pays for marked objects that the ledger will not renew.
 A health check older than a day is repeated before anything is paid. client/pay/keeping.py does the rest.
 """
 
@@ -13,6 +14,7 @@ from typing import Final
 
 from dds.client.pay.auto_renewal import fund_renewals
 from dds.client.pay.keeping import Keeper, is_due
+from dds.client.pay.renewal_budget import is_supported, provide_budget
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept
 from dds.node.home.rounds import Rounds
@@ -64,6 +66,8 @@ class Renewing(Part):
         network = await self.session.network()
         ledger = self.session.ledger(network)
         if ledger is not None:
+            if await is_supported(ledger):
+                await provide_budget(ledger, network.key, catalog)
             keeper = Keeper(network, catalog, ledger)
             await keeper.recover(sorted(lost))
             await keeper.renew([cid for cid in due if cid not in lost], now_ms)

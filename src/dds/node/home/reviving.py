@@ -7,11 +7,15 @@ import logging
 from collections.abc import Callable
 
 from dds.client.pay.renewal import RenewalOffer
+from dds.client.pay.renewal_budget import is_supported
 from dds.client.pay.reviving import Reviver
+from dds.ledger.months import recent
+from dds.ledger.records import CHAIN, PARAMS, RENEWAL_BUDGETS
 from dds.node.home.session import HomeSession
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.terms import MONTH_MS
+from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.storage.client_state.catalog import Catalog
 
@@ -19,23 +23,23 @@ _log = logging.getLogger("dds.home")
 
 
 async def revive_kept(session: HomeSession, now_ms: int) -> None:
-    """Objects under `renew --keep`, and all others within the limit of `renew --auto`. Asks nobody while none has a noted
+    """Objects under `renew --keep`, and all others within the renewal budget. Asks nobody while none has a noted
     end in the past.
 
     Raises:
         UnavailableError, RemoteError: the network or the ledger does not answer.
     """
-    catalog, home = await session.catalog(), session.home
-    limit = home.client_config().renew_limit if home.config_file.exists() else 0
+    catalog = await session.catalog()
     keeps = await asyncio.to_thread(catalog.care.kept)
-    ends = await asyncio.to_thread(catalog.terms.ends, None if limit else keeps)
+    ends = await asyncio.to_thread(catalog.terms.ends)
     if not (past := [cid for cid, end in ends.items() if end.ends_ms <= now_ms]):
         return
     network = await session.network()
     if (ledger := session.ledger(network)) is None:
         return
-    reviver = Reviver(network, catalog, ledger)
-    if not (ended := await reviver.ended(past, is_unasked=True)):
+    reviver, limit = Reviver(network, catalog, ledger), await _limit_left(ledger, network.key.public)
+    past = [cid for cid in past if limit or cid in keeps]
+    if not past or not (ended := await reviver.ended(past, is_unasked=True)):
         return
     async with session.client() as client:
         if await client.refresh_catalog():  # it cannot be read, and another home may have removed them
@@ -54,8 +58,16 @@ async def revive_kept(session: HomeSession, now_ms: int) -> None:
             event(_log, logging.WARNING, "revived after its end", contents=done, failed=len(contents) - done)
 
 
+async def _limit_left(ledger: LedgerClient, account: bytes) -> int:
+    """Of the renewal budget, in these 30 days."""
+    if not await is_supported(ledger):
+        return 0
+    budget, params, chain = await ledger.find_many([(RENEWAL_BUDGETS, account), (PARAMS, b""), (CHAIN, b"")])
+    return 0 if budget is None else max(0, budget.limit - sum(paid for _, paid in recent(params, budget, chain.epoch)))
+
+
 def _within(catalog: Catalog, limit: int, now_ms: int) -> Callable[[RenewalOffer], bool]:
-    """Counts what leaves the account against the monthly limit, like a deposit for renewals."""
+    """Counts what leaves the account against the monthly limit."""
 
     def confirm(offer: RenewalOffer) -> bool:
         granted = catalog.care.count_deposit(offer.deposit, limit, now_ms, MONTH_MS)

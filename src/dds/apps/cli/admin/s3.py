@@ -17,10 +17,11 @@ from dds.apps.cli.admin.gateway import HostOption, ProxyOption, browser_name, is
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
+from dds.apps.cli.content.auto_renew import set_limit
 from dds.apps.cli.content.publish import tell_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
 from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
@@ -87,6 +88,7 @@ def check_run_options(words: Sequence[str]) -> None:
     _options(given["class_name"], given["k"], given["m"], given["term"], given["max_price"])
     _idle_ms(given["abort_uploads_after"])
     parse_tokens(given["read_limit"])
+    parse_tokens(given["renew_limit"] or "0")
     if given["term"]:
         parse_epochs(given["term"], 1)
     if (log := given["request_log"]) and not (Path(log).is_absolute() and Path(log).parent.is_dir()):
@@ -122,6 +124,13 @@ def run(
     read_limit: Annotated[
         str, typer.Option(metavar="AMOUNT", help="The most to pay for reads in any 30 days, in tokens; 0: only free reads.")
     ] = READ_LIMIT,
+    renew_limit: Annotated[
+        str,
+        typer.Option(
+            metavar="AMOUNT",
+            help="Set the renewal budget, as 'dds renew --auto' does. Without any, one is set that grows with the data.",
+        ),
+    ] = "",
 ) -> None:
     """Serve the S3 API until interrupted.
 
@@ -130,6 +139,7 @@ def run(
     """
     options = _options(class_name, k, m, term, max_price)
     idle_ms, read_units = _idle_ms(abort_uploads_after), parse_tokens(read_limit)
+    renew_units = parse_tokens(renew_limit) if renew_limit else None
 
     def warn(warning: str) -> None:
         if session.json:
@@ -144,16 +154,26 @@ def run(
 
         if client.network.purse is not None:
             client.network.purse.pay_up_to(read_units, client.network.now_ms)
+        if renew_units is not None:
+            try:
+                await set_limit(session, client, renew_units)
+            except (RemoteError, UnavailableError) as error:  # reads are served without the ledger
+                warn(f"--renew-limit may not be in effect: {error.message}; run 'dds renew --auto {renew_limit}'")
         settings = Settings(host, (port,), domain or (), options, trusted_proxies=trusted_proxy or LOOPBACK, drain_s=DRAIN_S)
         async with hosting(client, replace(settings, is_replica=read_only, upload_idle_ms=idle_ms)) as hosted:
             endpoint, key = f"http://{browser_name(host)}:{hosted.port}", None if hide_keys else hosted.default_key
             data = {"endpoint": endpoint, "host": host, "port": hosted.port, "region": REGION}
             data |= {"access_key_id": key and key.id, "secret_access_key": key and key.secret, "read_limit": read_units}
+            data["renew_limit"] = limit = hosted.store.renew_limit
             lines = [f"AWS_ENDPOINT_URL={endpoint}", f"AWS_DEFAULT_REGION={REGION}", *(_credentials(key) if key else ())]
             session.result(data, lines)
             session.say(f"serving the S3 API{' for reading only' if read_only else ''}; press Ctrl-C to stop")
             if client.network.configured_ledger() is not None:
                 session.say(_paying_for_reads(read_units))
+            if limit:
+                session.say(
+                    f"the ledger renews all you store, also offline: at most {format_tokens(limit)} a month (--renew-limit)"
+                )
             if hosted.store.is_writer and hosted.store.turn > 1:
                 session.say("took over the existing buckets; any other server with this identity now stops")
             if not is_loopback(host):

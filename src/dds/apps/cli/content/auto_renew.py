@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, with_client
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
 from dds.primitives.money import TOKEN, format_tokens, parse_tokens, short_tokens
 
 if TYPE_CHECKING:
@@ -48,6 +48,44 @@ async def _set_on_ledger(client: Client, limit: int) -> None:
 async def _turn_on(client: Client, limit: int) -> Funded:
     await _set_on_ledger(client, limit)
     return await client.fund_renewals(limit)
+
+
+async def set_limit(session: Session, client: Client, limit: int) -> None:
+    """For a command that has a client open, and reports the limit itself."""
+    if client.network.configured_ledger() is not None:
+        _write_limit(session, limit)
+        await (_turn_on(client, limit) if limit else _set_on_ledger(client, 0))
+
+
+def keep_by_budget(session: Session, *, keep: bool) -> bool:
+    """For `renew --keep` and `--no-keep`: set or report the budget. Whether it renews all of this home's objects."""
+    from dds.client.pay.renewal_budget import budget_state, is_supported, provide_budget, read_budget_books
+
+    async def work(client: Client) -> Funded | None:
+        ledger, key = client.ledger(), client.network.key
+        if not await is_supported(ledger):
+            return None
+        if not keep:
+            return budget_state(await read_budget_books(ledger, key, client.catalog))
+        if limit := client.home.client_config().renew_limit:
+            await client.fund_renewals(limit)
+        return await provide_budget(ledger, key, client.catalog, replacing=0)
+
+    try:
+        funded = with_client(session, work)
+    except (RemoteError, UnavailableError) as error:  # the marks are saved, and the daemon acts on them
+        session.say(f"warning: the renewal budget was not checked: {error.message}")
+        return False
+    if funded is None or not funded.budget:
+        return False
+    if keep:
+        session.say(f"the ledger renews all your objects; to change the limit: {command_hint('renew --auto AMOUNT', session)}")
+        for line in _lines(session, funded.budget, funded):
+            session.say(line)
+    else:
+        off = command_hint("renew --auto off", session)
+        session.say(f"your renewal budget still renews every object; remove those that may go, or turn it off: {off}")
+    return not funded.not_renewing
 
 
 def is_first_put(session: Session) -> bool:

@@ -14,9 +14,8 @@ from dds.apps.cli.common.links import resolved, whole_content
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
 from dds.apps.cli.content.catalog import refresh_catalog
 from dds.apps.cli.content.cid import STDIN
-from dds.client.links import parse_link
-from dds.client.named_links import find_name
-from dds.primitives.cid import CID, cid_of, cid_text
+from dds.client.named_links import find_address
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import valid_name
 
@@ -83,8 +82,8 @@ def _site_at(notes: Sequence[ContentNote], text: str) -> str:
     from dds.primitives.ipns_names import ed25519_public
     from dds.wire.heads import anchor_of
 
-    named, ending = find_name(text), LABEL_ENDING + ANCHOR_ENDING
-    if named is None or (public := ed25519_public(named.name)) is None or parse_link(named.at(cid_text(cid_of(b"")))).path:
+    ending = LABEL_ENDING + ANCHOR_ENDING
+    if (public := ed25519_public(find_address(text))) is None:
         return ""
     anchor = anchor_of(public).content
     return next((note.name.removesuffix(ending) for note in notes if note.cid == anchor and note.name.endswith(ending)), "")

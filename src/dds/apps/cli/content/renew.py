@@ -9,9 +9,9 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
-from dds.apps.cli.content.auto_renew import set_auto_renewal
+from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
 from dds.apps.cli.content.own_contents import ContentsArgument, foreign_contents, own_contents, with_sites
-from dds.client.named_links import find_name
+from dds.client.named_links import find_address, find_name
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
 
@@ -42,7 +42,8 @@ def renew(
         bool | None,
         typer.Option(
             "--keep/--no-keep",
-            help="Have this home's daemon renew these objects, one --term at a time, or stop that. Pays nothing now.",
+            help="Keep these objects renewed: turns the renewal budget on if it is off. Before ledger rules 8, the daemon "
+            "renews just these, one --term at a time. Pays nothing now.",
         ),
     ] = None,
     auto: Annotated[
@@ -56,8 +57,8 @@ def renew(
 ) -> None:
     """Extend the paid term of objects.
 
-    The time is added to each object's current end date. You can also renew another publisher's object by its ContentID; it is
-    then listed in this home. The name of a site stands for its address and its live version.
+    The time is added to each object's current end date. You can also renew another publisher's object by its ContentID, or
+    site by its address; it is then listed in this home. A site stands for its address and its live version.
     """
     if auto is not None:
         if contents or term or keep is not None:
@@ -70,10 +71,12 @@ def renew(
         raise InputError("--keep marks single objects, and a site has several", hint="keep sites with: dds renew --auto AMOUNT")
     if contents and keep is None:
         contents = with_sites(session, contents)
+    addresses = [address for text in contents or () if (address := find_address(text))]
+    contents = [text for text in contents or () if not find_address(text)]
     others = {} if keep is not None else foreign_contents(session, contents or [])
     own = [text for text in contents or [] if text not in others]
     chosen = [*(own_contents(session, own, everything=everything) if own or everything else []), *others.values()]
-    if not chosen:
+    if not chosen and not addresses:
         session.result({"contents": []}, "nothing has been stored from this home")
         return
     if keep is not None:
@@ -82,7 +85,9 @@ def renew(
     confirm = quote_prompt(session, "Renew?", accept=yes)
 
     async def work(client: Client) -> RenewalResult:
-        return await client.renew(chosen, term, confirm=confirm, adopt=True)
+        from dds.client.sites.by_address import renew_with_sites
+
+        return await renew_with_sites(client, chosen, addresses, term, confirm)
 
     result = with_client(session, work)
     failed = [row for row in result.contents if row.problem is not None]
@@ -95,7 +100,8 @@ def renew(
 
 
 def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> None:
-    """Note what the home's daemon is to renew (client/pay/keeping.py); `term` as it was written, or the usual one."""
+    """Mark the objects for client/pay/keeping.py, and see to the budget; `term` as it was written, or the usual one."""
+    from dds.client.pay.dependencies import Dependencies
     from dds.client.pay.renewal import TERM
     from dds.primitives.amounts import parse_epochs
     from dds.runtime import processes
@@ -112,14 +118,18 @@ def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> 
     with Catalog(home.catalog_file) as catalog:
         catalog.check_writable()
         if keep:
-            catalog.care.keep(chosen, term or TERM)
+            needed = [note.cid for note in Dependencies.needed_by(catalog, chosen) if not note.holds_catalog]
+            catalog.care.keep([*needed, *chosen], term or TERM)
         else:
             catalog.care.keep_no_more(chosen)
         notes = [note for cid in chosen if (note := catalog.content(cid)) is not None]
     rows = [{"content": note.cid, "name": note.name, "kept_term": (term or TERM) if keep else None} for note in notes]
+    is_budgeted = keep_by_budget(session, keep=keep)
     what = f"automatic renewal is on, {term or TERM} at a time" if keep else "automatic renewal is off"
+    if is_budgeted:
+        what = "automatic renewal is on" if keep else "no longer marked"
     session.result({"contents": rows}, "\n".join(f"{printable(note.name)}: {what}" for note in notes))
-    if keep and not processes.find([home.node.root]):
+    if keep and not is_budgeted and not processes.find([home.node.root]):
         session.say(
             f"automatic renewal needs the daemon, which is not running; start it with: {command_hint('daemon start', session)}"
         )

@@ -23,8 +23,14 @@ from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tok
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dds.client.client import Client
+    from dds.client.endowing import Gift
     from dds.ledger.params import Params
     from dds.ledger.records import Contract, Endowment
+    from dds.runtime.ledger_client import TxDone
+    from dds.wire.ledger import AnyBody
 
 LASTS_YEARS_MAX: Final = 1_000  # that are counted
 PERCENT: Final = 10_000  # ppm
@@ -58,7 +64,9 @@ def endow(
     session: Session,
     contract: Annotated[
         str | None,
-        typer.Argument(metavar="CONTRACT", help="A ContentID, a contract ID, or your object's name or contract's class."),
+        typer.Argument(
+            metavar="CONTRACT", help="A ContentID, a site's address, a contract ID, or the name of your object, site or class."
+        ),
     ] = None,
     amount: Annotated[str | None, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 12 or 0.25.")] = None,
     show: Annotated[bool, typer.Option("--show", help="Show this endowment, or those of all your contracts.")] = False,
@@ -68,19 +76,19 @@ def endow(
     wallet: WalletOption = None,
     yes: YesOption = False,
 ) -> None:
-    """Fund the rent of one object or of a contract for the long term.
+    """Fund the rent of an object, a site or a contract for the long term.
 
-    An endowment pays the rent until it runs out, and cannot be withdrawn. Anyone can endow any object or contract. An
-    object's endowment pays for that object only, and shares the rent with its other sponsors.
+    An endowment pays the rent until it runs out, and cannot be withdrawn. Anyone can endow any of these. A part of the
+    amount goes to what leads to the content, such as a site's address and your catalog, so that it lasts as long.
     """
     if sum((show, spend, amount is not None)) != 1 or (contract is None and not show):
         raise InputError(
             "give CONTRACT and AMOUNT, or --show, or CONTRACT and --spend", hint="dds endow standard 10; dds endow --show"
         )
-    if contract is not None and (content := _content_named(session, contract)) is not None:
+    if contract is not None and (contents := _contents_named(session, contract)):
         if spend:
             raise InputError("an object's endowment pays automatically", hint=f"dds endow {contract} --show")
-        return _for_content(session, content, None if amount is None else positive_tokens(amount), wallet, yes=yes)
+        return _for_content(session, contents, None if amount is None else positive_tokens(amount), wallet, yes=yes)
     if show:
         return _show(session, contract, wallet)
     assert contract is not None
@@ -89,32 +97,52 @@ def endow(
     return _give(session, contract, positive_tokens(amount), wallet, yes=yes)
 
 
-def _content_named(session: Session, text: str) -> CID | None:
-    """A ContentID is longer than a contract's ID, and than the name of any class. An object's name comes last."""
+def _contents_named(session: Session, text: str) -> list[CID]:
+    """An object, or a site's live version and then its anchors; none for a contract. A ContentID is longer than a contract's
+    ID, and than the name of any class. The names of objects and sites come last."""
     from dds.apps.cli.common.links import objects_named
+    from dds.client.named_links import find_address
     from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SIZED_CLASSES
 
+    if address := find_address(text):
+        from dds.client.sites.by_address import contents_at
+
+        return with_client(session, lambda client: contents_at(client, address))
     if len(text) > ID_TEXT_CHARS and text.startswith(("baf", "/ipfs/", "ipfs://")):
-        return parse_cid(text)
+        return [parse_cid(text)]
     is_class = re.sub(r"-\d+-\d+$", "", text) in (*CLASSES, CUSTOM_CLASS, *SIZED_CLASSES)
     if is_class or (len(text) == ID_TEXT_CHARS and text.isalnum()):
-        return None
+        return []
     named = objects_named(session, text)
     if len(named) > 1:
         raise InputError(
             f"{len(named)} objects are named {text[:80]}",
             hint=f"select one by its ContentID; the newest is {cid_text(named[0])}",
         )
-    return named[0] if named else None
+    return list(named) or _site_named(session, text)
 
 
-def _for_content(session: Session, content: CID, units: int | None, wallet: str | None, *, yes: bool) -> None:
+def _site_named(session: Session, name: str) -> list[CID]:
+    from dds.client.sites.sites import catalog_names, site_contents
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.disk.read_only import has_rows
+
+    if not has_rows(path := session.open_home().catalog_file, "contents"):
+        return []
+    with Catalog(path) as catalog:
+        is_site = bool(catalog.named(catalog_names(name)[1]))
+    return with_client(session, lambda client: site_contents(client, name)) if is_site else []
+
+
+def _for_content(session: Session, contents: Sequence[CID], units: int | None, wallet: str | None, *, yes: bool) -> None:
     """Give `units`, or show the object's endowments."""
+    from dds.client.endowing import gift_for_object, prepay_replaceable
     from dds.client.pay import patronage
     from dds.ledger.rules.content_endowments import endowed_contract_id
     from dds.wire.ledger import EndowContent
 
     ledger_home(session)
+    content, *anchors = contents
     found = with_client(session, lambda client: client.parts_of(content))
     if units is None:
 
@@ -128,30 +156,57 @@ def _for_content(session: Session, content: CID, units: int | None, wallet: str 
         session.result({"endowments": pools}, "\n\n".join(describe(item, params) for item in pools))
         return
     confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
-    body = with_client(session, lambda client: patronage.endowing(client.network, client.ledger(), found, units))
+
+    async def prepare(client: Client) -> tuple[Gift, EndowContent]:
+        gift = await gift_for_object(client, found, units, anchors)
+        return gift, await patronage.endowing(client.network, client.ledger(), found, gift.rest)
+
+    gift, body = with_client(session, prepare)
+
+    def is_this_gift(left: object) -> bool:
+        return isinstance(left, EndowContent) and left.content == content and gift.may_have_sent(left.amount)
 
     async def give(desk: Desk) -> None:
-        done = await desk.left(lambda left: isinstance(left, EndowContent) and (left.content, left.amount) == (content, units))
-        done = done or await desk.send(body)
+        done = await desk.left(is_this_gift) or await _send(desk, gift, body)
         contract = id_text(endowed_contract_id(content, body.parts))
         text = describe(await coverage_of(desk, *await desk.contract(contract)), await desk.params())
         told(session, done, text, contract=contract, amount=units, content=cid_text(content))
 
     with_ledger(session, give, wallet=wallet)
+    if gift.has_anchors:
+        with_client(session, prepay_replaceable)
+
+
+async def _send(desk: Desk, gift: Gift, body: AnyBody) -> TxDone:
+    for each in gift.anchors:
+        await desk.send(each)
+    if shares := sum(each.amount for each in gift.anchors):
+        desk.session.say(f"{short_tokens(shares)} of the gift keep what leads to the content (address, catalog or log) as long")
+    return await desk.send(body)
 
 
 def _give(session: Session, contract: str, units: int, wallet: str | None, *, yes: bool) -> None:
-    async def work(desk: Desk) -> None:
-        from dds.wire.ledger import Endow
+    from dds.client.endowing import Gift, gift_for_contract, prepay_replaceable
+    from dds.storage.disk.read_only import has_rows
+    from dds.wire.ledger import Endow
 
-        identifier, record = await desk.contract(contract)
-        question = f"Give {format_tokens(units)} to the endowment of {id_text(identifier)}? It cannot be withdrawn"
-        confirm(session, question, yes=yes)
-        done = await desk.send(Endow(identifier, units))
+    identifier, record = with_ledger(session, lambda desk: desk.contract(contract), wallet=wallet)
+    confirm(session, f"Give {format_tokens(units)} to the endowment of {id_text(identifier)}? It cannot be withdrawn", yes=yes)
+    home, gift = session.open_home(), Gift([], units)
+    if has_rows(home.catalog_file, "contents") and record.publisher == home.identity().public:
+        gift = with_client(session, lambda client: gift_for_contract(client, identifier, units))
+
+    def is_this_gift(left: object) -> bool:
+        return isinstance(left, Endow) and left.contract == identifier and gift.may_have_sent(left.amount)
+
+    async def work(desk: Desk) -> None:
+        done = await desk.left(is_this_gift) or await _send(desk, gift, Endow(identifier, gift.rest))
         found = await coverage_of(desk, identifier, record)
         told(session, done, describe(found, await desk.params()), contract=id_text(identifier), amount=units)
 
     with_ledger(session, work, wallet=wallet)
+    if gift.has_anchors:
+        with_client(session, prepay_replaceable)
 
 
 def _spend(session: Session, contract: str, wallet: str | None) -> None:

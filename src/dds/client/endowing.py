@@ -1,0 +1,86 @@
+"""Endows an object, a site or a contract together with the anchors that it depends on, out of one amount.
+
+The caller sends the transactions, as with pay/patronage.py. Source: docs/spec/lifetime.md, "Dependencies".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from dds.client.client import Client
+from dds.client.pay import patronage
+from dds.client.pay.adopting import Adopted
+from dds.client.pay.dependencies import Dependencies, is_replaceable
+from dds.client.pay.home_terms import all_contents, contract_of, find_all
+from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, SEGMENTS
+from dds.ledger.rent import sponsored_bytes
+from dds.placement.roles import storage_role
+from dds.primitives.cid import CID
+from dds.protocol.gifts import Pool, divide
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.wire.ledger import EndowContent
+
+
+@dataclass(frozen=True, slots=True)
+class Gift:
+    anchors: list[EndowContent]  # to be sent first
+    rest: int  # base units for the object or contract itself
+    has_anchors: bool = False  # even if they need nothing
+
+    def may_have_sent(self, rest: int) -> bool:
+        """Whether an interrupted run of this gift may have ended with `rest`: it divided by what the pools had then."""
+        amount = self.rest + sum(each.amount for each in self.anchors)
+        return rest == amount or (self.has_anchors and rest < amount)
+
+
+async def gift_for_object(client: Client, found: Adopted, amount: int, anchors: Sequence[CID] = ()) -> Gift:
+    """`anchors`: those that the catalog may not know, as of another publisher's site. Raises as `patronage.endowing`."""
+    await client.refresh_catalog()
+    needed = await asyncio.to_thread(Dependencies.needed_by, client.catalog, [found.note.cid])
+    wanted = dict.fromkeys([*anchors, *(note.cid for note in needed if not is_replaceable(note))])
+    return await _divide(client, amount, await _pool_of(client, found), list(wanted))
+
+
+async def gift_for_contract(client: Client, contract: bytes, amount: int) -> Gift:
+    """The anchors are those that this home's objects under the contract need, and that another contract pays for."""
+    catalog, publisher, ledger = client.catalog, client.network.key.public, client.ledger()
+
+    def outside() -> list[CID]:
+        inside = [note.cid for note in all_contents(catalog) if contract_of(catalog, publisher, note) == contract]
+        return [note.cid for note in Dependencies.needed_by(catalog, inside) if not is_replaceable(note)]
+
+    chain, record, pool = await ledger.find_many([(CHAIN, b""), (CONTRACTS, contract), (ENDOWMENTS, contract)])
+    cost = record.rent_bytes * chain.lane(storage_role(record.class_name)).price
+    anchors = await asyncio.to_thread(outside) if cost and await patronage.has_rules(ledger) else []
+    return await _divide(client, amount, Pool(max(1, cost), 0 if pool is None else pool.pool), anchors)
+
+
+async def prepay_replaceable(client: Client) -> None:
+    """After a gift: the catalog's packs follow its anchor. A failure is reported as that of any synchronization."""
+    if catalog_mode(client.home).is_on:
+        await client.catalog_sync.sync_unattended()
+
+
+async def _divide(client: Client, amount: int, main: Pool, anchors: Sequence[CID]) -> Gift:
+    if not anchors or amount < 1:
+        return Gift([], amount)
+    found = [await client.parts_of(each) for each in anchors]
+    shares = divide(amount, main, [await _pool_of(client, each) for each in found])
+    network, ledger = client.network, client.ledger()
+    bodies = [
+        await patronage.endowing(network, ledger, each, share) for each, share in zip(found, shares, strict=True) if share
+    ]
+    return Gift(bodies, amount - sum(shares), has_anchors=True)
+
+
+async def _pool_of(client: Client, found: Adopted) -> Pool:
+    ledger = client.ledger()
+    (chain,), segments = await ledger.find_many([(CHAIN, b"")]), await find_all(ledger, SEGMENTS, list(found.needs))
+    cost = sum(
+        sponsored_bytes(segment.stripes, need.stripes) * chain.lane(segment.role).price
+        for need, segment in zip(found.needs.values(), segments, strict=True)
+        if segment is not None
+    )
+    return Pool(max(1, cost), sum(each.pool for each in (await patronage.endowments_of(ledger, found)).values()))

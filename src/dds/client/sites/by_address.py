@@ -1,0 +1,64 @@
+"""Paying for anybody's site, of which only the address is known. Source: docs/spec/lifetime.md, "Dependencies"."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dds.client.client import Client
+from dds.client.heads.names import STEPS_MAX
+from dds.client.pay.dependencies import ADDRESS_PREFIX, HEAD_ENDING
+from dds.primitives.cid import CID, cid_text, parse_cid
+from dds.primitives.errors import FormatError, NotFoundError
+from dds.primitives.ipns_names import ed25519_public
+from dds.wire.heads import anchor_of
+
+if TYPE_CHECKING:
+    from dds.client.pay.renewal import RenewalOffer, RenewalResult
+
+
+async def contents_at(client: Client, address: str) -> list[CID]:
+    """The live version, and then the anchor of every name that leads to it.
+
+    Raises:
+        NotFoundError: nothing is published there. FormatError: it leads to no content. As `Heads.resolve`.
+    """
+    name, anchors = address, list[CID]()
+    while len(anchors) < STEPS_MAX and (public := ed25519_public(name)) is not None:
+        anchors.append(anchor_of(public).content)
+        if (record := await client.heads.resolve(name)) is None:
+            hint = f"check the address; if it ended in the last week, revive it first: dds renew {cid_text(anchors[-1])}"
+            raise NotFoundError(f"nothing is published under {name} on this network", hint=hint)
+        kind, _, rest = record.path.removeprefix("/").partition("/")
+        name = rest.partition("/")[0]
+        if kind == "ipfs":
+            return [parse_cid(name), *anchors]
+    raise FormatError(f"{address} does not lead to content", hint="ask its publisher to publish it again")
+
+
+async def renew_with_sites(
+    client: Client, contents: Sequence[CID], addresses: Sequence[str], term: str, confirm: Callable[[RenewalOffer], bool]
+) -> RenewalResult:
+    """Renew anybody's objects and sites on one quote. What a site adds to this home is named after its address.
+
+    Raises:
+        As `contents_at` and `Client.renew`.
+    """
+    names: dict[CID, str] = {}
+    for address in addresses:
+        version, *anchors = await contents_at(client, address)
+        names |= {version: ADDRESS_PREFIX + address, **dict.fromkeys(anchors, ADDRESS_PREFIX + address + HEAD_ENDING)}
+
+    def name_adopted() -> None:
+        for cid, name in names.items():
+            if (note := client.catalog.content(cid)) is not None and note.name == cid_text(cid):
+                client.catalog.rename(cid, name)
+
+    try:
+        result = await client.renew(list(dict.fromkeys([*contents, *names])), term, confirm=confirm, adopt=True)
+    finally:
+        await asyncio.to_thread(name_adopted)
+    rows = [replace(row, name=names.get(row.content, row.name)) if row.adopted else row for row in result.contents]
+    return replace(result, contents=rows)
