@@ -6,6 +6,7 @@ The caller sends the transactions, as with pay/patronage.py. Source: docs/spec/l
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -14,13 +15,18 @@ from dds.client.pay import patronage
 from dds.client.pay.adopting import Adopted
 from dds.client.pay.dependencies import Dependencies, is_replaceable
 from dds.client.pay.home_terms import all_contents, contract_of, find_all
+from dds.client.pay.prepaying import match_endowment
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, SEGMENTS
 from dds.ledger.rent import sponsored_bytes
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
 from dds.protocol.gifts import Pool, divide
+from dds.runtime.logs import TOLD
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.ledger import EndowContent
+
+told = logging.getLogger(TOLD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +64,15 @@ async def gift_for_contract(client: Client, contract: bytes, amount: int) -> Gif
 
 
 async def prepay_replaceable(client: Client) -> None:
-    """After a gift: the catalog's packs follow its anchor. A failure is reported as that of any synchronization."""
+    """After a gift: the packs of the catalog and of a bucket index follow their anchors. A failure is only a warning."""
+    catalog = client.catalog
+    indexes, needs = await asyncio.to_thread(lambda: (Dependencies.read(catalog).indexes(), catalog.terms.needs()))
+    for log, layers in indexes.items():
+        try:
+            for segment in needs.get(log, ()):
+                await match_endowment(client.network, catalog, client.ledger(), segment, layers)
+        except DDSError as error:
+            told.warning("the index of your buckets may end before their endowment; 'dds s3 run' retries: %s", error.message)
     if catalog_mode(client.home).is_on:
         await client.catalog_sync.sync_unattended()
 

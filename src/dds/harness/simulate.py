@@ -51,7 +51,7 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
     )
     print(f"{played - len(failed)} of {played} seeds kept every promise, in {time.monotonic() - began_s:.0f} seconds")
     if failed:
-        chosen = {"feature": options.features, "fault": options.faults, "check": options.checks}
+        chosen = {"feature": options.features, "fault": options.faults}
         words = [f"--{option} {value}" for option, values in chosen.items() for value in values]
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
     return not failed
@@ -65,7 +65,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument("--feature", action="append", choices=FEATURES, default=[], help="use these features in every run")
     parser.add_argument("--fault", action="append", choices=FAULTS, default=[], help="use these kinds of fault in every run")
-    parser.add_argument("--check", action="append", choices=("renewals", "quotes"), default=[], help="also check these")
+    parser.add_argument(
+        "--check", action="append", choices=("renewals", "quotes"), help=argparse.SUPPRESS
+    )  # both are always on
     parser.add_argument("--nodes", type=int, default=0, help="begin every run with so many nodes")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
@@ -74,7 +76,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments.nodes and not NODES_MIN <= arguments.nodes <= NODES_MAX:
         parser.error(f"--nodes must be {NODES_MIN} to {NODES_MAX}")
     level = logging.getLevelNamesMapping()[(arguments.log or "critical").upper()]
-    options = Options(tuple(arguments.feature), tuple(arguments.fault), tuple(arguments.check), level, arguments.nodes)
+    options = Options(tuple(arguments.feature), tuple(arguments.fault), level, arguments.nodes)
     end_like_ctrl_c()
     try:
         seeds = range(arguments.seed, arguments.seed + arguments.runs)

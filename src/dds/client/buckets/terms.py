@@ -11,14 +11,13 @@ from dds.client.client import Client
 from dds.client.log.keys import LogKey
 from dds.client.log.logs import ANCHOR_ENDING
 from dds.client.pay.keeping import Keeper, is_due
-from dds.client.pay.prepaying import anchor_ends_ms, prepay
+from dds.client.pay.prepaying import anchor_ends_ms, match_endowment
 from dds.client.pay.put_terms import TERM
 from dds.client.pay.renewal_budget import Funded, budget_limit, ensure_budget, is_supported, provide_budget
 from dds.client.results import PutOptions
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.protocol.buckets.errors import REPAIR_HINT
-from dds.protocol.terms import MONTH_MS
 
 BUDGET_OFF: Final = "automatic renewal is off, so the buckets end with their term: turn it on with 'dds renew --auto AMOUNT'"
 
@@ -84,13 +83,7 @@ class Terms:
 
     async def match_endowment(self, layers: Collection[bytes]) -> None:
         """Prepay the index for as long as the log is endowed. Raises as `renew`."""
-        if self._ledger is None or not layers:
-            return
-        network, catalog = self._client.network, self._client.catalog
-        _, until_ms = await anchor_ends_ms(network, self._ledger, self._key.anchor.segment)
-        ends = await asyncio.to_thread(catalog.terms.ends, [CID(each) for each in layers])
-        if due := [cid for cid, end in ends.items() if end.ends_ms < until_ms]:
+        if self._ledger is not None and layers:
+            client, contents = self._client, [CID(each) for each in layers]
             with paying():
-                rows = (await prepay(network, catalog, self._ledger, due, until_ms + MONTH_MS)).contents
-            if failed := [row for row in rows if row.problem is not None]:
-                raise UnavailableError(f"the index cannot be renewed: {failed[0].problem}", hint=REPAIR_HINT)
+                await match_endowment(client.network, client.catalog, self._ledger, self._key.anchor.segment, contents)

@@ -54,6 +54,15 @@ class Dependencies:
         needed = cls.read(catalog).dependents(filter(None, map(catalog.content, contents)))
         return [note for note in needed if note.cid not in wanted]
 
+    def indexes(self) -> dict[CID, list[CID]]:
+        """By the anchor of each store's log, the layers of its index."""
+        return {
+            log.cid: [each.cid for each in self._groups.get(name.removesuffix(STORE_ENDING) + INDEX_MARK, ())]
+            for name, logs in self._groups.items()
+            if name.endswith(STORE_ENDING)
+            for log in logs
+        }
+
     def dependents(self, notes: Iterable[ContentNote]) -> dict[ContentNote, list[CID]]:
         """By each dependency of these objects, which of them need it."""
         found: dict[ContentNote, list[CID]] = {}

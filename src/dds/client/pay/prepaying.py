@@ -15,9 +15,10 @@ from dds.client.pay.home_terms import look_at_terms, read_books
 from dds.client.pay.renewal import Renewal, RenewalResult
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.primitives.cid import CID
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.protocol.outlook import looking_ahead
-from dds.protocol.terms import own_end, paid_until_ms
+from dds.protocol.terms import MONTH_MS, own_end, paid_until_ms
 from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 
@@ -49,3 +50,19 @@ async def prepay(
     renewal = Renewal(ledger, network.key, catalog, found, clock_ms=network.now_ms)
     renewal.until = dict.fromkeys(contents, found.books.params.epoch_of(until_ms))
     return await renewal.run()
+
+
+async def match_endowment(
+    network: Network, catalog: Catalog, ledger: LedgerClient, anchor: SegmentID, layers: Collection[CID]
+) -> None:
+    """Prepay the layers of an index for as long as its log's anchor is endowed.
+
+    Raises:
+        As `prepay`. UnavailableError: one cannot be renewed.
+    """
+    _, until_ms = await anchor_ends_ms(network, ledger, anchor)
+    ends = await asyncio.to_thread(catalog.terms.ends, layers)
+    if until_ms and (due := [cid for cid in layers if cid not in ends or ends[cid].ends_ms < until_ms]):
+        for row in (await prepay(network, catalog, ledger, due, until_ms + MONTH_MS)).contents:
+            if row.problem is not None:
+                raise UnavailableError(f"the index is not paid for as long as the log: {row.problem}", hint=row.hint)

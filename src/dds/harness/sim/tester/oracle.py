@@ -92,13 +92,12 @@ class Bucket(Dated):
 
 
 class Promises:
-    """To one identity. `renewals`: a date until which the ledger is said to renew something is a promise too."""
+    """To one identity. A date that counts on renewals is a promise too."""
 
-    def __init__(self, *, renewals: bool) -> None:
+    def __init__(self) -> None:
         self.objects: dict[str, Object] = {}  # by name
         self.sites: dict[str, Site] = {}
         self.bucket = Bucket()
-        self._renewals = renewals
 
     def due(self, now_ms: int, read_began: float) -> list[Object]:
         """What must read back."""
@@ -106,12 +105,9 @@ class Promises:
 
     def listed(self, rows: Iterable[Mapping[str, Any]]) -> None:
         """The rows of `dds list`."""
-        dates = {row["content"]: self._date(row) for row in rows if row["paid_until_ms"] is not None}
+        dates = {row["content"]: row["stored_until_ms"] or row["paid_until_ms"] for row in rows if row["paid_until_ms"]}
         for each in self.objects.values():
             each.until_ms = dates.get(each.content, each.until_ms)
-
-    def _date(self, row: Mapping[str, Any]) -> int:
-        return int((self._renewals and row["kept_until_ms"]) or row["paid_until_ms"])
 
     def forget_dates(self, now_ms: int) -> None:
         """A restored ledger has lost the renewals since its backup."""

@@ -27,6 +27,7 @@ from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.unattended import Unattended
 from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import World
 from dds.harness.sim.virtual import system
@@ -63,7 +64,6 @@ WARM_UP_S: Final = 1.0  # in which the first nodes meet
 class Options:
     features: tuple[str, ...] = ()  # instead of those that the seed chooses
     faults: tuple[str, ...] = ()
-    checks: tuple[str, ...] = ()  # "renewals"; quotes are always checked
     log_level: int = logging.CRITICAL  # of the product's log, in the history
     nodes: int = 0  # at the start, instead of what the seed chooses
 
@@ -111,7 +111,7 @@ def _raise_bugs() -> None:
 class Run:
     def __init__(self, world: World, options: Options) -> None:
         self._world, self._random, self._options = world, world.random, options
-        self._users = Users(world, renewals="renewals" in options.checks)
+        self._users = Users(world)
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -123,7 +123,7 @@ class Run:
         await self._fund()
         operations, events = self._choose(buckets)
         if self._expires and self._rules >= ROOMS and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
-            await Expiry(users, buckets).play()
+            await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
         for number in range(random.randint(*STEPS)):
             await self._faults.step()
             if random.random() < PAUSE_CHANCE and all(each.done() for each in self._world.steps):
@@ -189,7 +189,14 @@ class Run:
             }
             | dict.fromkeys((objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import), 1),
             "posts": {objects.post: 10, objects.put_again: 2, objects.remove: 4, objects.compact: 1, objects.endow: 1},
-            "sites": {sites.publish: 12, sites.roll_back: 2, sites.renew: 1, sites.build_key: 3, objects.put_again: 1},
+            "sites": {
+                sites.publish: 12,
+                sites.roll_back: 2,
+                sites.renew: 1,
+                sites.support: 1,
+                sites.build_key: 3,
+                objects.put_again: 1,
+            },
             "bucket": {buckets.put: 6, buckets.stream: 5, buckets.restart: 4, buckets.maintain: 3, buckets.delete: 2}
             | dict.fromkeys((buckets.copy, buckets.upload_in_parts, buckets.publish, repair), 1),
             "daemon": {objects.put_by_daemon: 6, objects.keep_renewed: 1, objects.post: 2, objects.remove: 2},

@@ -60,6 +60,14 @@ class Sites:
         if site.address:
             await self._users.dds(home, "site renew", site.name, "--term", self._users.term(), "--yes")
 
+    async def support(self) -> None:
+        """Anybody renews or endows it by its address."""
+        (site, _), (_, home) = self._pick(), self._users.pick()
+        if site.address and self._random.random() < 1 / 2:
+            await self._users.dds(home, "renew", site.address, "--term", self._users.term(), "--yes")
+        elif site.address:
+            await self._users.dds(home, "endow", site.address, "0.001", "--yes")
+
     async def build_key(self) -> None:
         """Give a site one, or revoke it."""
         site, home = self._pick()

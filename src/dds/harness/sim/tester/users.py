@@ -32,19 +32,19 @@ class User:
 class Users:
     """`kill_chance`: that a command which changes something is killed at a random moment."""
 
-    def __init__(self, world: World, *, renewals: bool) -> None:
+    def __init__(self, world: World) -> None:
         self.world, self.random = world, world.random
         self.all: list[User] = []
         self.kill_chance, self.terms = 0.0, TERMS
         self.losses_survived = 0  # the fewest that any command has stated
-        self._renewals, self._numbers = renewals, count(1)
+        self._numbers = count(1)
         self._passphrase = world.root / "passphrase"
         self._passphrase.write_text("a simulated passphrase")
         self._earlier: list[bytes] = []
 
     async def add(self, name: str, home: Host) -> User:
         """Whose key is in that home, or is made there."""
-        user = User(name, [home], Promises(renewals=self._renewals), self.world.root / f"{name}.backup")
+        user = User(name, [home], Promises(), self.world.root / f"{name}.backup")
         user.account = id_text(home.home.identity().public)
         self.all.append(user)
         require(await self.world.dds(home, "key backup", user.backup, "--passphrase-file", self._passphrase))
