@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import errno
+import os
 import random
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -109,6 +111,30 @@ def test_a_writer_continues_after_the_cache_was_cleared(tmp_path: Path) -> None:
     clear_cache(tmp_path / "cache")
     assert cache_usage(tmp_path / "cache").blocks == 0
     assert not read_through(cache, 20) and read_through(cache, 20)
+    cache.close()
+
+
+@pytest.mark.parametrize("rival", ["deletes each file first", "takes over", "finishes a write"])
+def test_clearing_succeeds_beside_a_writer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rival: str) -> None:
+    cache, unlink, root = opened(tmp_path), os.unlink, tmp_path / "cache"
+    read_through(cache, *range(9))
+
+    def unlink_after_the_rival(name: str, **options: Any) -> None:
+        if rival == "deletes each file first":
+            unlink(name, **options)
+        else:
+            monkeypatch.undo()
+            if rival == "takes over":
+                RefusedList(tmp_path).add([cid_text(cid_of(b"other"))])
+                read_through(cache, 20)
+            else:
+                (next(root.glob("cleared-*")) / "late").write_bytes(b"block")
+        unlink(name, **options)
+
+    monkeypatch.setattr(os, "unlink", unlink_after_the_rival)
+    clear_cache(root)
+    monkeypatch.undo()
+    assert not list(root.glob("cleared-*")) and not cache.get(list(blocks(*range(9))))
     cache.close()
 
 

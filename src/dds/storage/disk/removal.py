@@ -1,11 +1,13 @@
 """Removing a file or a tree, whatever its depth, following nothing.
 
 `shutil.rmtree` recurses and holds a descriptor for each level, so a tree of a thousand levels defeats it; this walks with one.
+Another process may remove the same tree at the same time.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -19,7 +21,9 @@ def remove(path: Path) -> bool:
             _empty(path)
             path.rmdir()
         else:
-            path.unlink(missing_ok=True)
+            path.unlink()
+    except FileNotFoundError:
+        return not os.path.lexists(path)
     except OSError:
         return False
     return True
@@ -32,14 +36,17 @@ def _empty(path: Path) -> None:
         names: list[str] = []
         while levels:
             if levels[-1]:
-                names.append(levels[-1].pop())
-                cwd = _move(cwd, names[-1])
-                levels.append(_unlink_files(cwd))
+                name = levels[-1].pop()
+                with suppress(FileNotFoundError):
+                    cwd = _move(cwd, name)
+                    names.append(name)
+                    levels.append(_unlink_files(cwd))
                 continue
             levels.pop()
             if levels:
                 cwd = _move(cwd, "..")
-                os.rmdir(names.pop(), dir_fd=cwd)
+                with suppress(FileNotFoundError):
+                    os.rmdir(names.pop(), dir_fd=cwd)
     finally:
         os.close(cwd)
 
@@ -50,7 +57,8 @@ def _unlink_files(cwd: int) -> list[str]:
         entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in listing]
     for name, is_directory in entries:
         if not is_directory:
-            os.unlink(name, dir_fd=cwd)
+            with suppress(FileNotFoundError):
+                os.unlink(name, dir_fd=cwd)
     return [name for name, is_directory in entries if is_directory]
 
 

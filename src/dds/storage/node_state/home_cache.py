@@ -38,6 +38,7 @@ TTL_S: Final = 30 * 86_400  # since the last read
 EXPIRE_EVERY_S: Final = 3600.0
 FREE_BYTES_MIN: Final = 256 * MIB  # left on the disk for the catalog and downloads
 LOCK_NAME: Final = "lock"
+CLEAR_PASSES_MAX: Final = 3  # a write that began before the rename may still add a file
 
 _log: Final = logging.getLogger(__name__)
 
@@ -160,5 +161,5 @@ def clear_cache(root: Path) -> None:
             doomed = root / f"cleared-{secrets.token_hex(8)}"  # out of the writer's way
             with suppress(FileNotFoundError):  # a writer that takes over deletes them too
                 generation.rename(doomed)
-            if not remove(doomed) and doomed.exists():
+            if not any(remove(doomed) for _ in range(CLEAR_PASSES_MAX)):
                 raise StorageError(f"cannot delete {doomed}", hint="check its permissions, then try again")
