@@ -412,9 +412,9 @@ class Client:
         return await client.block(_whole(cid), within=None if within is None else _whole(within))
 
     async def stat(self, content: str) -> Stat:
-        """Size, redundancy and paid term of the content."""
+        """Size and redundancy of the content, and until when it is stored."""
         client, _ = self._opened()
-        return stat_of(await client.stat(_whole(await self._follow(content))))
+        return stat_of(await client.stat(_whole(await self._follow(content)), as_listed=True))
 
     async def link(self, content: str) -> str:
         """The link, including the key, of private content stored with this home's identity."""

@@ -11,6 +11,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
+from dds.runtime.dates import LAST_MS
 
 if TYPE_CHECKING:
     from dds.client import results as core
@@ -93,6 +94,7 @@ class Stat:
     paid_until: datetime | None
     renews: bool | None  # whether the ledger renews it automatically; None: unpaid network, or unknown
     nines: float | None = None  # durability over a year, from the fragments that are live now
+    stored_until: datetime | None = None  # as in HomeContent; for another home's object, without its dependencies
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,9 +106,10 @@ class HomeContent:
     kind: str
     size: int
     class_name: str
-    health: str  # "healthy", "at-risk", "lost", "no-manifest", "partial", "unknown"
+    health: str  # "healthy", "expired", "at-risk", "lost", "no-manifest", "partial", "unknown"
     paid_until: datetime | None
     private: bool = False
+    stored_until: datetime | None = None  # with renewals and dependencies; an estimate if it is after `paid_until`
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +213,7 @@ class Moved:
 
 def moment(time_ms: int | None) -> datetime | None:
     """0 and None mean unknown."""
-    return datetime.fromtimestamp(time_ms / 1000, UTC) if time_ms else None
+    return datetime.fromtimestamp(min(time_ms, LAST_MS) / 1000, UTC) if time_ms else None
 
 
 def quote_of(found: Explanation) -> Quote:
@@ -258,6 +261,7 @@ def stat_of(stat: core.ContentStat) -> Stat:
         paid_until=moment(stat.paid_until_ms),
         renews=stat.renews,
         nines=stat.nines,
+        stored_until=moment(stat.stored_until_ms),
     )
 
 
@@ -271,6 +275,7 @@ def home_content_of(row: ContentRow) -> HomeContent:
         row.health,
         moment(row.paid_until_ms),
         row.private,
+        moment(row.stored_until_ms),
     )
 
 

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from dds.client.pay.auto_renewal import Funded
     from dds.client.pay.care import Seen
     from dds.client.pay.content_removal import RemovalPlan
-    from dds.client.pay.home_list import HomeList
+    from dds.client.pay.home_list import ContentRow, HomeList
     from dds.client.pay.recovering import RecoveryResult
     from dds.client.pay.renewal import RenewalOffer, RenewalResult
     from dds.client.repair.results import ExplainedSegment, RepairResult
@@ -369,8 +369,23 @@ class Client(Reader):
             moved = await Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress).run()
         return self._changed(moved)
 
-    async def stat(self, content: CID) -> ContentStat:
-        return await self._log.with_term(await super().stat(content))
+    async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:
+        """`as_listed`: an object of this home gets the dates that `contents` shows, which takes the terms of all objects."""
+        from dds.client.pay.content_term import with_listed_dates
+
+        found = await self._log.with_term(await super().stat(content))
+        return await with_listed_dates(found, self) if as_listed else found
+
+    async def dates(self) -> dict[CID, ContentRow]:
+        """The rows of `contents` without health and sizes, for their dates; empty on a network without a ledger."""
+        from dds.client.log.listing import with_posts
+
+        if self._paying_ledger() is None:
+            return {}
+        await self.refresh_catalog()
+        found = await self.rows_of(await self.look(health=False))
+        found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
+        return {row.content: row for row in found.contents}
 
     async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
         await self.pack([content])
@@ -413,8 +428,9 @@ class Client(Reader):
         is_new = not (seen.terms.notes or self._catalog.refusal) and catalog_mode(self._home) == CatalogMode.UNSET
         if is_new and seen.terms.books is not None and await self.catalog_sync.is_on():  # its key was copied by hand
             return await self.contents(health=health)
+        found = await self.rows_of(seen)  # the catalog's own objects count for the dates, but not for the sizes
         seen.terms.notes = [note for note in seen.terms.notes if not note.holds_catalog]
-        found = await with_sizes(self.network, self._catalog, seen.terms, await self.rows_of(seen))
+        found = await with_sizes(self.network, self._catalog, seen.terms, found)
         found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
         if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
             notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")

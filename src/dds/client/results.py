@@ -196,6 +196,8 @@ class ContentStat:
     room: str | None = None  # "log" or "head": it reserves room for that, and the sizes above are of filler that nobody stores
     room_bytes: int | None = None  # that the log may take
     nines: float | None = None  # durability over a year, from the fragments that are live now (protocol/nines.py)
+    stored_until: str | None = None  # with its renewals and, for the home's own objects, its dependencies
+    stored_until_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

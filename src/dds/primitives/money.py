@@ -8,6 +8,7 @@ contract and comes back to it.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from dds.primitives.errors import InputError
@@ -43,20 +44,27 @@ def format_tokens(amount: int) -> str:
     return f"{sign}{whole:,}{fraction} {SYMBOL}"
 
 
-def short_tokens(amount: int, *, up: bool = False) -> str:
+def short_tokens(amount: int, *, up: bool = False, unit_of: int = 0) -> str:
     """An amount for reading, not for typing back: `5_136_391` -> `5.136 microECHO`.
 
     Keeps four significant digits and at least two decimals. Rounds toward zero, or away from it with `up`, for a limit.
+    `unit_of`: another amount, whose unit it takes; see `largest`.
     """
     size = abs(_rounded(amount, up=up))
-    prefix, scale = ("", 1) if not size or size >= TOKEN // 1000 else ("micro", MILLION) if size >= 1000 else ("pico", TOKEN)
+    lead = unit_of or size
+    prefix, scale = ("", 1) if not lead or lead >= TOKEN // 1000 else ("micro", MILLION) if lead >= 1000 else ("pico", TOKEN)
     return f"{'-' * (amount < 0)}{format_tokens(size * scale).removesuffix(SYMBOL)}{prefix}{SYMBOL}"
 
 
-def about_tokens(amount: int) -> str:
+def largest(amounts: Iterable[int | None]) -> int:
+    """The `unit_of` that gives all amounts of a table one unit."""
+    return max((abs(each) for each in amounts if each), default=0)
+
+
+def about_tokens(amount: int, *, unit_of: int = 0) -> str:
     """As `short_tokens`, rounded to the nearest, and with "about" where digits were dropped."""
     low, high = _rounded(amount, up=False), _rounded(amount, up=True)
-    return "about " * (low != high) + short_tokens(amount, up=abs(high - amount) <= abs(amount - low))
+    return "about " * (low != high) + short_tokens(amount, up=abs(high - amount) <= abs(amount - low), unit_of=unit_of)
 
 
 def _rounded(amount: int, *, up: bool) -> int:

@@ -207,7 +207,7 @@ def test_an_endowment_says_how_long_it_lasts_and_what_that_takes_for_granted(des
 def test_the_daemon_tells_what_renews_itself(desk: LedgerDesk, capsys: Capture) -> None:
     answer(desk, capsys, "list", "--no-health")
     desk.run("daemon", "status")
-    assert "1 object renewed automatically from escrow, until after the year 2200 at today's price" in capsys.readouterr().out
+    assert "1 object renewed by the ledger, stored until after the year 2200" in capsys.readouterr().out
 
 
 def test_a_custom_contract_that_is_opened_by_hand_is_the_one_that_puts_pay_from(desk: LedgerDesk, capsys: Capture) -> None:

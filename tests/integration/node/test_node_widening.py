@@ -117,4 +117,5 @@ async def test_an_upgrade_aims_at_the_default_and_leaves_a_named_class_standard_
             assert (await upgraded(paid, client)).upgraded == [content]
             assert (geometry(paid, default), geometry(paid, named)) == ("1+10", "1+6")
             assert {row.content: row.class_name for row in (await client.contents()).contents}[content] == "wide"
+            assert (await client.stat(content)).class_name == "wide"
             assert not (await upgraded(paid, client)).upgraded

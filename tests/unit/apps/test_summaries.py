@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dds.apps.cli.common.ledger_text import Tokens, table
 from dds.apps.cli.content.put import summary
 from dds.apps.cli.nodes.node_status import health_facts
 from dds.client.results import PutResult
@@ -82,6 +83,12 @@ def test_a_limit_is_never_rounded_down_and_a_holding_never_up(amount: int) -> No
     low, high = units(short_tokens(amount)), units(short_tokens(amount, up=True))
     assert low <= amount <= high and (high - low) * 1000 <= amount
     assert about_tokens(amount).startswith("about ") == (units(about_tokens(amount)) != amount)
+
+
+def test_the_amounts_of_a_table_have_one_unit() -> None:
+    rows = [[Tokens(5 * MILLION), Tokens(12, signed=True)], [Tokens(0), Tokens(-3 * MILLION, signed=True)]]
+    assert table("ab", rows).split()[2:] == "5 microECHO +0.000012 microECHO 0 microECHO -3 microECHO".split()  # noqa: SIM905
+    assert table("ab", rows, unit_of=TOKEN).splitlines()[1].split() == ["0.000005", "ECHO", "+0.000000000012", "ECHO"]
 
 
 def test_a_nodes_health_is_one_readable_fact_per_line() -> None:

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from dds.client.log.choice import noted_anchor
-from dds.client.pay.home_list import ContentRow, HomeList, end_order
+from dds.client.pay.home_list import ContentRow, HomeList, end_order, list_rows
+from dds.client.pay.home_terms import noted_terms
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.post_notes import PostRow
@@ -15,6 +16,11 @@ from dds.wire.log import LOGGED_CLASS
 
 def notes_of_posts(rows: Iterable[PostRow]) -> list[ContentNote]:
     return [ContentNote(row.cid, row.name, row.size_bytes, LOGGED_CLASS, row.kind, row.put_ms) for row in rows]
+
+
+def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool) -> HomeList:
+    """The home's list as it was last recorded."""
+    return with_posts(list_rows(noted_terms(catalog), None, now_ms, is_paid=is_paid), catalog, now_ms)
 
 
 def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:

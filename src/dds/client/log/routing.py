@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from dds.client.log.choice import ABANDONED, may_share, noted_anchor, wants_anchor
 from dds.client.write.anchor_source import has_rooms
 from dds.primitives.errors import DDSError, NotFoundError
-from dds.runtime.dates import iso_text
 from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.log import LOGGED_CLASS
@@ -103,10 +102,12 @@ class PostRouting:
 
     async def with_term(self, found: ContentStat) -> ContentStat:
         """An object in this home's log is kept as long as the log's anchor."""
+        from dds.client.pay.content_term import paid_until
+
         if found.class_name == LOGGED_CLASS and await self.logged([found.content]):
             with suppress(DDSError):  # then it has the term that its put promised
                 if (ends_ms := await self._posts().posting.anchor_ends_ms()) > self._network.now_ms():
-                    return replace(found, term="paid", paid_until=iso_text(ends_ms), paid_until_ms=ends_ms)
+                    return paid_until(found, ends_ms)
         return found
 
     async def refresh(self) -> list[str]:

@@ -17,6 +17,7 @@ from dds.client.find.upkeep import upkeep
 from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
 from dds.client.pay.home_list import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
 from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms, noted_terms
+from dds.client.pay.stored_text import is_estimate, until_text
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
@@ -129,19 +130,17 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
         )
     if row.problem is not None:
         found.append(trouble("not-renewed", f"it could not be renewed: {row.problem}", row.hint or ""))
-    ends_ms, last_ms = row.paid_until_ms, row.kept_until_ms or row.paid_until_ms
+    ends_ms, last_ms = row.paid_until_ms, row.stored_until_ms
     if ends_ms is None or last_ms is None:
         return found
     if row.term == "unknown":
         if last_ms <= now_ms:
-            found.append(trouble("unsure", f"it was funded until {date_text(last_ms)}", "check its current state: dds list"))
+            found.append(trouble("unsure", f"it was stored until {date_text(last_ms)}", "check its current state: dds list"))
     elif row.in_grace and not row.renews:
         says = f"its term has ended; its repair reserve keeps it until {date_text(ends_ms)}"
         found.append(trouble("grace", says, renew_command(row.name, row.content)))
     elif row.term == "paid" and last_ms - now_ms <= soon_ms(ends_ms - since_ms):
-        says = f"paid until {date_text(last_ms)}" + ("" if row.renews is None else ", with no automatic renewal after that")
-        if row.renews:
-            says = f"the escrow renews it until about {date_text(last_ms)}"
+        says = f"stored until {until_text(row, now_ms)}" + (", when the money for renewals ends" if is_estimate(row) else "")
         found.append(trouble("ends", says, renew_command(row.name, row.content)))
     return found
 

@@ -9,12 +9,14 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dds.client.find.network import Network
 from dds.client.find.resolver import Resolver
+from dds.client.log.listing import noted_list
 from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
 from dds.client.pay.home_terms import kept_until_ms, note_unregistered, read_books
+from dds.client.pay.stored_text import is_estimate, until_text
 from dds.client.results import ContentStat
 from dds.ledger.records import UPGRADE, Upgrade
 from dds.ledger.scans import SEALED
@@ -24,13 +26,17 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
 from dds.protocol.outlook import in_grace, looking_ahead
 from dds.protocol.terms import PUT_AGAIN, Books, content_end, is_unpaid, paid_until_ms
-from dds.runtime.dates import about_date, date_text, iso_text
+from dds.runtime.dates import date_text, iso_text
 from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_notes import End
 from dds.wire.log import LOGGED_CLASS
 
+if TYPE_CHECKING:
+    from dds.client.client import Client
+
 UNPAID_PATIENCE_S: Final = 5.0
+NO_LEDGER: Final = "cannot determine the end of its term"
 GONE_HINT: Final = f"nodes delete content that is not paid for; {PUT_AGAIN}"
 
 
@@ -42,7 +48,7 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
         post = await asyncio.to_thread(catalog.posts.get, stat.content)
         if post is None or post.ends_ms <= now_ms:
             return stat
-        return replace(stat, term="paid", paid_until=iso_text(post.ends_ms), paid_until_ms=post.ends_ms)
+        return paid_until(stat, post.ends_ms)
     needs = {segment.segment: sum(1 << stripe for stripe in segment.used_stripes) for segment in stat.segments}
     noted = await asyncio.to_thread(catalog.terms.end, stat.content)
     ends_ms, is_gone = None if noted is None else noted.ends_ms, False
@@ -54,16 +60,49 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
             if await note_unregistered(ledger, catalog, stat.publisher, {stat.content: needs}, books):
                 return replace(stat, term="unregistered")
         except DDSError as error:
-            stat = replace(stat, findings=[*stat.findings, f"cannot determine the end of its term: {error.message}"])
+            stat = replace(stat, findings=[*stat.findings, f"{NO_LEDGER}: {error.message}"])
         else:
             end, is_unsure = content_end(books, needs), False
             ends_ms, is_gone = (ends_ms, True) if end is None else (paid_until_ms(books.params, end), False)
-            stat = replace(_ahead(stat, books, needs, ends_ms), sealed=sealed)
-    if is_gone or (ends_ms is not None and not (is_unsure and ends_ms <= now_ms)):
-        has_ended = is_gone or (ends_ms is not None and ends_ms <= now_ms)
-        until = None if ends_ms is None else iso_text(ends_ms)
-        stat = replace(stat, term="ended" if has_ended else "paid", paid_until=until, paid_until_ms=ends_ms)
-    return stat
+            stat = replace(_ahead(stat, books, needs, ends_ms), sealed=sealed, class_name=_class_now(stat, books))
+    if not is_gone and (ends_ms is None or (is_unsure and ends_ms <= now_ms)):
+        return stat
+    if is_gone or ends_ms is None or ends_ms <= now_ms:
+        return replace(stat, term="ended", paid_until=None if ends_ms is None else iso_text(ends_ms), paid_until_ms=ends_ms)
+    return paid_until(stat, ends_ms)
+
+
+def paid_until(stat: ContentStat, ends_ms: int) -> ContentStat:
+    until_ms = max(ends_ms, stat.kept_until_ms or 0)
+    stat = replace(stat, term="paid", paid_until=iso_text(ends_ms), paid_until_ms=ends_ms)
+    return replace(stat, stored_until=iso_text(until_ms), stored_until_ms=until_ms)
+
+
+async def with_listed_dates(stat: ContentStat, client: Client) -> ContentStat:
+    """Only the owner knows what an object depends on, and what else the same money pays for."""
+    catalog = client.catalog
+    is_own = await asyncio.to_thread(lambda: catalog.content(stat.content) or catalog.posts.get(stat.content))
+    if not is_own or stat.term in ("ended", "unregistered"):
+        return stat
+    if any(each.startswith(NO_LEDGER) for each in stat.findings):
+        rows = (await asyncio.to_thread(noted_list, catalog, client.network.now_ms(), is_paid=True)).contents
+        row = next((each for each in rows if each.content == stat.content), None)
+    else:
+        row = (await client.dates()).get(stat.content)
+    if row is None or row.stored_until_ms is None:
+        return stat
+    stat = replace(stat, renews=row.renews, kept_until=row.kept_until, kept_until_ms=row.kept_until_ms)
+    return replace(stat, stored_until=row.stored_until, stored_until_ms=row.stored_until_ms)
+
+
+def _class_now(stat: ContentStat, books: Books) -> str:
+    """A manifest keeps the class of the put. Once a segment has moved, the class is that of the weakest paying contract."""
+    segments = [each for each in books.segments.values() if each is not None]
+    paying = [books.contracts.get(each.contract) for segment in segments for each in segment.sponsors]
+    weakest = min(filter(None, paying), key=lambda each: (each.m, each.k), default=None)
+    if weakest is None or all(each.former is None for each in segments):
+        return stat.class_name
+    return weakest.class_name.partition("-")[0]
 
 
 async def _sealed(ledger: LedgerClient, books: Books, needs: Mapping[SegmentID, int]) -> str | None:
@@ -89,21 +128,23 @@ def _ahead(stat: ContentStat, books: Books, needs: Mapping[SegmentID, int], ends
 
 
 def term_text(stat: ContentStat, now_ms: int) -> str | None:
-    """`paid until DATE`, for people; None where there is no term."""
-    if stat.term is None:
+    """The date "stored until" and what it rests on; None where there is no term."""
+    if stat.term is None and stat.stored_until_ms is None:
         return None
+    until = until_text(stat, now_ms)
     if stat.term == "unregistered":
-        return f"{UNREGISTERED}; {RECOVER}"
-    date = None if stat.paid_until_ms is None else date_text(stat.paid_until_ms)
-    if stat.term == "paid" and stat.kept_until_ms is not None:
-        return (
-            f"paid until {date}, then renewed from its contract until {about_date(stat.kept_until_ms, now_ms)} at today's price"
-        )
-    if stat.term == "paid" and stat.in_grace:
-        return f"ended: its repair reserve keeps it until {date}; extend it with: dds renew {cid_text(stat.content)}"
-    if stat.term == "paid":
-        return f"paid until {date}" + ("" if stat.renews is None else "; its contract has no funds to renew it")
-    return ("its term has ended" if date is None else f"its term ended on {date}") + f"; {RESCUE}"
+        return f"{until}: {UNREGISTERED}; {RECOVER}"
+    if stat.term == "ended":
+        return f"{until}; {RESCUE}"
+    if stat.paid_until_ms is None or stat.stored_until_ms is None:
+        return until
+    if is_estimate(stat):
+        return f"{until}, with renewals at today's price; prepaid to {date_text(stat.paid_until_ms)}"
+    if stat.in_grace:
+        return f"{until}, paid from its repair reserve; extend it with: dds renew {cid_text(stat.content)}"
+    if stat.stored_until_ms < max(stat.paid_until_ms, stat.kept_until_ms or 0):
+        return f"{until}, when its address, log or catalog ends; extend that with: dds renew {cid_text(stat.content)}"
+    return until + ("" if stat.renews is None else "; nothing renews it")
 
 
 def tell_end(error: DDSError, end: End | None, now_ms: int) -> None:

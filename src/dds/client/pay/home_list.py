@@ -39,7 +39,7 @@ NODES_ASKED_AT_ONCE: Final = 64
 RECOVER_COMMAND: Final = "dds recover"
 RISK_PART: Final = 3  # at risk: no more than m // 3 further nodes may be lost
 
-Health = Literal["healthy", "at-risk", "lost", "no-manifest", "partial", "unknown"]
+Health = Literal["healthy", "expired", "at-risk", "lost", "no-manifest", "partial", "unknown"]
 TermState = Literal["paid", "ended", "unregistered", "unknown", "none"]  # none: nobody pays on this network
 
 
@@ -160,7 +160,7 @@ def _row(
         class_name=note.class_name,
         size_bytes=inside.size_bytes if log_bytes is None else 0,
         put_ms=note.put_ms,
-        health=_health(note.cid, look, found),
+        health=_health(note.cid, look, found, state),
         live=None if look is None else look.live,
         fragments=None if look is None else look.n,
         term=state,
@@ -195,12 +195,14 @@ def _room_bytes(note: ContentNote, found: HomeTerms) -> int | None:
     return log_bytes if is_anchor else None
 
 
-def _health(content: CID, look: Look | None, found: HomeTerms) -> Health:
-    """Enough fragments make a content healthy only if all of it can be read."""
+def _health(content: CID, look: Look | None, found: HomeTerms, state: TermState) -> Health:
+    """Enough fragments make an object healthy only if all of it can be read, and its term has not ended."""
     health = "unknown" if look is None else health_of(Need(0, look.k, look.n), look.live)
     if content in found.unfindable and health != "lost":
         return "no-manifest"
-    return "partial" if content in found.partials and health in ("healthy", "unknown") else health
+    if content in found.partials and health in ("healthy", "unknown"):
+        return "partial"
+    return "expired" if state == "ended" and health == "healthy" else health
 
 
 def renew_command(name: str, content: CID) -> str:

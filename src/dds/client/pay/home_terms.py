@@ -345,13 +345,18 @@ async def look_at_terms(
         RemoteError, UnavailableError: the ledger cannot be asked.
     """
     needs = await needs_of_home(network, catalog, notes, patience_s, wanted)
-    books = None
+    return await terms_of(catalog, ledger, network.key.public, HomeTerms(notes, needs, None), network.now_ms)
+
+
+async def terms_of(
+    catalog: Catalog, ledger: LedgerClient | None, publisher: bytes, found: HomeTerms, clock_ms: Callable[[], int]
+) -> HomeTerms:
+    """`look_at_terms` for objects whose needs are known: it asks no node."""
     if ledger is not None:
-        segments = [segment for each in needs.values() for segment in each]
-        books = await read_books(ledger, network.key.public, segments, network.now_ms)
-        needs = await asyncio.to_thread(_following_moves, catalog, needs, books)
-        await note_unregistered(ledger, catalog, network.key.public, needs, books)
-    return await asyncio.to_thread(_with_terms, catalog, HomeTerms(notes, needs, books), network.now_ms())
+        books = await read_books(ledger, publisher, [segment for each in found.needs.values() for segment in each], clock_ms)
+        found = replace(found, books=books, needs=await asyncio.to_thread(_following_moves, catalog, found.needs, books))
+        await note_unregistered(ledger, catalog, publisher, found.needs, books)
+    return await asyncio.to_thread(_with_terms, catalog, found, clock_ms())
 
 
 def _following_moves(catalog: Catalog, needs: HomeNeeds, books: Books) -> HomeNeeds:

@@ -11,7 +11,9 @@ from typing import Final
 
 from dds.client.client import Client
 from dds.client.overview import NodeRow, Observer
+from dds.client.pay.content_term import with_listed_dates
 from dds.client.pay.home_list import ContentRow
+from dds.client.pay.stored_text import until_text
 from dds.client.results import SegmentStat
 from dds.client.write.held import held_here, notes_of
 from dds.gateway.refusal import Refusal
@@ -20,7 +22,7 @@ from dds.ledger.explain import explain_node
 from dds.ledger.records import NUMBERS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import id_text
-from dds.primitives.money import about_tokens, format_tokens
+from dds.primitives.money import about_tokens, format_tokens, largest
 from dds.storage.homes.home import Home
 
 FRESH_S: Final = 4.0  # nodes are asked no more often, however many watch
@@ -35,6 +37,7 @@ class Figures:
     def __init__(self, client: Client, home: Home, observer: Observer) -> None:
         self._client, self._home, self._observer = client, home, observer
         self._network: Json = {}
+        self._dating = asyncio.Lock()  # anybody may ask about an object, and its date takes the terms of the whole home
         self._asking, self._fresh_until_s = asyncio.Lock(), float("-inf")
 
     async def network(self) -> Json:
@@ -42,7 +45,8 @@ class Figures:
         async with self._asking:
             if loop.time() >= self._fresh_until_s:
                 found = await self._observer.picture(whole=False)
-                nodes = [_node(row) for row in found.nodes]
+                unit_of = largest(row.pay.month for row in found.nodes if row.pay)
+                nodes = [_node(row, unit_of) for row in found.nodes]
                 self._network = {"name": found.network, "nodes": nodes, "more": found.not_asked, "notes": found.notes}
                 self._fresh_until_s = loop.time() + FRESH_S
         return self._network
@@ -77,11 +81,15 @@ class Figures:
 
     async def content(self, content: CID) -> Json:
         stat = await self._client.stat(content)
+        async with self._dating:
+            stat = await with_listed_dates(stat, self._client)
         worst = sorted(stat.segments, key=lambda segment: segment.live - segment.k)[:SEGMENTS_SHOWN_MAX]
         names = ("class_name", "content_bytes", "nodes", "regions", "operators", "losses_survived", "term", "paid_until_ms")
         return {
             **{name: getattr(stat, name) for name in names},
             "nines": stat.nines,
+            "stored_until_ms": stat.stored_until_ms,
+            "stored_text": stat.term and until_text(stat, self._client.network.now_ms()),
             "segments": [_segment(each) for each in worst],
             "more": len(stat.segments) - len(worst),
         }
@@ -89,8 +97,9 @@ class Figures:
     async def home(self) -> Json:
         found = await self._client.contents()
         held = len(notes_of(await asyncio.to_thread(held_here, self._home)))
+        now_ms, unit_of = self._client.network.now_ms(), largest([found.rent_month])
         return {
-            "contents": [_row(row) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
+            "contents": [_row(row, now_ms, unit_of) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
             "size_bytes": found.size_bytes,
             "rent_month": _about(found.rent_month),
             "notes": [
@@ -104,12 +113,12 @@ def _money(amount: int) -> str:
     return format_tokens(amount) if amount else ""
 
 
-def _about(amount: int | None) -> str | None:
-    return None if amount is None else about_tokens(amount)
+def _about(amount: int | None, unit_of: int = 0) -> str | None:
+    return None if amount is None else about_tokens(amount, unit_of=unit_of)
 
 
-def _node(row: NodeRow) -> Json:
-    return {**asdict(row), "pay": None if row.pay is None else {**asdict(row.pay), "month": _about(row.pay.month)}}
+def _node(row: NodeRow, unit_of: int) -> Json:
+    return {**asdict(row), "pay": None if row.pay is None else {**asdict(row.pay), "month": _about(row.pay.month, unit_of)}}
 
 
 def _segment(segment: SegmentStat) -> Json:
@@ -117,5 +126,6 @@ def _segment(segment: SegmentStat) -> Json:
     return {"id": id_text(segment.segment), "k": segment.k, "n": segment.n, "live": segment.live, "holders": holders}
 
 
-def _row(row: ContentRow) -> Json:
-    return {**asdict(row), "content": cid_text(row.content), "rent_month": _about(row.rent_month)}
+def _row(row: ContentRow, now_ms: int, unit_of: int) -> Json:
+    texts = {"rent_month": _about(row.rent_month, unit_of), "stored_text": until_text(row, now_ms)}
+    return {**asdict(row), "content": cid_text(row.content), **texts}

@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from typing import Final, Protocol
 
 from dds.client.pay.care import Seen, has_worsened, look
-from dds.client.pay.home_terms import MANIFESTS_PATIENCE_S
+from dds.client.pay.dependencies import stored_until
+from dds.client.pay.home_terms import MANIFESTS_PATIENCE_S, noted_terms
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part
@@ -70,9 +71,10 @@ class Watching(Part):
 
 def _tell_ends(catalog: Catalog, before_ms: int, now_ms: int) -> None:
     """What ends soon, and did not when this home was looked at before; what the ledger renews does so when its money ends."""
-    kept = catalog.terms.kept()
-    for cid, end in catalog.terms.ends().items():
-        ends_ms = max(end.ends_ms, kept[cid].kept_ms) if cid in kept else end.ends_ms
+    found = noted_terms(catalog)
+    until = stored_until(found.notes, found.terms, now_ms)
+    for cid, end in catalog.terms.ends(until).items():
+        ends_ms = until[cid]
         from_ms = ends_ms - soon_ms(end.ends_ms - end.since_ms)
         if before_ms < from_ms <= now_ms < ends_ms:
             event(_log, logging.WARNING, "content ends soon", content=cid_text(cid), ends_ms=ends_ms)

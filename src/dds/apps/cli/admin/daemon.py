@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from psutil import Process
 
     from dds.client.client import Client
+    from dds.client.pay.home_list import ContentRow
     from dds.primitives.cid import CID
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home, NodeConfig
@@ -79,8 +80,9 @@ def status(session: Session) -> None:
     Does not use the network. Exits with status 4 if the daemon is not running.
     """
     from dds.client.pay.care import troubles
+    from dds.client.pay.stored_text import until_text
     from dds.runtime import processes
-    from dds.runtime.dates import about_date, date_text
+    from dds.runtime.dates import date_text
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.disk.clock import wall_clock_ms
 
@@ -101,7 +103,7 @@ def status(session: Session) -> None:
         "watched": len(looks),
         "kept": len(kept),
         "renewing": len(renewing),
-        "renewing_until_ms": min(renewing, default=None),
+        "renewing_until_ms": renewing[0].stored_until_ms if renewing else None,
         "notes": [fields(trouble) for trouble in found],
         "on_this_machine_only": held,
     }
@@ -114,8 +116,8 @@ def status(session: Session) -> None:
         f"{state}{'' if process is None else f', pid {process.pid}'}; {when}; {contents_text(len(kept))} renewed by the daemon"
     ]
     if renewing:
-        until, first = about_date(min(renewing), wall_clock_ms()), "" if len(renewing) == 1 else "the first "
-        lines.append(f"{contents_text(len(renewing))} renewed automatically from escrow, {first}until {until} at today's price")
+        until, more = until_text(renewing[0], wall_clock_ms()), " or later" if len(renewing) > 1 else ""
+        lines.append(f"{contents_text(len(renewing))} renewed by the ledger, stored until {until}{more}")
     for each in found:
         lines.append(f"{printable(each.name)}: {each.says}" + (f": {each.todo}" if each.todo else ""))
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))
@@ -124,12 +126,12 @@ def status(session: Session) -> None:
         raise typer.Exit(exits.UNAVAILABLE)
 
 
-def _renewing(catalog: Catalog, now_ms: int) -> list[int]:
-    """About until when each content goes on that its ledger renews."""
-    from dds.client.pay.home_terms import noted_terms
+def _renewing(catalog: Catalog, now_ms: int) -> list[ContentRow]:
+    """The objects that the ledger renews, the first to end first."""
+    from dds.client.log.listing import noted_list
 
-    terms = noted_terms(catalog).terms.values()
-    return [term.kept_ms for term in terms if term.renews and term.kept_ms is not None and term.kept_ms > now_ms]
+    rows = noted_list(catalog, now_ms, is_paid=True).contents
+    return [row for row in rows if row.renews and (row.stored_until_ms or 0) > now_ms]
 
 
 def send(session: Session) -> None:

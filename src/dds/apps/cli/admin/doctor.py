@@ -18,10 +18,13 @@ from dds.apps.cli.common.checks import Check, Grade, exit_code_of
 from dds.apps.cli.common.session import Session, command, printable, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
 from dds.primitives.errors import DDSError
+from dds.primitives.text import counted
 from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
+    from dds.client.pay.home_list import ContentRow
     from dds.primitives.ids import NodeID
+    from dds.protocol.terms import Books
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home
 
@@ -146,8 +149,10 @@ def check_disk(home: Home) -> Check:
 
 
 def check_contents(home: Home) -> Iterator[Check]:
-    """What this home has noted of what it has stored. Asks only the ledger, whether it still knows that."""
+    """What this home has noted of what it has stored. Asks only the ledger, for the terms."""
+    from dds.client.log.listing import noted_list
     from dds.client.pay.care import troubles
+    from dds.client.pay.stored_text import first_to_end, until_fields, until_text
     from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.disk.database import damaged_copies
@@ -156,14 +161,21 @@ def check_contents(home: Home) -> Iterator[Check]:
         return
     try:
         with Catalog(home.catalog_file) as catalog:
-            run_async(note_lost_contents(home, catalog))
-            found = troubles(catalog, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
+            books = run_async(note_lost_contents(home, catalog))
+            now_ms, is_paid = wall_clock_ms(), bool(home.client_config().ledger)
+            found = troubles(catalog, now_ms, is_paid=is_paid)
+            paid = [row for row in noted_list(catalog, now_ms, is_paid=is_paid).contents if row.term == "paid"]
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
         return
     if kept := damaged_copies(home.catalog_file):
         found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
         yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")
+    if soonest := first_to_end(paid):
+        until = f"stored until {until_text(soonest, now_ms)}" + (" or later" if len(paid) > 1 else "")
+        problem = _renewal_problem(paid, books)
+        found_text, todo = (f"{until}; {problem[0]}", problem[1]) if problem else (until, "")
+        yield Check("renewal", "warn" if problem else "ok", found_text, todo, until_fields(soonest))
     urgent = [each for each in found if each.todo]  # the others are for whoever wants to know: dds daemon status
     if not urgent:
         yield Check("contents", "ok", "no stored object needed attention at the last check")
@@ -175,20 +187,41 @@ def check_contents(home: Home) -> Iterator[Check]:
     yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
 
 
-async def note_lost_contents(home: Home, catalog: Catalog) -> None:
-    """Note which contents the ledger has lost. If it does not answer, another check says so."""
+def _renewal_problem(paid: list[ContentRow], books: Books | None) -> tuple[str, str] | None:
+    """Why renewal will not keep these objects, and what to do."""
+    from dds.client.pay.renewal_budget import budget_problem
+
+    if books is None:
+        return None
+    if books.budget is not None and (problem := budget_problem(books, books.budget)):
+        found, _, todo = problem.partition(": ")
+        return found, todo
+    if not (count := sum(not row.renews and not row.kept_term for row in paid)):
+        return None
+    if books.budget is not None and books.budget.limit:
+        return (
+            f"the renewal budget does not renew {counted(count, 'object')}",
+            "to see why, run: dds contract list",
+        )
+    return f"automatic renewal is off for {counted(count, 'object')}", "turn it on: dds renew --auto AMOUNT"
+
+
+async def note_lost_contents(home: Home, catalog: Catalog) -> Books | None:
+    """Record the current terms, and which objects the ledger has lost. None if it does not answer: another check says so."""
     import asyncio
     from contextlib import suppress
 
-    from dds.client.pay.home_terms import note_unregistered, read_books
+    from dds.client.pay.home_terms import HomeTerms, noted_terms, terms_of
     from dds.runtime.ledger_client import open_ledger
+    from dds.storage.disk.clock import wall_clock_ms
 
-    config, needs = home.client_config(), catalog.terms.needs()
-    if config.ledger and needs:
-        publisher, segments = home.identity().public, [segment for each in needs.values() for segment in each]
+    config, found = home.client_config(), noted_terms(catalog)
+    if config.ledger and found.needs:
         with suppress(DDSError, TimeoutError):
             async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
-                await note_unregistered(ledger, catalog, publisher, needs, await read_books(ledger, publisher, segments))
+                known = HomeTerms(found.notes, found.needs, None)
+                return (await terms_of(catalog, ledger, home.identity().public, known, wall_clock_ms)).books
+    return None
 
 
 def check_node(session: Session, home: Home) -> Iterator[Check]:

@@ -6,8 +6,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common.ledger_text import table
-from dds.primitives.money import short_tokens
+from dds.apps.cli.common.ledger_text import Tokens, table
 from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
 
@@ -113,7 +112,7 @@ def _nodes(rows: Sequence[NodeRow], width: int | None) -> list[str]:
         head.remove(gone.pop(0))
 
 
-def _cells(row: NodeRow) -> dict[str, str]:
+def _cells(row: NodeRow) -> dict[str, str | Tokens]:
     pay = row.pay
     return {
         "node": row.name,
@@ -125,7 +124,7 @@ def _cells(row: NodeRow) -> dict[str, str]:
         "to repair": _number(row.repairs),
         "repaired": _number(row.repaired),
         "shares": "" if pay is None else f"{pay.shares:,}",
-        "30 days": "" if pay is None else short_tokens(pay.month),
+        "30 days": "" if pay is None else Tokens(pay.month),
         "missed": "" if pay is None else f"{pay.missed:,}",
         "region": row.region,
         "operator": row.operator,

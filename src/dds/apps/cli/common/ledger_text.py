@@ -6,6 +6,7 @@ Tables are as wide as their rows: a terminal may wrap a line, but nothing is cut
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dds.ledger.months import month_epochs as month_epochs
@@ -13,7 +14,7 @@ from dds.ledger.months import month_price as month_price
 from dds.primitives.amounts import YEAR_MS
 from dds.primitives.amounts import duration_text as duration_text
 from dds.primitives.errors import InputError
-from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, parse_tokens, short_tokens, without_commas
+from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, largest, parse_tokens, short_tokens, without_commas
 from dds.primitives.money import about_tokens as about_tokens
 from dds.primitives.text import printable
 from dds.primitives.units import GIB, MIB
@@ -26,11 +27,25 @@ YEARS_TOLD_MAX: Final = 1_000  # of an estimate: who says more knows nothing
 YEARS_FROM: Final = 10  # they are told as whole ones
 
 
-def table(head: Sequence[str], rows: Sequence[Sequence[object]], right: Collection[int] = ()) -> str:
-    """Rows under a heading; the columns whose numbers are in `right` are aligned to the right. Thousands of rows are quick."""
+@dataclass(frozen=True, slots=True)
+class Tokens:
+    """An amount as a cell of `table`, which gives all of them one unit."""
+
+    amount: int
+    signed: bool = False  # a credit has a plus sign
+
+    def text(self, unit_of: int) -> str:
+        return "+" * (self.signed and self.amount > 0) + short_tokens(self.amount, unit_of=unit_of)
+
+
+def table(head: Sequence[str], rows: Sequence[Sequence[object]], right: Collection[int] = (), *, unit_of: int = 0) -> str:
+    """Rows under a heading; the columns whose numbers are in `right` are aligned to the right. Thousands of rows are quick.
+    `unit_of`: an amount that is shown with the table, such as its total."""
     from rich.cells import cell_len  # a Chinese character takes two places
 
-    lines = [tuple(head), *(tuple(printable(str(cell)) for cell in row) for row in rows)]
+    unit_of = largest([unit_of, *(cell.amount for row in rows for cell in row if isinstance(cell, Tokens))])
+    texts = ([cell.text(unit_of) if isinstance(cell, Tokens) else printable(str(cell)) for cell in row] for row in rows)
+    lines = [head, *texts]
     sizes = [tuple(map(cell_len, line)) for line in lines]
     widths = [max(column) for column in zip(*sizes, strict=True)]
     return "\n".join(

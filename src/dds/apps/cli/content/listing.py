@@ -11,7 +11,7 @@ from dds.apps.cli.common.session import Session, command, command_hint, fields, 
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
-from dds.primitives.money import short_tokens
+from dds.primitives.money import largest, short_tokens
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 HEALTH: Final = {
     "healthy": "healthy",
+    "expired": "expired",
     "at-risk": "at risk",
     "lost": "LOST",
     "no-manifest": "NO MANIFEST",
@@ -43,7 +44,7 @@ def list_contents(
 ) -> None:
     """List your objects with their health, cost and end date.
 
-    The object whose term ends first is listed first.
+    "Stored until" includes the renewals that there is money for. The object that ends first is listed first.
     """
     from dds.storage.client_state.catalog import LOSS_ADVICE
     from dds.storage.disk.database import damaged_copies
@@ -63,9 +64,7 @@ def list_contents(
     lines = [describe(found, parts)] if found.contents else [] if held else [empty]
     data = {**fields(found), "on_this_machine_only": held, "site_parts": parts}
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))
-    if row := next(
-        (row for row in found.contents if row.health == "healthy" and row.term != "ended" and row.live != row.fragments), None
-    ):
+    if row := next((row for row in found.contents if row.health == "healthy" and row.live != row.fragments), None):
         session.say(
             f"healthy {row.live}/{row.fragments}: {row.live} of {row.fragments} fragments are reachable, which is enough"
         )
@@ -92,17 +91,14 @@ def _as_noted(session: Session, error: UnavailableError) -> HomeList:
     """What the home itself knows, where the network does not answer."""
     from dataclasses import replace
 
-    from dds.client.log.listing import with_posts
-    from dds.client.pay.home_list import list_rows
-    from dds.client.pay.home_terms import noted_terms
+    from dds.client.log.listing import noted_list
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
     home = session.open_home()
     with Catalog(home.catalog_file) as catalog:
-        found = list_rows(noted_terms(catalog), None, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
-        found = with_posts(found, catalog, wall_clock_ms())
+        found = noted_list(catalog, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
     if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would be a lie
         raise error
     return replace(found, notes=[f"showing the last known terms: {error.message}", *found.notes])
@@ -114,17 +110,17 @@ def describe(found: HomeList, parts: Sequence[SitePart] = ()) -> str:
 
     found = _without_addresses(found, parts)
     is_paid = any(row.term != "none" for row in found.contents)
-    renews = any(row.renews is not None for row in found.contents)
-    terms = ["paid until", *(["auto-renews"] if renews else []), "monthly cost"] if is_paid else []
+    terms = ["stored until", "monthly cost"] if is_paid else []
     marks: dict[bytes, str] = {}
     for part in parts:
         marks[part.content] = marks.get(part.content, "") + _site_mark(part)
     rows = []
     for group in _grouped(found.contents):
-        cells = _cells(_merged(group), marks.get(group[0].content, ""), is_paid=is_paid, renews=renews)
+        cells = _cells(_merged(group), marks.get(group[0].content, ""), is_paid=is_paid)
         rows.append(cells if len(group) == 1 else [*cells[:-1], f"{len(group):,} objects, see --json"])
     right = (1, 3 + len(terms)) if is_paid else (1,)
-    return "\n".join([table(["name", "size", "class", "health", *terms, "ContentID"], rows, right=right), "", totals(found)])
+    head = ["name", "size", "class", "health", *terms, "ContentID"]
+    return "\n".join([table(head, rows, right=right, unit_of=largest([found.rent_month])), "", totals(found)])
 
 
 def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
@@ -133,9 +129,7 @@ def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
 
     groups: dict[object, list[ContentRow]] = {}
     for number, row in enumerate(rows):
-        groups.setdefault((row.health, row.term, row.renews, row.in_grace) if is_of_buckets(row.name) else number, []).append(
-            row
-        )
+        groups.setdefault((row.health, row.term, row.in_grace) if is_of_buckets(row.name) else number, []).append(row)
     return list(groups.values())
 
 
@@ -155,13 +149,12 @@ def _merged(group: Sequence[ContentRow]) -> ContentRow:
         live=worst.live,
         fragments=worst.fragments,
         rent_month=None if None in rents else sum(filter(None, rents)),
-        kept_until_ms=min(filter(None, (row.kept_until_ms for row in group)), default=None),
     )
 
 
 def _without_addresses(found: HomeList, parts: Sequence[SitePart]) -> HomeList:
     """A site's address counts in the cost of its live version. It has a row of its own only if it needs attention: it is not
-    healthy, will end before that version, or no live version is listed."""
+    healthy, its term is in another state, or no live version is listed. The version's date includes the address's."""
     from dataclasses import replace
 
     rows = {row.content: row for row in found.contents}
@@ -170,8 +163,8 @@ def _without_addresses(found: HomeList, parts: Sequence[SitePart]) -> HomeList:
         address, version = rows.get(part.content), rows.get(live.get(part.site, part.content))
         if part.role != "address" or address is None or version is None or version is address:
             continue
-        lasts = (address.paid_until_ms or 0) >= (version.paid_until_ms or 0) and (address.renews or not version.renews)
-        if lasts and address.term == version.term and address.health in ("healthy", "unknown"):
+        is_alike = (address.term, address.in_grace) == (version.term, version.in_grace)
+        if is_alike and address.health in ("healthy", "expired", "unknown"):
             del rows[address.content]
             if version.rent_month is not None:
                 rows[version.content] = replace(version, rent_month=version.rent_month + (address.rent_month or 0))
@@ -185,17 +178,18 @@ def _site_mark(part: SitePart) -> str:
     return "" if part.version is None else f" ({part.site} v{part.version}{', live' if part.role == 'live' else ''})"
 
 
-def _cells(row: ContentRow, mark: str, *, is_paid: bool, renews: bool) -> list[str]:
+def _cells(row: ContentRow, mark: str, *, is_paid: bool) -> list[object]:
+    from dds.apps.cli.common.ledger_text import Tokens
 
     live = "" if row.live is None else f" {row.live}/{row.fragments}"
     slash = "/" if row.kind == "directory" else ""
-    cost = "?" if row.rent_month is None else short_tokens(row.rent_month)
+    cost = "?" if row.rent_month is None else Tokens(row.rent_month)
     return [
         printable(row.name) + slash + (" (private)" if row.private else "") + mark,
         _size(row),
         row.class_name,
-        ("expired" if row.term == "ended" and row.health == "healthy" else HEALTH[row.health]) + live,
-        *([_until(row), *([_renews(row)] if renews else []), cost] if is_paid else []),
+        HEALTH[row.health] + live,
+        *([_until(row), cost] if is_paid else []),
         cid_text(row.content),
     ]
 
@@ -207,48 +201,31 @@ def _size(row: ContentRow) -> str:
 
 
 def _until(row: ContentRow) -> str:
-    from dds.runtime.dates import date_text
-
-    date = "" if row.paid_until_ms is None else date_text(row.paid_until_ms)
-    if row.term == "unregistered":
-        return "NOT ON LEDGER"
-    if row.term == "ended":
-        return f"ENDED {date}" if date else "not paid for"
-    if row.in_grace and not row.renews:
-        return f"GRACE {date}"
-    return f"? was {date}" if row.term == "unknown" and date else date or "?"
-
-
-def _renews(row: ContentRow) -> str:
-    """An estimate, told as one."""
-    from dds.runtime.dates import about_date
+    from dds.client.pay.stored_text import until_text
     from dds.storage.disk.clock import wall_clock_ms
 
-    if row.renews and row.kept_until_ms is not None:
-        return f"until {about_date(row.kept_until_ms, wall_clock_ms())}"
-    return "no" if row.renews is False else "-"
+    return until_text(row, wall_clock_ms())
 
 
 def totals(found: HomeList) -> str:
     """One line for people."""
     from dds.client.pay.after_end import RECOVER
-    from dds.runtime.dates import date_text
+    from dds.client.pay.stored_text import first_to_end
 
     parts = [f"{contents_text(len(found.contents))}, {human_bytes(found.size_bytes)}"]
     if found.live_bytes is not None and found.paid_bytes:
         parts.append(f"{human_bytes(found.live_bytes)} live of {human_bytes(found.paid_bytes)} paid for")
     if found.rent_month is not None:
         parts.append(f"{short_tokens(found.rent_month)} per month")
-    ends = [row.paid_until_ms for row in found.contents if row.term == "paid" and row.paid_until_ms is not None]
-    if ends:
-        parts.append(f"earliest end date: {date_text(min(ends))}")
+    if first := first_to_end(row for row in found.contents if row.term == "paid"):
+        parts.append(f"stored until {_until(first)}" + (" or later" if len(found.contents) > 1 else ""))
     grace = [row for row in found.contents if row.in_grace and row.todo]
     if grace:
         todo = grace[0].todo if len(grace) == 1 else "dds renew"
         parts.append(f"{len(grace):,} in the grace period, paid from the repair reserve: renew with '{todo}'")
     short = sum(row.renews is False and not row.in_grace for row in found.contents)
     if short:
-        parts.append(f"{short:,} will not renew automatically: use 'dds renew'")
+        parts.append(f"{short:,} will not renew automatically: see 'dds renew --help'")
     if unregistered := sum(row.term == "unregistered" for row in found.contents):
         parts.append(f"{unregistered:,} paid for, but no longer known to the ledger: {RECOVER}")
     ended = [row for row in found.contents if row.term == "ended"]

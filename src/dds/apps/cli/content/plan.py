@@ -13,7 +13,6 @@ import typer
 from dds.apps.cli.common.session import Session, command, fields
 from dds.primitives.amounts import YEAR_MS, parse_duration_ms
 from dds.primitives.errors import ConfigError, DDSError, InputError
-from dds.primitives.money import short_tokens
 from dds.primitives.units import N_MAX, human_bytes
 
 if TYPE_CHECKING:
@@ -214,7 +213,7 @@ def _nines(option: Option) -> str:
 
 
 def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str, default: list[str]) -> list[str]:
-    from dds.apps.cli.common.ledger_text import duration_text, table
+    from dds.apps.cli.common.ledger_text import Tokens, duration_text, table
 
     head = ["class", "k+m", "nodes", "stored", "nines", "chance of any loss", "after losing a region"]
     rows = [
@@ -226,7 +225,7 @@ def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price
             _nines(each),
             odds(each.loss),
             odds(each.loss_after_region),
-            *([] if no_price else [short_tokens(int(cost))]),
+            *([] if no_price else [Tokens(int(cost))]),
         )
         for each, cost in costs.items()
     ]

@@ -20,6 +20,7 @@ from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.client import Client
+    from dds.client.pay.home_list import ContentRow
     from dds.client.sites.sites import Site
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The site, as given to 'dds publish --name'.")]
@@ -35,21 +36,39 @@ def app() -> typer.Typer:
 
 
 def list_sites(session: Session) -> None:
-    """List this home's sites and their addresses."""
+    """List this home's sites with their addresses, and until when they are stored."""
+    from dds.client.pay.stored_text import first_to_end, until_fields
 
-    async def work(client: Client) -> list[dict[str, str]]:
+    async def work(client: Client) -> list[tuple[str, str, ContentRow | None]]:
         from dds.client.sites.site_head import label_of
+        from dds.client.sites.site_parts import site_parts
         from dds.client.sites.sites import site_names
 
+        names = await site_names(client)
+        dates = await client.dates() if names else {}
+        needed = [part for part in await site_parts(client) if part.role in ("address", "live")] if dates else []
         return [
-            {"name": name, "address": f"/ipns/{client.heads.key(label_of(name)).name}"} for name in await site_names(client)
+            (
+                name,
+                f"/ipns/{client.heads.key(label_of(name)).name}",
+                first_to_end(dates[part.content] for part in needed if part.site == name and part.content in dates),
+            )
+            for name in names
         ]
 
-    rows = with_client(session, work)
-    if rows or session.json:
-        session.result({"sites": rows}, [f"{row['address']}  {row['name']}" for row in rows])
+    sites = with_client(session, work)
+    if sites or session.json:
+        data = [{"name": name, "address": address, **until_fields(row)} for name, address, row in sites]
+        session.result({"sites": data}, [f"{address}  {name}{_stored(row)}" for name, address, row in sites])
     else:
         session.say(f"this home has no sites; publish one: {command_hint('publish DIR --name NAME', session)}")
+
+
+def _stored(row: ContentRow | None) -> str:
+    from dds.client.pay.stored_text import until_text
+    from dds.storage.disk.clock import wall_clock_ms
+
+    return "" if row is None else f"  stored until {until_text(row, wall_clock_ms())}"
 
 
 def history(session: Session, name: NameArgument) -> None:
@@ -57,13 +76,15 @@ def history(session: Session, name: NameArgument) -> None:
     from dds.client.sites.sites import show_site
     from dds.runtime.dates import date_text
 
-    async def work(client: Client) -> tuple[Site, list[int]]:
+    async def work(client: Client) -> tuple[Site, list[int], dict[CID, ContentRow]]:
         site = await show_site(client, name)
-        return site, [each.number for each in site.versions if client.catalog.content(CID(each.content)) is None]
+        elsewhere = [each.number for each in site.versions if client.catalog.content(CID(each.content)) is None]
+        return site, elsewhere, await client.dates()
 
-    site, elsewhere = with_client(with_build_key(session), work)
+    site, elsewhere, dates = with_client(with_build_key(session), work)
     rows = [
         f"{each.number:>5}  {date_text(each.published_ms)}  {human_bytes(each.size_bytes):>10}  {cid_text(CID(each.content))}"
+        + _stored(dates.get(CID(each.content)))
         + ("  live" if each is site.versions[0] else "")
         + (f"  rollback to {each.restores}" if each.restores else "")
         + ("  not paid for by this home" if each.number in elsewhere else "")

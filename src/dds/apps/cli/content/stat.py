@@ -33,8 +33,8 @@ def stat(
 ) -> None:
     """Show how an object is stored and how safe it is.
 
-    Reports its size on the nodes, live fragments, term, and how many more nodes may fail. Without an argument, shows the totals
-    for this home.
+    Reports its size on the nodes, live fragments, until when it is stored, and how many more nodes may fail. Without an
+    argument, shows the totals for this home.
     """
     if not content:
         _home(session)
@@ -44,7 +44,7 @@ def stat(
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
 
     async def work(client: Client) -> ContentStat:
-        return await client.stat(root)
+        return await client.stat(root, as_listed=True)
 
     result = with_client(session, work)
     session.result(result, describe(result, verbose=session.verbose))
@@ -113,7 +113,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
         *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
         *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
-        *([f"term         {term}"] if (term := term_text(result, wall_clock_ms())) else []),
+        *([f"stored until {term}"] if (term := term_text(result, wall_clock_ms())) else []),
         *(
             [f"paid from    contract {result.contracts[0]}; anyone can add funds with 'dds endow' or 'dds contract topup'"]
             if result.contracts

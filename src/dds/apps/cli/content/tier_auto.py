@@ -202,7 +202,7 @@ def log(
     limit: Annotated[int, typer.Option("--limit", min=1, help="Number of most recent moves to list.")] = MOVES_SHOWN,
 ) -> None:
     """Show what the nodes have moved, and what that has cost."""
-    from dds.apps.cli.common.ledger_text import table
+    from dds.apps.cli.common.ledger_text import Tokens, table
     from dds.ledger.records import MOVE_BUDGETS
     from dds.storage.client_state.catalog import Catalog
 
@@ -226,7 +226,7 @@ def log(
     rows = [
         (
             f"{it.epoch:,}",
-            short_tokens(it.amount),
+            Tokens(it.amount),
             it.detail.partition(";")[0],
             id_text(it.segment)[:12],
             _some(users[it.segment]),

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import IDENTITY, Desk, account_named, event_data, has_wallet, node_id_of, with_ledger
-from dds.apps.cli.common.ledger_text import facts, signed_tokens, table
+from dds.apps.cli.common.ledger_text import Tokens, facts, signed_tokens, table
 from dds.apps.cli.common.session import Session, command, fields, plain
 from dds.apps.cli.common.standing_text import serving_text, vetting_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
-from dds.primitives.money import format_tokens, short_tokens
+from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
@@ -340,7 +340,7 @@ def _total_table(explanation: Explanation, *, verbose: bool) -> str:
         (
             total.name,
             f"{total.count:,}",
-            signed_tokens(total.delta, exact=verbose) if total.delta else "",
+            _amount(total.delta, verbose, signed=True),
             _amount(total.amount, verbose),
             total.what if total.what != total.name else "",
         )
@@ -349,8 +349,12 @@ def _total_table(explanation: Explanation, *, verbose: bool) -> str:
     return table(("event", "count", "balance change", "amount", "meaning"), rows, right=(1, 2, 3))
 
 
-def _amount(amount: int, verbose: bool) -> str:
-    return "" if not amount else format_tokens(amount) if verbose else short_tokens(amount)
+def _amount(amount: int, verbose: bool, *, signed: bool = False) -> str | Tokens:
+    if not amount:
+        return ""
+    if not verbose:
+        return Tokens(amount, signed)
+    return signed_tokens(amount) if signed else format_tokens(amount)
 
 
 def _event_table(lines: tuple[LedgerEvent, ...], *, verbose: bool) -> str:
@@ -362,12 +366,12 @@ def _event_table(lines: tuple[LedgerEvent, ...], *, verbose: bool) -> str:
     return table([head[at] for at in used], [[row[at] for at in used] for row in rows], right=right)
 
 
-def _event_row(line: LedgerEvent, *, verbose: bool) -> tuple[str, ...]:
+def _event_row(line: LedgerEvent, *, verbose: bool) -> tuple[str | Tokens, ...]:
     event = line.event
     return (
         f"{event.epoch:,}",
         event.name,
-        signed_tokens(event.delta, exact=verbose) if event.delta else _amount(event.amount, verbose),
+        _amount(event.delta or event.amount, verbose, signed=bool(event.delta)),
         _short(event.account, verbose),
         f"{event.node}" if event.node >= 0 else "",
         _short(event.contract, verbose),

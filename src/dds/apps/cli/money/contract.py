@@ -10,7 +10,17 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, credited, told, with_ledger
-from dds.apps.cli.common.ledger_text import about_span, epoch_date, facts, parse_price, parse_span, price_text, span_text, table
+from dds.apps.cli.common.ledger_text import (
+    Tokens,
+    about_span,
+    epoch_date,
+    facts,
+    parse_price,
+    parse_span,
+    price_text,
+    span_text,
+    table,
+)
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group
 from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
 from dds.apps.cli.money.wallet import positive_tokens
@@ -64,9 +74,9 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
         (
             item.record.class_name + (" (cancelled)" if item.record.cancelled_epoch >= 0 else ""),
             f"{item.record.k}+{item.record.m}",
-            short_tokens(item.record.escrow),
+            Tokens(item.record.escrow),
             f"{item.record.segments}{_released(item)}",
-            short_tokens(item.rent),
+            Tokens(item.rent),
             "-" if item.first_end is None else epoch_date(item.first_end, params),
             _lasts_text(item, params),
             f"{item.record.price_max:,}",
@@ -433,8 +443,8 @@ def _segment_table(found: ContractStanding, params: Params) -> str:
             id_text(item.segment),
             item.stripes,
             human_bytes(item.fragment_bytes),
-            short_tokens(item.rent),
-            short_tokens(item.prepaid),
+            Tokens(item.rent),
+            Tokens(item.prepaid),
             item.end_epoch - 1,
             epoch_date(item.end_epoch, params) + (" (released)" if item.released else ""),
         )

@@ -13,6 +13,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import Desk, with_ledger
 from dds.apps.cli.common.ledger_text import (
+    Tokens,
     duration_text,
     facts,
     month_epochs,
@@ -239,7 +240,7 @@ def _ask_table(nodes: list[Node], scores: list[str]) -> str:
             human_bytes(node.capacity_bytes),
             f"{node.term_epochs_max:,} epochs",
             node.region,
-            short_tokens(node.pool_free),
+            Tokens(node.pool_free),
             score,
             "+".join(lanes_of(node)),
             "+".join(node.roles),

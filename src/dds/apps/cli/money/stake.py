@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import Desk, WalletOption, YesOption, confirm, credited, told, with_ledger
-from dds.apps.cli.common.ledger_text import facts, parse_price, parse_span, price_text, span_text, table
+from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_text, span_text, table
 from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.common.standing_text import HAND_OVER, vetting_text
 from dds.apps.cli.money.wallet import positive_tokens
@@ -347,8 +347,8 @@ def node_table(nodes: list[Node], scores: list[str], vetting: list[str]) -> str:
             human_bytes(node.capacity_bytes - node.promised_bytes),
             human_bytes(node.capacity_bytes),
             f"{node.assignments:,}",
-            short_tokens(node.pool_free),
-            short_tokens(node.pool_locked),
+            Tokens(node.pool_free),
+            Tokens(node.pool_locked),
             score,
             progress,
             id_text(node.node_id),

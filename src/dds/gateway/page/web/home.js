@@ -3,11 +3,10 @@
 const NETWORK_MS = 5000;
 const CONTENTS_MS = 30_000;
 const ROWS_MAX = 200;
-const HEALTH = { healthy: ["good", "healthy"], "at-risk": ["warn", "at risk"], lost: ["bad", "lost"],
+const HEALTH = { healthy: ["good", "healthy"], expired: ["warn", "expired"], "at-risk": ["warn", "at risk"], lost: ["bad", "lost"],
   "no-manifest": ["bad", "no manifest"], partial: ["warn", "partial"], unknown: ["q", "unknown"] };
 
 const ask = async (path) => (await request(`/page/${path}`)).json();
-const dateText = (ms) => new Date(ms).toLocaleDateString(undefined, { dateStyle: "medium" });
 const timeText = (ms) => new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
 const marked = (kind, words) => el("span", { class: kind }, words);
 const sum = (rows, name) => rows.reduce((all, row) => all + (row[name] ?? 0), 0);
@@ -66,18 +65,16 @@ function drawSignIn(place) {
     form(signIn, field, el("button", { class: "main" }, "Sign in")));
 }
 
-function termText(row) {
-  if (row.term === "none") return "no expiry";
-  const date = row.paid_until_ms ? dateText(row.paid_until_ms) : "unknown";
-  if (row.term === "unregistered") return [marked("bad", "not on the ledger"), el("div", { class: "q" }, "to keep it: ", el("code", null, row.todo))];
-  if (row.term === "ended") return marked("bad", `expired ${date}`);
-  if (row.renews) return [date, el("div", { class: "q" }, "renews automatically")];
-  return [row.in_grace ? marked("warn", `grace period until ${date}`) : date, row.todo && el("div", { class: "q" }, "ends unless renewed")];
+// The gateway words the date, as `dds list` does (stored_text.py).
+function termText({ term, stored_text, in_grace, todo }) {
+  if (term === "unregistered") return [marked("bad", stored_text), el("div", { class: "q" }, "to keep it: ", el("code", null, todo))];
+  if (term === "ended") return marked("bad", stored_text);
+  return [in_grace ? marked("warn", stored_text) : stored_text, todo && el("div", { class: "q" }, "ends unless renewed")];
 }
 
 const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace;
-const healthText = ({ health, term, live, fragments }) => {
-  const [level, text] = term === "ended" && health === "healthy" ? ["warn", "expired"] : HEALTH[health];
+const healthText = ({ health, live, fragments }) => {
+  const [level, text] = HEALTH[health];
   return marked(level, text + (live == null ? "" : ` ${live}/${fragments}`));
 };
 
@@ -112,7 +109,7 @@ async function drawMine(place) {
       return [
         quiet(contents.length ? `${count(contents.length, "object")}, ${bytesText(size_bytes)}${rent_month ? `, ${rent_month} a month` : ""}` : "Nothing is stored yet."),
         sites.length > 0 && [el("h2", null, "Sites"), ...sites.map((site) => siteCard(site, byContent))],
-        rows.length > 0 && [el("h2", null, "Files and folders"), table(["Name", "Health", "Paid until", "Monthly cost", "Actions"], rows)],
+        rows.length > 0 && [el("h2", null, "Files and folders"), table(["Name", "Health", "Stored until", "Monthly cost", "Actions"], rows)],
         others.length > ROWS_MAX && quiet(`Showing ${ROWS_MAX}: those that need attention, then the newest. dds list shows all.`),
         notes.map((note) => quiet(note)),
       ];
@@ -148,7 +145,7 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
       [count(found.nodes, "node"), `${count(found.operators, "operator")}, ${count(found.regions, "region")}`],
       [Math.max(0, found.losses_survived), "more can fail without data loss"],
       found.nines !== null && [`${found.nines.toFixed(1)} nines`, "durability over a year"],
-      found.paid_until_ms && [dateText(found.paid_until_ms), found.term === "ended" ? "expired" : "paid until"],
+      found.stored_text && [found.stored_text, "stored until"],
     ),
     found.segments.map(segmentView),
     found.more > 0 && quiet(`Not shown: ${count(found.more, "segment")} at least as healthy as these.`),

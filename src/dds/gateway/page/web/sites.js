@@ -20,7 +20,7 @@ function siteCard(site, rows) {
   const { name, path, versions } = site;
   const needed = [versions[0]?.content, ...site.anchors].map((content) => rows.get(content)).filter(Boolean);
   const worst = needed.find(needsCare) ?? needed[0];
-  const first = needed.toSorted((one, other) => one.paid_until_ms - other.paid_until_ms)[0];
+  const first = needed.toSorted((one, other) => one.stored_until_ms - other.stored_until_ms)[0];
   const folded = (words, ...children) => {
     const key = `${name} ${words}`, ontoggle = ({ target }) => (target.open ? unfolded.add(key) : unfolded.delete(key));
     return el("details", { open: unfolded.has(key) && "", ontoggle }, el("summary", null, words), ...children);
@@ -31,9 +31,9 @@ function siteCard(site, rows) {
     site.error ? problem(site.error) : [
       el("div", { class: "facts" }, el("div", null, `Version ${versions[0].number}`),
         !rows.has(versions[0].content) ? marked("warn", "this home does not pay for it") : worst && healthText(worst),
-        first && el("div", null, first.term === "paid" && !first.in_grace && "paid until ", termText(first)), site.build_key && el("div", null, "has a build key")),
+        first && el("div", null, first.term === "paid" && "stored until ", termText(first)), site.build_key && el("div", null, "has a build key")),
       shareRow(`${path}/`, `Address of ${name}`),
-      folded("History", table(["Version", "Published", "Health", "Paid until", "Actions"], versions.map((each) => versionRow(site, each, rows))),
+      folded("History", table(["Version", "Published", "Health", "Stored until", "Actions"], versions.map((each) => versionRow(site, each, rows))),
         quiet(`The site keeps ${count(site.keep, "version")}. Anyone with the address can read them.`)),
       folded("Use your own domain", el("p", null, "Point the domain to a gateway, and add this TXT record at ", el("code", null, "_dnslink.YOUR-DOMAIN"), ":"),
         copyRow(`dnslink=${path}`, `DNSLink record of ${name}`)),

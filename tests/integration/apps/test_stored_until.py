@@ -1,0 +1,128 @@
+"""One date, "stored until", in every command, on the gateway's page and in the Python API."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+from contextlib import AsyncExitStack
+from datetime import MAXYEAR, UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dds import SyncClient
+from dds.apps.cli.admin.doctor import check_contents
+from dds.client.client import open_client
+from dds.client.pay.home_list import list_rows
+from dds.client.pay.home_terms import HomeTerms, Term
+from dds.client.pay.stored_text import until_text
+from dds.gateway.hosting import Settings, hosting
+from dds.gateway.page.token import make_token
+from dds.ledger.records import ACCOUNTS
+from dds.primitives.cid import cid_of
+from dds.primitives.ids import id_text
+from dds.primitives.money import TOKEN, format_tokens
+from dds.runtime.dates import about_date, date_text
+from dds.storage.client_state.care_notes import Look
+from dds.storage.client_state.catalog import ContentNote
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import Home
+from tests.integration.apps.test_cli_publish import World, fetch, world_of
+from tests.support.ledger.ledger_desk import CREATOR, OPERATOR
+from tests.support.network.s3_kit import connect, machine
+
+YEAR_MS = 365 * 86_400_000
+
+
+def fill(world: World) -> Home:
+    """A bucket, a file and a site."""
+    server = AsyncExitStack()
+    try:
+        hosted = world.thread.run(server.enter_async_context(machine(world.paid, "owner", term="30d")))
+        s3 = connect(hosted.port, hosted.default_key)
+        s3.create_bucket(Bucket="photos")
+        s3.put_object(Bucket="photos", Key="a", Body=random.Random(1).randbytes(600_000))
+    finally:
+        world.thread.run(server.aclose())
+    home, file = Home.open(world.paid.directory / "owner"), world.paid.directory / "diary"
+    file.write_bytes(random.Random(2).randbytes(600_000))
+    world.dds(home, "put", str(file), "--term", "1y", "--yes")
+    world.publish(home, "hello")
+    return home
+
+
+def same_everywhere(world: World, home: Home, port: int, token: str) -> list[dict[str, Any]]:
+    """Returns the rows of `list`."""
+    rows = world.dds(home, "list")["contents"]
+    dates = {row["content"]: row["stored_until_ms"] for row in rows}
+    words = {
+        row["content"]: about_date(end, wall_clock_ms()) if end > row["paid_until_ms"] else date_text(end)
+        for row in rows
+        if (end := row["stored_until_ms"])
+    }
+    file, site = (next(row["content"] for row in rows if row["name"] == name) for name in ("diary", "site/blog"))
+    table = world.said(home, "list")
+    assert len(set(re.findall(r"\w*ECHO", table.partition(" per month")[0]))) == 1, table
+
+    page = json.loads(fetch(port, "/page/home/contents", Authorization=f"Bearer {token}")[1])["contents"]
+    assert {row["content"]: row["stored_text"] for row in page} == words
+    with SyncClient(home.root) as python:
+        moments = {content: datetime.fromtimestamp(end / 1000, UTC) for content, end in dates.items()}
+        assert {each.content: each.stored_until for each in python.list()} == moments
+        assert python.stat(file).stored_until == moments[file]
+    for content in (file, site):
+        assert re.search(rf"  {words[content]}  .*{content}", table), table
+        assert world.dds(home, "stat", content)["stored_until_ms"] == dates[content]
+        assert f"stored until {words[content]}" in world.said(home, "stat", content)
+        assert json.loads(fetch(port, f"/page/contents/{content}")[1])["stored_text"] == words[content]
+    assert world.dds(home, "site", "list")["sites"][0]["stored_until_ms"] == dates[site]
+    for command in (("list",), ("history", "blog")):
+        assert f"stored until {words[site]}" in world.said(home, "site", *command)
+
+    renewal = next(check for check in check_contents(home) if check.name == "renewal")
+    assert renewal.found.startswith(f"stored until {words[rows[0]['content']]} or later")
+    assert isinstance(renewal.detail, dict) and renewal.detail["stored_until_ms"] == min(dates.values())
+    return list(rows)
+
+
+def renewal_warning(home: Home) -> str:
+    return "".join(check.found for check in check_contents(home) if (check.name, check.grade) == ("renewal", "warn"))
+
+
+def test_an_object_ends_with_its_catalog_and_is_not_healthy_after_its_term() -> None:
+    file, catalog = (ContentNote(cid_of(name.encode()), name, 1, "small", "file", 0) for name in ("diary", "catalog/1"))
+    terms = {file.cid: Term(2 * YEAR_MS), catalog.cid: Term(YEAR_MS)}
+    found = HomeTerms([file, catalog], {}, None, terms, {file.cid: Look(0, 3, 1, 3)})
+    (before,), (after,) = (list_rows(found, None, now_ms, is_paid=True).contents for now_ms in (0, 3 * YEAR_MS))
+    assert (before.health, until_text(before, 0)) == ("healthy", date_text(YEAR_MS))
+    assert (after.health, until_text(after, 3 * YEAR_MS)) == ("expired", f"ENDED {date_text(2 * YEAR_MS)}")
+
+
+def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with world_of(tmp_path, 4, capsys) as world:
+        home = fill(world)
+        client = world.thread.run(world.stack.enter_async_context(open_client(home)))
+        port, token = world.thread.run(world.stack.enter_async_context(hosting(client, home, Settings()))), make_token(home)
+
+        world.dds(home, "renew", "--auto", "off")
+        assert "automatic renewal is off" in renewal_warning(home)
+
+        world.dds(home, "renew", "--auto", "1")
+        with SyncClient(home.root) as python:
+            assert {each.stored_until and each.stored_until.year for each in python.list()} == {MAXYEAR}
+        assert not renewal_warning(home)
+
+        def keep_only(amount: int) -> None:
+            balance = world.paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance
+            world.dds(home, "wallet", "send", id_text(OPERATOR.public), format_tokens(balance - amount), "--yes")
+
+        keep_only(TOKEN // 100_000)
+        rows = same_everywhere(world, home, port, token)
+        assert rows[0]["paid_until_ms"] < rows[0]["stored_until_ms"] < wall_clock_ms() + 100 * YEAR_MS
+
+        keep_only(TOKEN // 10**9)
+        rows = same_everywhere(world, home, port, token)
+        assert all(row["stored_until_ms"] <= row["paid_until_ms"] for row in rows)
+        assert "the account has too little" in renewal_warning(home)
