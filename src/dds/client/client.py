@@ -371,10 +371,21 @@ class Client(Reader):
 
     async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:
         """`as_listed`: an object of this home gets the dates that `contents` shows, which takes the terms of all objects."""
-        from dds.client.pay.content_term import with_listed_dates
-
         found = await self._log.with_term(await super().stat(content))
-        return await with_listed_dates(found, self) if as_listed else found
+        return await self.with_listed_dates(found) if as_listed else found
+
+    async def with_listed_dates(self, stat: ContentStat) -> ContentStat:
+        """Only the owner knows what an object depends on, and what else the same money pays for."""
+        from dds.client.log.listing import noted_list
+        from dds.client.pay.content_term import NO_LEDGER, with_dates_of
+
+        is_own = await asyncio.to_thread(lambda: self._catalog.content(stat.content) or self._catalog.posts.get(stat.content))
+        if not is_own or stat.term in ("ended", "unregistered"):
+            return stat
+        if not any(each.startswith(NO_LEDGER) for each in stat.findings):
+            return with_dates_of(stat, (await self.dates()).get(stat.content))
+        noted = await asyncio.to_thread(noted_list, self._catalog, self.network.now_ms(), is_paid=True)
+        return with_dates_of(stat, next((row for row in noted.contents if row.content == stat.content), None))
 
     async def dates(self) -> dict[CID, ContentRow]:
         """The rows of `contents` without health and sizes, for their dates; empty on a network without a ledger."""

@@ -7,6 +7,7 @@ import random
 import re
 from contextlib import AsyncExitStack
 from datetime import MAXYEAR, UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,16 +15,19 @@ import pytest
 
 from dds import SyncClient
 from dds.apps.cli.admin.doctor import check_contents
+from dds.client.buckets.store import open_store
 from dds.client.client import open_client
 from dds.client.pay.home_list import list_rows
 from dds.client.pay.home_terms import HomeTerms, Term
 from dds.client.pay.stored_text import until_text
+from dds.client.sites.site_parts import is_of_buckets
 from dds.gateway.hosting import Settings, hosting
 from dds.gateway.page.token import make_token
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.cid import cid_of
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN, format_tokens
+from dds.primitives.units import MIB
 from dds.runtime.dates import about_date, date_text
 from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import ContentNote
@@ -81,6 +85,11 @@ def same_everywhere(world: World, home: Home, port: int, token: str) -> list[dic
     for command in (("list",), ("history", "blog")):
         assert f"stored until {words[site]}" in world.said(home, "site", *command)
 
+    bucket = next(row["content"] for row in rows if is_of_buckets(row["name"]))
+    assert re.search(rf"S3 buckets .*  {words[bucket]}  ", table), table
+    assert world.dds(home, "s3", "list")["stored_until_ms"] == dates[bucket]
+    assert f"the buckets are stored until {words[bucket]}" in world.said(home, "s3", "list")
+
     renewal = next(check for check in check_contents(home) if check.name == "renewal")
     assert renewal.found.startswith(f"stored until {words[rows[0]['content']]} or later")
     assert isinstance(renewal.detail, dict) and renewal.detail["stored_until_ms"] == min(dates.values())
@@ -100,8 +109,11 @@ def test_an_object_ends_with_its_catalog_and_is_not_healthy_after_its_term() -> 
     assert (after.health, until_text(after, 3 * YEAR_MS)) == ("expired", f"ENDED {date_text(2 * YEAR_MS)}")
 
 
-def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     with world_of(tmp_path, 4, capsys) as world:
+        monkeypatch.setattr("dds.client.buckets.store.open_store", partial(open_store, room_bytes=MIB))  # as `machine` has it
         home = fill(world)
         client = world.thread.run(world.stack.enter_async_context(open_client(home)))
         port, token = world.thread.run(world.stack.enter_async_context(hosting(client, home, Settings()))), make_token(home)

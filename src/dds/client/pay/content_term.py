@@ -9,12 +9,12 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.find.resolver import Resolver
-from dds.client.log.listing import noted_list
 from dds.client.pay.after_end import RECOVER, RESCUE, UNREGISTERED
+from dds.client.pay.home_list import ContentRow
 from dds.client.pay.home_terms import kept_until_ms, note_unregistered, read_books
 from dds.client.pay.stored_text import is_estimate, until_text
 from dds.client.results import ContentStat
@@ -31,9 +31,6 @@ from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_notes import End
 from dds.wire.log import LOGGED_CLASS
-
-if TYPE_CHECKING:
-    from dds.client.client import Client
 
 UNPAID_PATIENCE_S: Final = 5.0
 NO_LEDGER: Final = "cannot determine the end of its term"
@@ -78,17 +75,7 @@ def paid_until(stat: ContentStat, ends_ms: int) -> ContentStat:
     return replace(stat, stored_until=iso_text(until_ms), stored_until_ms=until_ms)
 
 
-async def with_listed_dates(stat: ContentStat, client: Client) -> ContentStat:
-    """Only the owner knows what an object depends on, and what else the same money pays for."""
-    catalog = client.catalog
-    is_own = await asyncio.to_thread(lambda: catalog.content(stat.content) or catalog.posts.get(stat.content))
-    if not is_own or stat.term in ("ended", "unregistered"):
-        return stat
-    if any(each.startswith(NO_LEDGER) for each in stat.findings):
-        rows = (await asyncio.to_thread(noted_list, catalog, client.network.now_ms(), is_paid=True)).contents
-        row = next((each for each in rows if each.content == stat.content), None)
-    else:
-        row = (await client.dates()).get(stat.content)
+def with_dates_of(stat: ContentStat, row: ContentRow | None) -> ContentStat:
     if row is None or row.stored_until_ms is None:
         return stat
     stat = replace(stat, renews=row.renews, kept_until=row.kept_until, kept_until_ms=row.kept_until_ms)

@@ -11,7 +11,6 @@ from typing import Final
 
 from dds.client.client import Client
 from dds.client.overview import NodeRow, Observer
-from dds.client.pay.content_term import with_listed_dates
 from dds.client.pay.home_list import ContentRow
 from dds.client.pay.stored_text import until_text
 from dds.client.results import SegmentStat
@@ -82,7 +81,7 @@ class Figures:
     async def content(self, content: CID) -> Json:
         stat = await self._client.stat(content)
         async with self._dating:
-            stat = await with_listed_dates(stat, self._client)
+            stat = await self._client.with_listed_dates(stat)
         worst = sorted(stat.segments, key=lambda segment: segment.live - segment.k)[:SEGMENTS_SHOWN_MAX]
         names = ("class_name", "content_bytes", "nodes", "regions", "operators", "losses_survived", "term", "paid_until_ms")
         return {

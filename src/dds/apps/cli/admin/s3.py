@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from dds.client.buckets.repair import RepairReport
     from dds.client.buckets.usage import Usage
     from dds.client.client import Client
+    from dds.client.pay.home_list import ContentRow
     from dds.client.results import PutOptions
     from dds.client.sites.sites import Publication
     from dds.s3.core.rights import AccessKey
@@ -178,6 +179,8 @@ def run(
                 session.say("took over the existing buckets; any other server with this identity now stops")
             if not is_loopback(host):
                 session.say("this is plain HTTP: put a TLS proxy in front of it unless you trust the network")
+            if hosted.obstacle is None and not session.json and (first := await _first_to_end(client)):
+                session.say(_stored_until(first))
             await hosted.supervise(warn)
 
     from dds.protocol.buckets.errors import Fenced
@@ -194,6 +197,24 @@ def run(
         warn(error.message)  # status 0: after a restart by systemd the two servers would take over from each other for ever
 
 
+async def _first_to_end(client: Client) -> ContentRow | None:
+    """Of the packs and the log, which all buckets share. None if this home lists none, or cannot tell."""
+    from dds.client.pay.stored_text import first_to_end
+    from dds.client.sites.site_parts import is_of_buckets
+
+    try:
+        return first_to_end(row for row in (await client.dates()).values() if is_of_buckets(row.name))
+    except DDSError:
+        return None
+
+
+def _stored_until(row: ContentRow) -> str:
+    from dds.client.pay.stored_text import until_text
+    from dds.storage.disk.clock import wall_clock_ms
+
+    return f"the buckets are stored until {until_text(row, wall_clock_ms())}"
+
+
 def _paying_for_reads(limit: int) -> str:
     if not limit:
         return "not paying for reads: they fail beyond the nodes' free allowance (--read-limit)"
@@ -204,20 +225,22 @@ def list_buckets(
     session: Session,
     uploads: Annotated[bool, typer.Option("--uploads", help="List the unfinished multipart uploads instead.")] = False,
 ) -> None:
-    """List the buckets with their sizes and unfinished uploads.
+    """List the buckets with their sizes and unfinished uploads, and until when they are stored.
 
     A running server is not disturbed.
     """
+    from dds.client.pay.stored_text import until_fields
     from dds.runtime.dates import date_text
 
-    async def work(client: Client) -> list[Usage]:
+    async def work(client: Client) -> tuple[list[Usage], ContentRow | None]:
         from dds.client.buckets.store import open_store
         from dds.client.buckets.usage import usage_of
 
         async with open_store(client, read_only=True) as store:
-            return [usage_of(store, name) for name in store.buckets()]
+            found = [usage_of(store, name) for name in store.buckets()]
+        return found, await _first_to_end(client)
 
-    found = with_client(session, work)
+    found, first = with_client(session, work)
     if uploads:
         pairs = [(each.name, upload) for each in found for upload in each.uploads]
         rows = [
@@ -227,7 +250,9 @@ def list_buckets(
     else:
         head = ("bucket", "objects", "size", "unfinished uploads")
         text = table(head, [*map(_usage_row, found)], right=(1, 2)) if found else "no buckets; 'dds s3 run' serves the S3 API"
-    session.result({"buckets": [{**fields(each), "uploads": [*map(fields, each.uploads)]} for each in found]}, text)
+        text += f"\n\n{_stored_until(first)}" if found and first else ""
+    buckets = [{**fields(each), "uploads": [*map(fields, each.uploads)]} for each in found]
+    session.result({"buckets": buckets, **until_fields(first)}, text)
 
 
 def _usage_row(usage: Usage) -> tuple[str, ...]:
