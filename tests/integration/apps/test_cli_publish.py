@@ -138,7 +138,7 @@ def test_a_site_outlives_its_publisher_six_nodes_and_the_ledger_and_a_new_home_p
         new = world.creator("new")
         assert world.publish(new, "three", "--class", "custom", "-k", "1", "-m", "2")["version"] == 3
         assert [each["number"] for each in world.dds(new, "site", "history", "blog")["versions"]] == [3, 2, 1]
-        assert world.dds(new, "site", "list")["sites"] == [{"name": "blog", "address": address}]
+        assert [(each["name"], each["address"]) for each in world.dds(new, "site", "list")["sites"]] == [("blog", address)]
         assert world.front_page(stranger, address) == "three"
 
 

@@ -130,7 +130,7 @@ def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(
             balance = world.paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance
             world.dds(home, "wallet", "send", id_text(OPERATOR.public), format_tokens(balance - amount), "--yes")
 
-        keep_only(TOKEN // 100_000)
+        keep_only(TOKEN // 400)
         rows = same_everywhere(world, home, port, token)
         assert rows[0]["paid_until_ms"] < rows[0]["stored_until_ms"] < wall_clock_ms() + 100 * YEAR_MS
 
