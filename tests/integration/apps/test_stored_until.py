@@ -134,7 +134,10 @@ def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(
         rows = same_everywhere(world, home, port, token)
         assert rows[0]["paid_until_ms"] < rows[0]["stored_until_ms"] < wall_clock_ms() + 100 * YEAR_MS
 
+        for contract in world.dds(home, "contract", "list")["contracts"]:  # what puts left there renews small objects
+            if contract["escrow"]:
+                world.dds(home, "contract", "withdraw", contract["contract"], "all")
         keep_only(TOKEN // 10**9)
         rows = same_everywhere(world, home, port, token)
-        assert all(row["stored_until_ms"] <= row["paid_until_ms"] for row in rows)
+        assert all(row["stored_until_ms"] <= row["paid_until_ms"] for row in rows), rows
         assert "the account has too little" in renewal_warning(home)
