@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from dds.client.pay.contract_desk import NO_NODES
-from dds.client.pay.offers import Offer
+from dds.client.pay.offers import Confirm, Offer, accept
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
 from dds.erasure.geometry import SMALL_CLASS, STANDARD, WIDE_CLASS, Geometry, class_geometry, loss_probability
@@ -23,6 +23,7 @@ from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOv
 from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
 from dds.placement.sizing import NODES_MIN, class_within, default_geometry
 from dds.primitives.errors import InputError, LedgerRefused
+from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.storage.homes.policy_file import is_built_in
 from dds.storage.trees.source import SourceOptions, measure_dag
@@ -42,6 +43,7 @@ class Choice:
     where: str  # the rule file, or who chose
     said: tuple[str, ...] = ()  # of the source: what its content will not have
     sized: str = ""  # what it survives, where the network's size chose the geometry
+    is_narrowed: bool = False  # below the network's default
 
     @property
     def notes(self) -> list[str]:
@@ -55,6 +57,12 @@ class Choice:
         if chosen is None or (chosen.class_name == FALLBACK_CLASS and not chosen.refused_class):
             return None
         return f"class {chosen.class_name} by rule {chosen.rule} ({chosen.label or 'no label'}) of {self.where}: {chosen.why}"
+
+    def warning(self, confirm: Confirm) -> Confirm:
+        """`confirm`, whose quote says so if the put is narrowed."""
+        if not self.is_narrowed or confirm is accept:
+            return confirm
+        return lambda offer: confirm(replace(offer, narrowed=self.sized))
 
     @property
     def is_default(self) -> bool:
@@ -162,8 +170,12 @@ def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) ->
     """A default that came to class standard, on a network of `nodes` of which `available` can take data now."""
     usual, (name, geometry) = class_within(nodes, nodes, data_bytes), class_within(nodes, available, data_bytes)
     if geometry != usual.geometry:
-        sized = f"stored as {geometry} instead of {usual.geometry}, because too few nodes can take data now"
-        choice = replace(choice, sized=sized)
+        nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual.geometry))
+        sized = (
+            f"{geometry} instead of {usual.geometry}, because too few nodes can take data now: a segment has {nines} nines a "
+            f"year instead of {usual_nines}"
+        )
+        choice = replace(choice, sized=sized, is_narrowed=True)
     if name != WIDE_CLASS:
         return choice
     return replace(choice, options=replace(choice.options, class_name=name, k=geometry.k, m=geometry.m))

@@ -195,7 +195,7 @@ class Storing:
                     return replace(result, link=link_text(result.content))
             return await self._store(source, options, progress, total_bytes, confirm)
 
-        options = choice.options
+        options, confirm = choice.options, choice.warning(confirm)
         name, care = name_of(source), self._catalog.care
         if not options.private and options.key_of is None:
             if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
@@ -326,7 +326,7 @@ class Storing:
         self, dag: CarDag, progress: Callable[[Progress], None], confirm: Confirm, choice: Choice
     ) -> PutResult:
         kept = kept_source(dag, choice.options, self.network.key.public)
-        result = await self._store(kept, choice.options, progress, dag.unique_bytes, confirm)
+        result = await self._store(kept, choice.options, progress, dag.unique_bytes, choice.warning(confirm))
         return replace(result, notes=[*choice.notes, *result.notes])
 
     async def _choose(

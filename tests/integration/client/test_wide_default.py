@@ -6,12 +6,17 @@ import io
 from pathlib import Path
 from random import Random
 
+from dds.client.buckets.store import open_store
 from dds.client.client import open_client
+from dds.client.pay.offers import Offer
 from dds.client.results import PutOptions
+from dds.client.sites.sites import publish
 from dds.ledger.params import ROOMS
+from dds.primitives.cid import CID
 from dds.primitives.units import KIB, MIB
 from dds.wire.ledger import SetAsk
 from tests.integration.node.test_sealed_content import connect
+from tests.support.network.bucket_kit import ROOM_BYTES, chunks, noise
 from tests.support.network.paid_network import paid_network
 
 
@@ -24,6 +29,10 @@ def file_of(directory: Path, size: int) -> Path:
 async def test_on_70_nodes_every_put_has_nine_nines_and_a_large_one_survives_20_losses(tmp_path: Path) -> None:
     async with paid_network(tmp_path, 70) as paid:
         connect(paid)
+        price = paid.desk.replica.params.price_start
+        for node in paid.nodes:  # from empty to full
+            await paid.ledger.submit(node.key, SetAsk(node.number, price + price * node.number // 69, 1 << 40, 8_766))
+        await paid.pass_epochs(1)
         large = file_of(tmp_path, 2 * MIB)
         async with open_client(paid.desk.home) as client:
             put = await client.put(large)
@@ -43,6 +52,18 @@ async def test_on_70_nodes_every_put_has_nine_nines_and_a_large_one_survives_20_
             assert (await client.put(large)).sent_bytes == 0, part.notes
             assert (await client.put(file_of(tmp_path, MIB), PutOptions(class_name="standard"))).nodes == 16
 
+            (site := tmp_path / "site").mkdir()
+            file_of(site, MIB + 2)
+            version = (await publish(client, site, "blog")).stored
+            assert version is not None and (version.nodes, version.parity) == (50, 20)
+            async with open_store(client, room_bytes=ROOM_BYTES) as store:
+                await store.create_bucket("media", {})
+                await store.put("media", "film", await store.receive(chunks(noise("film", MIB))))
+                pack = await client.stat(CID(store.piece(store.head("media", "film").extents[0].piece).pack))
+            assert [(each.k, each.n) for each in pack.segments] == [(30, 50)]
+            for each in client.catalog.named("*"):  # anchors too; one file was put in class standard
+                assert each.name == f"{MIB}.bin" or ((await client.stat(each.cid)).nines or 0) >= 9, each.name
+
             for node in paid.nodes[::5]:  # a region, and the ledger does not know yet
                 await node.stop()
             assert (await client.put(file_of(tmp_path, MIB + 1))).nodes == 50
@@ -61,9 +82,16 @@ async def test_a_put_that_finds_too_few_nodes_is_stored_narrower_and_says_so(tmp
         connect(paid)
 
         async def put(size: int) -> tuple[str, int, bool]:
+            quotes: list[Offer] = []
+
+            def confirm(offer: Offer) -> bool:
+                quotes.append(offer)
+                return True
+
             async with open_client(paid.desk.home) as client:
-                done = await client.put(file_of(tmp_path, size))
-            return done.class_name, done.nodes, any("too few nodes can take data" in note for note in done.notes)
+                done = await client.put(file_of(tmp_path, size), confirm=confirm)
+            told = quotes[-1].narrowed
+            return done.class_name, done.nodes, told in done.notes and f"a segment has {done.nines} nines" in told
 
         async def ask(price: int, term_epochs_max: int) -> None:
             for node in paid.nodes[:6]:

@@ -30,6 +30,7 @@ class Offer:
     sealed: bool = False  # the quote has what seals cost
     with_log: bool = False  # it includes the anchor of the log of posts; if it is declined, a quote without that follows
     per_gib: int = 0  # of a stream, whose size nobody knows: the most that a GiB costs; `quote` is then that of an empty one
+    narrowed: str = ""  # the geometry and its nines, if they are less than the network's default
 
     @property
     def total(self) -> int:

@@ -250,6 +250,8 @@ def quote_prompt(session: Session, *, accept: bool, question: str = "Store it?")
         teller = replace(session, quiet=session.quiet and not is_asked)
         for line in quote_lines(offer)[: None if session.verbose else 0 if accept else 1]:
             teller.say(line)
+        if offer.narrowed and not accept:
+            teller.say(f"note: {offer.narrowed}")
         if not is_asked:
             return accept
         return ask_yes(question)
