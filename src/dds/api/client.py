@@ -50,7 +50,7 @@ from dds.api.results import (
 )
 from dds.client import client as core
 from dds.client.links import link_text, parse_path
-from dds.client.named_links import find_name
+from dds.client.named_links import find_address, find_name
 from dds.client.read.opened import OpenedContent
 from dds.client.results import Progress, PutOptions
 from dds.content.names import default_name
@@ -232,9 +232,8 @@ class Client:
             InputError: the network is unpaid, or the price is not accepted.
         """
         client, home = self._opened()
-        wanted = [_whole(text) for text in contents]
         with accepting(home, max_cost, "renewing") as confirm:
-            result = await client.renew(wanted, _term(term), confirm=confirm, adopt=True)
+            result = await patrons.renew(client, [*map(_site_or_whole, contents)], _term(term), confirm)
         return [renewed_of(row) for row in result.contents]
 
     async def remove(self, *contents: str, force: bool = False) -> None:
@@ -284,8 +283,8 @@ class Client:
         return await patrons.stop_sponsoring(self._opened()[0], _whole(content))
 
     async def endow(self, content: str, amount: str | int) -> Endowed:
-        """Give money that pays this object's rent and nothing else. It cannot be withdrawn. Raises as `sponsor`."""
-        return await patrons.endow(self._opened()[0], _whole(content), amount)
+        """Give money that pays for good the rent of an object or a site, and of what leads to it. Raises as `sponsor`."""
+        return await patrons.endow(self._opened()[0], _site_or_whole(content), amount)
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
 
@@ -507,6 +506,10 @@ def _term(term: object) -> str:
     if warning := minutes_warning(term):
         warnings.warn(warning, stacklevel=2)
     return term
+
+
+def _site_or_whole(text: str) -> CID | str:
+    return (isinstance(text, str) and find_address(text)) or _whole(text)
 
 
 def _whole(text: str) -> CID:

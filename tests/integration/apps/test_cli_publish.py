@@ -34,6 +34,7 @@ from dds.primitives.money import TOKEN
 from dds.storage.homes.home import Home, write_client_config
 from dds.wire.ipns import open_record
 from dds.wire.ledger import SetMoveBudget
+from tests.integration.client.test_catalog_sync import add_rows, own
 from tests.support.ledger.ledger_desk import CREATOR, HOST_KEY, NETWORK
 from tests.support.network.node_sites import home_of
 from tests.support.network.paid_network import PaidNetwork, paid_network
@@ -294,3 +295,48 @@ def test_the_renewal_budget_is_the_same_in_every_home(tmp_path: Path, capsys: py
         world.dds(other, "renew", "--auto", "off")
         world.publish(home, "two")
         assert world.dds(home, "list")["renew_limit"] == 0, "the first home's setting does not turn it on again"
+
+
+def test_a_build_server_that_starts_clean_keeps_only_its_newest_versions_renewed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with world_of(tmp_path, 3, capsys) as world:
+        home, key = world.creator("laptop"), tmp_path / "key"
+        address = world.publish(home, "one", "--keep", "2")["address"]
+        world.dds(home, "site", "key", "blog", "--budget", "2", "--out", str(key))
+        built = [world.publish(shutil.copytree(key, tmp_path / f"run-{n}"), f"build {n}") for n in range(3)]
+        assert built[2]["removed"] == [built[0]["content"]]
+        listed = world.dds(key, "list")
+        assert [row["content"] for row in listed["contents"] if row["name"] == "site/blog"].count(built[1]["content"]) == 1
+        assert listed["renew_limit"] == 2 * TOKEN
+
+        with SyncClient(world.creator("fan").root) as fan:  # it knows only the address, which leads through two heads
+            rows = fan.renew(address, term="2y", max_cost="1")
+            assert [row.name for row in rows] == [address, f"{address}.head", f"{address}.head"]
+            assert rows[0].content == built[2]["content"] == fan.endow(address, "0.01").content
+        assert all(world.dds(home, "endow", row.content, "--show")["endowments"] for row in rows)
+        world.dds(home, "site", "revoke", "blog", "--yes")
+        assert world.dds(key, "list")["renew_limit"] == 0
+
+
+def test_an_endowment_keeps_address_and_catalog_as_long_out_of_its_amount(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with world_of(tmp_path, 4, capsys) as world:
+        home, century_ms = world.creator("laptop"), 100 * 365 * 86_400_000
+        world.dds(home, "catalog", "sync")
+        world.publish(home, "one")
+        before = world.paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance
+        world.dds(home, "endow", "blog", "0.01", "--yes")
+        assert before - world.paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance == TOKEN // 100
+        rows = world.dds(home, "list")["contents"]
+        assert [row["stored_until_ms"] > row["paid_until_ms"] + century_ms for row in rows] == [True, True]
+
+        async def outgrow_the_head() -> list[int]:
+            async with open_client(home) as client:
+                add_rows(client, range(200))
+                await client.catalog_sync.sync()
+                return [each.ends_ms for cid, each in own(client).items() if client.catalog.content(cid).name == "catalog/pack"]
+
+        (pack_end_ms,) = world.thread.run(outgrow_the_head())
+        assert pack_end_ms > rows[0]["paid_until_ms"] + century_ms

@@ -17,11 +17,13 @@ from dds.client.buckets.store import open_store
 from dds.client.client import Client
 from dds.client.log.logs import Logs
 from dds.client.log.writer import Log
+from dds.client.pay import renewal_budget
+from dds.client.pay.home_terms import contract_of
 from dds.client.results import PutOptions
 from dds.client.sites.site_parts import removal_harm
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Consent
-from dds.ledger.records import ACCOUNTS
+from dds.ledger.records import ACCOUNTS, CONTRACTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.units import MIB
@@ -30,7 +32,7 @@ from dds.protocol.buckets.errors import Fenced, NoSuchKey, OutOfMoney
 from dds.storage.client_state.term_notes import DAY_MS
 from dds.transport.routes import Request, Response
 from dds.wire.buckets import Object
-from dds.wire.ledger import Transfer
+from dds.wire.ledger import SetRenewing, Transfer, WithdrawEscrow
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR
 from tests.support.network.bucket_kit import OPTIONS, ROOM_BYTES, chunks, everything, get, machine, noise, put
 from tests.support.network.paid_network import WITNESS, PaidNetwork, paid_network
@@ -155,25 +157,75 @@ async def test_one_writer_at_a_time_and_nothing_acknowledged_is_lost_to_a_failur
                     await new.delete("media", ["new"])
 
 
-async def test_data_is_renewed_and_a_lack_of_money_is_told_ahead(tmp_path: Path) -> None:
+async def test_under_older_rules_the_server_renews_its_data(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4, rules=7) as paid, machine(paid, "only", replace(OPTIONS, term="9")) as (client, store):
+        await store.create_bucket("media")
+        await put(store, "photo", noise(1, 500_000))
+        await store.maintain()
+        for contract in {
+            entry.contract
+            for each in client.catalog.terms.needs().values()
+            for at in each
+            for entry in paid.segment(at).sponsors
+        }:
+            await paid.ledger.submit(CREATOR, SetRenewing(contract, False))
+        before = client.catalog.terms.ends()
+        await paid.pass_epochs(8)
+        await store._upkeep.round()
+        ends = client.catalog.terms.ends(before)
+        assert len(ends) == 3 and all(end.ends_ms > before[cid].ends_ms for cid, end in ends.items())  # with log and layer
+        assert store.renew_limit is None and store.status().warnings == []
+
+
+async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(renewal_budget, "AMPLE_BYTES_MIN", 100_000)
     async with paid_network(tmp_path, 4) as paid:
-        async with machine(paid, "first", replace(OPTIONS, term="2d")) as (_, store):
+        async with machine(paid, "first") as (_, store):
+            first = await renewal_budget.budget_limit(paid.ledger, CREATOR)
+            assert store.renew_limit == first > 0
+            await store.create_bucket("media")
+            await store.maintain()
+            first = store.renew_limit
+        async with machine(paid, "second") as (_, store):
+            await put(store, "film", noise(1, 10 * MIB))
+            await store.maintain()
+            assert store.renew_limit > first and store.status().warnings == []
+            for limit, warning in ((7, "more than the limit"), (0, "renewal is off")):
+                await renewal_budget.set_budget(paid.ledger, CREATOR, limit)
+                await store._upkeep.round()
+                assert store.renew_limit == limit and warning in store.status().warnings[0]
+
+
+async def test_what_is_rewritten_stays_prepaid_and_a_lack_of_money_is_told_ahead(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid:
+        async with machine(paid, "first", replace(OPTIONS, term="2d")) as (client, store):
             await store.create_bucket("media")
             await put(store, "photo", noise(1, 500_000))
+            await client.renew([CID(each) for each in store.packs()], "300d")
 
-        async with machine(paid, "second", replace(OPTIONS, term="300d")) as (client, store):  # under half a term is left
+        async with machine(paid, "second", replace(OPTIONS, term="2d")) as (client, store):
+            await put(store, "small", noise(3))
             await store.maintain()
-            ends = client.catalog.terms.ends()
-            assert len(ends) == 3 and all(end.ends_ms > BEGAN_MS + 299 * DAY_MS for end in ends.values())  # with log and layer
+            (before,) = (content for content, pack in store.packs().items() if pack.size > 400_000)
+            moving = [(each, piece) for each, piece in store.pieces() if piece.pack == before]
+            async for change in store._bodies.move(moving, 1):
+                await store._checkpoints.commit(change)
+            await store.maintain()
+            ends = {row.content: row.paid_until_ms for row in (await client.contents(health=False)).contents}
+            assert before not in ends and len(ends) >= 4 and min(ends.values()) > BEGAN_MS + 299 * DAY_MS
             assert store.status().warnings == []
             assert len(await removal_harm(client, list(ends))) == len(ends)
             for content in ends:
                 with pytest.raises(InputError, match="holds data of your buckets"):
                     await actions.remove(client, content, Consent(None, lambda progress: None))
 
+            paid.desk.pass_epochs(7)
+            contract = contract_of(client.catalog, CREATOR.public, client.catalog.content(next(iter(ends))))
+            await paid.ledger.submit(
+                CREATOR, WithdrawEscrow(contract, (await paid.ledger.find(CONTRACTS, contract)).withdrawable)
+            )
             balance = (await paid.ledger.find(ACCOUNTS, CREATOR.public)).balance
             await paid.ledger.submit(CREATOR, Transfer(WITNESS.public, balance))
-            paid.desk.pass_epochs(7)
             with pytest.raises(OutOfMoney, match="cannot be paid for") as refusal:
                 await put(store, "film", noise(2, 2 * MIB))
             assert "add tokens" in refusal.value.hint
@@ -181,7 +233,9 @@ async def test_data_is_renewed_and_a_lack_of_money_is_told_ahead(tmp_path: Path)
             assert {type(each) for each in posts} == {Object, OutOfMoney}  # the log is paid for
             assert await get(store, "post/0") == noise(0)
             await store._upkeep.round()
-            assert any("paid for until 2050" in text and "add tokens" in text for text in store.status().warnings)
+            assert any(
+                "too little to keep everything renewed" in text and "add tokens" in text for text in store.status().warnings
+            )
             await store.delete("media", ["photo"])
             with pytest.raises(NoSuchKey):
                 store.head("media", "photo")

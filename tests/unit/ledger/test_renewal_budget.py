@@ -1,7 +1,10 @@
 """Rules 8: the ledger renews from the account, within the budget's limit."""
 
+from msgspec.structs import replace
+
 from dds.ledger.money import balance
 from dds.ledger.records import RENEWAL_BUDGETS
+from dds.ledger.rules.renewal_budget import draw
 from dds.primitives.money import TOKEN
 from dds.wire.ledger import SetRenewalBudget, SetRenewing, WithdrawEscrow
 from tests.support.ledger.ledger_arena import PRICE, Arena, key_of
@@ -45,3 +48,16 @@ def test_it_leaves_out_a_contract_that_does_not_renew() -> None:
     arena.ok(PUBLISHER, SetRenewing(arena.contract_id(PUBLISHER), False))
     arena.turn(3 * TERM)
     assert arena.segment(name) is None and not arena.named("budget-renewal")
+
+
+def test_when_money_is_short_rooms_outlast_small_segments_and_those_the_large() -> None:
+    arena, name = stored(limit := 16_000)  # so a margin is 1,000
+    small = arena.segment(name)
+    room, large = (
+        replace(small, room=b"key"),
+        replace(small, stripes=tuple(replace(each, slot_bytes=100 * each.slot_bytes) for each in small.stripes)),
+    )
+    stripes = small.sponsors[0].stripes
+    for segment, most in ((large, limit - 2_000), (small, 1_000), (room, 1_000)):
+        assert not draw(arena.state, PUBLISHER.public, most + 1, segment, stripes)
+        assert draw(arena.state, PUBLISHER.public, most, segment, stripes)

@@ -31,7 +31,7 @@ class Unattended(Expiry):
         world.history.note(f"the owner provides by {provide.__name__.strip('_')}")
         await provide(home, await self._rows(home))
         await self._empty_escrows(home)
-        least_ms = world.now_ms() + SHOWN_DAYS_MIN * DAY_S * 1000
+        least_ms = world.now_ms() + int(SHOWN_DAYS_MIN * DAY_S * 1000)
         own = [row for row in await self._rows(home) if provide != self._patron or not _is_of_site(row)]
         if short := [row["name"] for row in own if row["stored_until_ms"] < least_ms]:
             raise Violation(f"{short[0]} is not stored for as long as it was provided for")
