@@ -91,7 +91,7 @@ def same_everywhere(world: World, home: Home, port: int, token: str) -> list[dic
     assert f"the buckets are stored until {words[bucket]}" in world.said(home, "s3", "list")
 
     renewal = next(check for check in check_contents(home) if check.name == "renewal")
-    assert renewal.found.startswith(f"stored until {words[rows[0]['content']]} or later")
+    assert renewal.found.startswith(f"stored until {words[rows[0]['content']]}")
     assert isinstance(renewal.detail, dict) and renewal.detail["stored_until_ms"] == min(dates.values())
     return list(rows)
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from dds.client.find.network import Network
 from dds.client.pay.adopting import Adopted, after_moves, find_foreign, publish_manifest
+from dds.client.pay.after_end import RESCUE
 from dds.client.pay.home_terms import find_all
 from dds.ledger.params import UNATTENDED
 from dds.ledger.read_records import RUNNING, ReadFund, read_fund_id
@@ -251,7 +252,9 @@ async def endowing(network: Network, ledger: LedgerClient, found: Adopted, amoun
     """
     _check_amount(amount, "amount")
     await require_rules(ledger)
-    found = await after_moves(ledger, found, await _entries(ledger, found))
+    if None in (entries := await _entries(ledger, found)).values():
+        raise UnavailableError(f"{found.note.name} is no longer paid for, so nothing was given", hint=RESCUE)
+    found = await after_moves(ledger, found, entries)
     key = SigningKey(secrets.token_bytes(SEED_BYTES))
     await publish_manifest(network, found, key, max(need.n - need.k for need in found.needs.values()))
     (chain,), entries = await ledger.find_many([(CHAIN, b"")]), await _entries(ledger, found)  # publishing takes time

@@ -32,6 +32,12 @@ def until_text(item: ContentRow | ContentStat, now_ms: int) -> str:
     return f"GRACE {date_text(until_ms)}" if item.in_grace else date_text(until_ms)
 
 
+def earliest_text(item: ContentRow, now_ms: int, count: int) -> str:
+    """The same of `count` objects, of which `item` ends first."""
+    text = until_text(item, now_ms)
+    return f"{text} or later" if count > 1 and not text.startswith("after") else text
+
+
 def is_estimate(item: ContentRow | ContentStat) -> bool:
     """Whether the date counts on renewals that have not been paid yet."""
     return (item.stored_until_ms or 0) > (item.paid_until_ms or 0)

@@ -80,7 +80,7 @@ def status(session: Session) -> None:
     Does not use the network. Exits with status 4 if the daemon is not running.
     """
     from dds.client.pay.care import troubles
-    from dds.client.pay.stored_text import until_text
+    from dds.client.pay.stored_text import earliest_text
     from dds.runtime import processes
     from dds.runtime.dates import date_text
     from dds.storage.client_state.catalog import Catalog
@@ -116,8 +116,8 @@ def status(session: Session) -> None:
         f"{state}{'' if process is None else f', pid {process.pid}'}; {when}; {contents_text(len(kept))} renewed by the daemon"
     ]
     if renewing:
-        until, more = until_text(renewing[0], wall_clock_ms()), " or later" if len(renewing) > 1 else ""
-        lines.append(f"{contents_text(len(renewing))} renewed by the ledger, stored until {until}{more}")
+        until = earliest_text(renewing[0], wall_clock_ms(), len(renewing))
+        lines.append(f"{contents_text(len(renewing))} renewed by the ledger, stored until {until}")
     for each in found:
         lines.append(f"{printable(each.name)}: {each.says}" + (f": {each.todo}" if each.todo else ""))
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))

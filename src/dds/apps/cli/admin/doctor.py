@@ -152,7 +152,7 @@ def check_contents(home: Home) -> Iterator[Check]:
     """What this home has noted of what it has stored. Asks only the ledger, for the terms."""
     from dds.client.log.listing import noted_list
     from dds.client.pay.care import troubles
-    from dds.client.pay.stored_text import first_to_end, until_fields, until_text
+    from dds.client.pay.stored_text import earliest_text, first_to_end, until_fields
     from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.disk.database import damaged_copies
@@ -172,7 +172,7 @@ def check_contents(home: Home) -> Iterator[Check]:
         found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
         yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")
     if soonest := first_to_end(paid):
-        until = f"stored until {until_text(soonest, now_ms)}" + (" or later" if len(paid) > 1 else "")
+        until = f"stored until {earliest_text(soonest, now_ms, len(paid))}"
         problem = _renewal_problem(paid, books)
         found_text, todo = (f"{until}; {problem[0]}", problem[1]) if problem else (until, "")
         yield Check("renewal", "warn" if problem else "ok", found_text, todo, until_fields(soonest))

@@ -91,9 +91,12 @@ def keep_by_budget(session: Session, *, keep: bool) -> bool:
 def is_first_put(session: Session) -> bool:
     """Ask before the put: whether `offer_auto_renewal` is due after it."""
     from dds.storage.disk.read_only import has_rows
+    from dds.storage.homes.build_home import build_site_of
 
     home = session.open_home()
     config = home.client_config()
+    if build_site_of(home):  # its owner has set its budget
+        return False
     return bool(config.ledger) and not config.renew_limit and not has_rows(home.catalog_file, "contents")
 
 

@@ -200,11 +200,11 @@ def _size(row: ContentRow) -> str:
     return row.room if row.room_bytes is None else f"{row.room} of {human_bytes(row.room_bytes)}"
 
 
-def _until(row: ContentRow) -> str:
-    from dds.client.pay.stored_text import until_text
+def _until(row: ContentRow, count: int = 1) -> str:
+    from dds.client.pay.stored_text import earliest_text
     from dds.storage.disk.clock import wall_clock_ms
 
-    return until_text(row, wall_clock_ms())
+    return earliest_text(row, wall_clock_ms(), count)
 
 
 def totals(found: HomeList) -> str:
@@ -218,7 +218,7 @@ def totals(found: HomeList) -> str:
     if found.rent_month is not None:
         parts.append(f"{short_tokens(found.rent_month)} per month")
     if first := first_to_end(row for row in found.contents if row.term == "paid"):
-        parts.append(f"stored until {_until(first)}" + (" or later" if len(found.contents) > 1 else ""))
+        parts.append(f"stored until {_until(first, len(found.contents))}")
     grace = [row for row in found.contents if row.in_grace and row.todo]
     if grace:
         todo = grace[0].todo if len(grace) == 1 else "dds renew"

@@ -75,7 +75,7 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
             item.record.class_name + (" (cancelled)" if item.record.cancelled_epoch >= 0 else ""),
             f"{item.record.k}+{item.record.m}",
             Tokens(item.record.escrow),
-            f"{item.record.segments}{_released(item)}",
+            f"{item.record.segments - item.released}{_released(item)}",
             Tokens(item.rent),
             "-" if item.first_end is None else epoch_date(item.first_end, params),
             _lasts_text(item, params),
@@ -363,7 +363,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
         ("term", span_text(record.term_epochs, params)),
         ("price limit", price_text(record.price_max, params)),
         ("renews", _renews(found, name)),
-        ("segments", f"{record.segments:,}{_released(found)}, {human_bytes(size)} of fragments"),
+        ("segments", f"{record.segments - found.released:,}{_released(found)}, {human_bytes(size)} of fragments"),
         ("rent", f"{short_tokens(found.rent)} per epoch of {params.epoch_ms / 1000:g} s"),
         ("prepaid", short_tokens(found.prepaid)),
     ]
@@ -385,7 +385,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
 
 
 def _released(found: ContractStanding) -> str:
-    return f" ({found.released:,} released)" if found.released else ""
+    return f" (+{found.released:,} released)" if found.released else ""
 
 
 def _reserved(record: Contract) -> str:
