@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from dds.client.client import Client
@@ -75,6 +76,8 @@ async def prepay_replaceable(client: Client) -> None:
             told.warning("the index of your buckets may end before their endowment; 'dds s3 run' retries: %s", error.message)
     if catalog_mode(client.home).is_on:
         await client.catalog_sync.sync_unattended()
+    with suppress(DDSError):  # or the home goes on warning of the former ends
+        await client.look(health=False)
 
 
 async def _divide(client: Client, amount: int, main: Pool, anchors: Sequence[CID]) -> Gift:

@@ -173,7 +173,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
         told(session, done, text, contract=contract, amount=units, content=cid_text(content))
 
     with_ledger(session, give, wallet=wallet)
-    if gift.has_anchors:
+    if gift.has_anchors or found.is_known:
         with_client(session, prepay_replaceable)
 
 
