@@ -225,7 +225,7 @@ def list_buckets(
     session: Session,
     uploads: Annotated[bool, typer.Option("--uploads", help="List the unfinished multipart uploads instead.")] = False,
 ) -> None:
-    """List the buckets with their sizes and unfinished uploads, and until when they are stored.
+    """List the buckets with their sizes, unfinished uploads and end date.
 
     A running server is not disturbed.
     """
