@@ -87,7 +87,7 @@ def test_a_limit_is_never_rounded_down_and_a_holding_never_up(amount: int) -> No
 
 def test_the_amounts_of_a_table_have_one_unit() -> None:
     rows = [[Tokens(5 * MILLION), Tokens(12, signed=True)], [Tokens(0), Tokens(-3 * MILLION, signed=True)]]
-    assert table("ab", rows).split()[2:] == "5 microECHO +0.000012 microECHO 0 microECHO -3 microECHO".split()  # noqa: SIM905
+    assert " ".join(table("ab", rows).split()[2:]) == "5 microECHO +0.000012 microECHO 0 microECHO -3 microECHO"
     assert table("ab", rows, unit_of=TOKEN).splitlines()[1].split() == ["0.000005", "ECHO", "+0.000000000012", "ECHO"]
 
 

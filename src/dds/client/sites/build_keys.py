@@ -119,7 +119,8 @@ async def revoke_build_key(
             raise
     identity, returned = build_identity(client, name, salt), 0
     if ledger is not None and await is_supported(ledger) and await budget_limit(ledger, identity):
-        await set_budget(ledger, identity, 0)
+        with suppress(LedgerRefused):  # the key's account must not be able to block its revocation
+            await set_budget(ledger, identity, 0)
     if ledger is not None and (returned := await _balance(client, identity)):  # before the head forgets the salt
         with suppress(LedgerRefused):  # the build server has just spent some of it
             await ledger.submit(identity, Transfer(client.network.key.public, returned))
