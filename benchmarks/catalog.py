@@ -19,8 +19,8 @@ import uvloop
 
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
-from dds.client.client import open_client
-from dds.client.pay.home_terms import all_contents
+from dds.client.objects.home_terms import all_contents
+from dds.client.session import open_client
 from dds.primitives.cid import RAW, cid_of
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
 from dds.primitives.units import KIB, MIB

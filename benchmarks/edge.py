@@ -21,8 +21,8 @@ import uvloop
 
 from benchmarks.network import random_file
 from benchmarks.rows import Row
-from dds.client.client import open_client
 from dds.client.results import GetResult
+from dds.client.session import open_client
 from dds.devnet.devnet import Devnet
 from dds.devnet.shape import Shape
 from dds.primitives.cid import CID

@@ -21,8 +21,8 @@ import uvloop
 
 from benchmarks.network import Bench
 from benchmarks.rows import Row, print_head, print_rows
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.devnet.devnet import Devnet
 from dds.devnet.shape import Shape
 from dds.primitives.cid import CID, cid_text
@@ -96,7 +96,7 @@ async def _find_all(home: Home, sample: Sequence[CID]) -> tuple[int, int]:
     return named, read
 
 
-async def _is_named(client: Client, content: CID) -> bool:
+async def _is_named(client: ClientSession, content: CID) -> bool:
     search, path = client.network.search_providers(content_key(content)), f"/v1/content/{cid_text(content)}"
     await search.finish()
     for node in search.manifest_holders():

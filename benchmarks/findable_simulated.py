@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from benchmarks.rows import Row, print_head, print_rows
-from dds.client.find.connections import SMALL_NETWORK_NODES_MAX
+from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX
 from dds.primitives.ids import NodeID
 from dds.protocol.providers import Lookup, Outbox, Ring
 from dds.wire.api import PEERS_MAX

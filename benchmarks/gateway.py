@@ -23,8 +23,8 @@ from aiohttp import web
 
 from benchmarks.network import Bench, random_file, running_devnet
 from benchmarks.rows import Row
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.primitives.cid import cid_text
 from dds.primitives.units import GIB, KIB, MIB
 from dds.storage.homes.home import Home, write_client_config

@@ -21,8 +21,8 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.devnet import doomed
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
@@ -46,7 +46,7 @@ class Story:
     content: CID
     segment: SegmentID
 
-    def __init__(self, devnet: Devnet, client: Client, stranger: Home, epoch_s: float) -> None:
+    def __init__(self, devnet: Devnet, client: ClientSession, stranger: Home, epoch_s: float) -> None:
         self.devnet, self.client, self.stranger, self.epoch_s = devnet, client, stranger, epoch_s
         self.members, self.dooms = devnet.members(), devnet.home.devnet_dir  # in the order of their numbers on the ledger
         self.ledger = client.network.ledger(devnet.home.client_config().ledger)

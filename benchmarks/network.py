@@ -24,8 +24,8 @@ import uvloop
 
 from benchmarks import bare
 from benchmarks.rows import Row
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.devnet.devnet import Devnet
 from dds.devnet.shape import EPOCH_MS, Ledger, Shape
 from dds.primitives.units import GIB, KIB, MIB
@@ -143,7 +143,7 @@ async def _paid(bench: Bench) -> list[Row]:
     return [Row("single paid puts of 2 KB", puts, "1/s")]
 
 
-async def _batch_and_single(folder: Path, client: Client) -> tuple[float, float]:
+async def _batch_and_single(folder: Path, client: ClientSession) -> tuple[float, float]:
     """Seconds for many small files in one put, and for one file of as many bytes."""
     batch = folder / "batch"
     batch.mkdir(parents=True)
@@ -153,13 +153,13 @@ async def _batch_and_single(folder: Path, client: Client) -> tuple[float, float]
     return await _timed_put(client, batch), await _timed_put(client, one)
 
 
-async def _timed_put(client: Client, path: Path) -> float:
+async def _timed_put(client: ClientSession, path: Path) -> float:
     began = time.perf_counter()
     await client.put(path)
     return time.perf_counter() - began
 
 
-async def _singles(bench: Bench, client: Client) -> tuple[float, float]:
+async def _singles(bench: Bench, client: ClientSession) -> tuple[float, float]:
     """Puts and gets a second, one after the other in one session."""
     paths = [random_file(bench.scratch / f"single-{number}", SMALL_BYTES) for number in range(SINGLES)]
     began = time.perf_counter()
@@ -176,7 +176,7 @@ async def _paid_at_once(bench: Bench) -> list[Row]:
     paths = [random_file(bench.scratch / f"at-once-{number}", SMALL_BYTES) for number in range(SINGLES)]
     room = asyncio.Semaphore(AT_ONCE)
 
-    async def put(client: Client, path: Path) -> None:
+    async def put(client: ClientSession, path: Path) -> None:
         async with room:
             await client.put(path)
 

@@ -16,13 +16,13 @@ import uvloop
 
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.node.home.packing import LOOK_EVERY_MS, Packing
 from dds.node.home.session import HomeSession
 from dds.primitives.units import KIB, MIB
-from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.tasks import gather_all
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import NodeConfig
@@ -70,7 +70,7 @@ async def _all(bench: Bench, posts: int) -> list[Row]:
     return [*rows, *lone, *reversed(many)]
 
 
-async def _appends(bench: Bench, client: Client, at_once: int) -> Row:
+async def _appends(bench: Bench, client: ClientSession, at_once: int) -> Row:
     key = client.logs.key("benchmark", MIB)
     await client.logs.keep(key)
     log = await client.logs.open(key)
@@ -85,12 +85,12 @@ async def _appends(bench: Bench, client: Client, at_once: int) -> Row:
     return Row(f"an append of 10 KB, {at_once} at a time: CPU of all processes", (bench.cpu_s() - cpu_s) * 1000 / APPENDS, "ms")
 
 
-async def _post(bench: Bench, client: Client, *, log: bool | None) -> None:
+async def _post(bench: Bench, client: ClientSession, *, log: bool | None) -> None:
     (post := bench.scratch / f"post-{os.urandom(4).hex()}").write_bytes(os.urandom(POST_BYTES))
     await client.put(post, PutOptions(log=log))
 
 
-async def _hour(bench: Bench, client: Client, posts: int) -> None:
+async def _hour(bench: Bench, client: ClientSession, posts: int) -> None:
     daemon = HomeSession(bench.home, NodeConfig("home", client.network.name), Bandwidth(), DHTNode(client.network.name))
     for number in range(1, posts + 1):
         await _post(bench, client, log=None)
@@ -101,7 +101,7 @@ async def _hour(bench: Bench, client: Client, posts: int) -> None:
     await client.pack()
 
 
-async def _cost(bench: Bench, client: Client, *steps: Awaitable[None]) -> Cost:
+async def _cost(bench: Bench, client: ClientSession, *steps: Awaitable[None]) -> Cost:
     config, key = bench.home.client_config(), client.network.key.public
     async with open_ledger(config.ledger, network=config.network) as ledger:
 

@@ -28,11 +28,11 @@ import uvloop
 from benchmarks import bare
 from benchmarks.network import NODES, Bench, random_file, running_devnet
 from benchmarks.rows import Row, print_rows
-from dds.client.client import Client, open_client
-from dds.client.find.network import Network
-from dds.client.repair.contents import Repair
-from dds.client.repair.segment import SegmentReport, repair_segment, stripe_room
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.contents import Repair
+from dds.client.maintenance.repair.segment import SegmentReport, repair_segment, stripe_room
 from dds.client.results import Progress, PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.node.reads.repairs import BUSY_BYTES_PER_S
 from dds.primitives.amounts import parse_size
 from dds.primitives.cid import CID, cid_text, parse_cid
@@ -84,7 +84,7 @@ async def _put(bench: Bench, size: int) -> list[CID]:
     """Incompressible files of so many bytes together, which have no block and no fragment in common."""
     sizes = [min(FILE_BYTES, size - at) for at in range(0, size, FILE_BYTES)]
 
-    async def put_all(client: Client, source: Path, sizes: Sequence[int]) -> list[CID]:
+    async def put_all(client: ClientSession, source: Path, sizes: Sequence[int]) -> list[CID]:
         contents = []
         for each in sizes:
             with source.open("r+b", buffering=0) as file:
@@ -126,7 +126,7 @@ async def _one_lost(bench: Bench, contents: Sequence[CID]) -> list[Row]:
     ]
 
 
-async def _repair_all(client: Client, segments: Sequence[SegmentID]) -> list[SegmentReport]:
+async def _repair_all(client: ClientSession, segments: Sequence[SegmentID]) -> list[SegmentReport]:
     workers, stripes = asyncio.Semaphore(WORKERS), stripe_room()
 
     async def one(segment: SegmentID) -> SegmentReport:
@@ -170,7 +170,7 @@ async def _beside_reads(bench: Bench, contents: Sequence[CID], who: Repairer) ->
     return Row(f"read of {READ_BYTES // MIB} MiB beside {what}", repairing_s, "s", quiet_s, repairing_s / quiet_s, target)
 
 
-async def _read_for(seconds: float, client: Client, content: CID) -> list[float]:
+async def _read_for(seconds: float, client: ClientSession, content: CID) -> list[float]:
     """Seconds of each read, one after the other."""
     end, took = time.perf_counter() + seconds, list[float]()
     while (began := time.perf_counter()) < end:

@@ -39,9 +39,9 @@ from benchmarks.compare.programs import Programs
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
 from dds.client.buckets.store import ROOM_BYTES, open_store
-from dds.client.client import open_client
+from dds.client.session import open_client
 from dds.ledger.records import ACCOUNTS
-from dds.runtime.ledger_client import open_ledger
+from dds.ledger_client.client import open_ledger
 from dds.storage.homes.home import Home, write_client_config
 from dds.storage.homes.keyfile import create_key
 from dds.wire.ledger import Transfer, open_tx

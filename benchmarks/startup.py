@@ -21,7 +21,7 @@ import dds
 from benchmarks.compare.usage import commands_cpu_s
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row
-from dds.client.client import open_client
+from dds.client.session import open_client
 from dds.primitives.cid import cid_text
 from dds.primitives.units import KIB
 from dds.storage.homes.home import Home, write_client_config

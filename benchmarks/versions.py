@@ -27,9 +27,9 @@ import uvloop
 
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
-from dds.client.client import Client, open_client
-from dds.client.pay.home_terms import find_all
+from dds.client.payment.books import find_all
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish
 from dds.ledger.records import SEGMENTS, Course
 from dds.ledger.rent import sponsored_bytes
@@ -140,7 +140,7 @@ def _version_rows(count: int, costs: Sequence[tuple[Cost, bool]]) -> Iterator[Ro
             yield Row(f"{count} versions: a late one / early, {label}, {name}", late, unit, early, late / early)
 
 
-async def _paid(client: Client, bench: Bench, segments: set[SegmentID]) -> tuple[int, int]:
+async def _paid(client: ClientSession, bench: Bench, segments: set[SegmentID]) -> tuple[int, int]:
     """Bytes of fragments that go on being paid for, and in how many segments."""
     entries = await find_all(client.network.ledger(bench.home.client_config().ledger_access), SEGMENTS, list(segments))
     sizes = [
@@ -170,12 +170,12 @@ async def _cold_read(bench: Bench, content: CID, name: str = "") -> tuple[float,
     return seconds, cost
 
 
-def _spent(client: Client) -> Cost:
+def _spent(client: ClientSession) -> Cost:
     total = client.network.client.total()
     return Cost(total.requests, total.sent_bytes + total.received_bytes, time.perf_counter(), time.process_time())
 
 
-def _since(client: Client, began: Cost) -> Cost:
+def _since(client: ClientSession, began: Cost) -> Cost:
     now = _spent(client)
     return Cost(
         now.requests - began.requests, now.moved_bytes - began.moved_bytes, now.seconds - began.seconds, now.cpu_s - began.cpu_s

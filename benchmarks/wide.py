@@ -18,8 +18,8 @@ from typing import Final
 
 from benchmarks.network import Bench, peak_bytes, random_file, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.primitives.cid import CID
 from dds.storage.homes.home import Home
 

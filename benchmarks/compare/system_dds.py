@@ -19,8 +19,8 @@ from benchmarks.compare import work
 from benchmarks.compare.results import Failed
 from benchmarks.compare.system import CLIENT, LEDGER, NODES_ROLE, Session, Spread
 from dds.api.client import Client
-from dds.client.client import open_client
 from dds.client.links import parse_link
+from dds.client.session import open_client
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
 from dds.devnet.shape import EPOCH_MS

@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
+from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Final
 
@@ -16,9 +18,19 @@ SPLIT: Final[dict[str, tuple[str, ...]]] = {  # packages whose modules kept thei
     "dds.apps.cli": ("admin", "common", "content", "ledgers", "money", "nodes"),
     "dds.storage": ("client_state", "disk", "fragments", "homes", "ledger_state", "node_state", "trees"),
 }
-PACKAGES: Final[dict[str, str]] = {"dds.apps.soak": "dds.harness.soak", "dds.sim": "dds.harness.sim"}  # moved whole
+PACKAGES: Final[dict[str, str]] = {  # their modules kept their names, unless MODULES lists them
+    "dds.apps.soak": "dds.harness.soak",
+    "dds.client.catalog": "dds.client.stores.catalog",
+    "dds.client.check": "dds.client.maintenance.audit",
+    "dds.client.find": "dds.client.discovery",
+    "dds.client.heads": "dds.client.replicated.heads",
+    "dds.client.log": "dds.client.replicated.log",
+    "dds.client.move": "dds.client.maintenance.tiering",
+    "dds.client.pay": "dds.client.objects",
+    "dds.client.repair": "dds.client.maintenance.repair",
+    "dds.sim": "dds.harness.sim",
+}
 MODULES: Final[dict[str, str]] = {  # old name: new name
-    "dds.client.move.restripe": "dds.client.write.restripe",
     "dds.apps.decade": "dds.harness.decade",
     "dds.apps.demo": "dds.harness.demo.__main__",
     "dds.apps.demo_files": "dds.harness.demo.files",
@@ -27,17 +39,68 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.apps.demo_stage": "dds.harness.demo.stage",
     "dds.apps.outages": "dds.harness.outages",
     "dds.apps.simulate": "dds.harness.simulate",
-    "dds.client.mend": "dds.client.repair",
-    "dds.client.mend.contents": "dds.client.repair.contents",
-    "dds.client.mend.explaining": "dds.client.repair.explain",
-    "dds.client.mend.holdings": "dds.client.repair.holdings",
-    "dds.client.mend.new_share": "dds.client.repair.new_share",
-    "dds.client.mend.places": "dds.client.repair.places",
-    "dds.client.mend.results": "dds.client.repair.results",
-    "dds.client.mend.segment_mend": "dds.client.repair.segment",
+    "dds.client.class_choice": "dds.client.write.class_choice",
+    "dds.client.client": "dds.client.session",
+    "dds.client.find.hooks": "dds.client.discovery.fingerprints",
+    "dds.client.find.patience": "dds.client.discovery.retry",
+    "dds.client.find.questions": "dds.client.discovery.queries",
+    "dds.client.find.saying": "dds.client.discovery.dht_publish",
+    "dds.client.log.choice": "dds.client.stores.posts.choice",
+    "dds.client.log.listing": "dds.client.stores.posts.listing",
+    "dds.client.log.post_format": "dds.client.stores.posts.post_format",
+    "dds.client.log.post_log": "dds.client.stores.posts.post_log",
+    "dds.client.log.posting": "dds.client.stores.posts.posting",
+    "dds.client.log.posts": "dds.client.stores.posts.posts",
+    "dds.client.log.routing": "dds.client.stores.posts.routing",
+    "dds.client.mend": "dds.client.maintenance.repair",
+    "dds.client.mend.contents": "dds.client.maintenance.repair.contents",
+    "dds.client.mend.explaining": "dds.client.maintenance.repair.explain",
+    "dds.client.mend.holdings": "dds.client.maintenance.repair.holdings",
+    "dds.client.mend.new_share": "dds.client.maintenance.repair.new_share",
+    "dds.client.mend.places": "dds.client.maintenance.repair.places",
+    "dds.client.mend.results": "dds.client.maintenance.repair.results",
+    "dds.client.mend.segment_mend": "dds.client.maintenance.repair.segment",
+    "dds.client.move.compaction": "dds.client.maintenance.compaction.compaction",
+    "dds.client.move.repack": "dds.client.maintenance.compaction.repack",
+    "dds.client.move.restripe": "dds.client.transfer.restripe",
+    "dds.client.move.tier_status": "dds.client.maintenance.tiering.status",
+    "dds.client.move.tiering": "dds.client.maintenance.tiering.move",
+    "dds.client.move.usage": "dds.client.maintenance.compaction.usage",
+    "dds.client.own_terms": "dds.client.lifecycle",
+    "dds.client.pay.adopting": "dds.client.objects.adoption",
+    "dds.client.pay.after_end": "dds.client.objects.expiry",
+    "dds.client.pay.auto_renewal": "dds.client.payment.auto_renewal",
+    "dds.client.pay.care": "dds.client.objects.health",
+    "dds.client.pay.content_removal": "dds.client.objects.removal",
+    "dds.client.pay.content_term": "dds.client.objects.term",
+    "dds.client.pay.contract_desk": "dds.client.payment.put_payment",
+    "dds.client.pay.escrow_claims": "dds.client.payment.escrow_claims",
+    "dds.client.pay.following": "dds.client.objects.moved_segments",
+    "dds.client.pay.held_receipts": "dds.client.objects.receipts",
+    "dds.client.pay.home_list": "dds.client.objects.listing",
+    "dds.client.pay.keeping": "dds.client.objects.renewal_loop",
+    "dds.client.pay.left_reservations": "dds.client.payment.unused_reservations",
+    "dds.client.pay.offers": "dds.client.payment.offers",
+    "dds.client.pay.patronage": "dds.client.objects.sponsoring",
+    "dds.client.pay.purse": "dds.client.payment.channels",
+    "dds.client.pay.put_escrow": "dds.client.payment.put_escrow",
+    "dds.client.pay.put_terms": "dds.client.payment.put_terms",
+    "dds.client.pay.recovering": "dds.client.objects.recovery",
+    "dds.client.pay.registry": "dds.client.payment.registry",
+    "dds.client.pay.sealed_share": "dds.client.payment.sealed_share",
+    "dds.client.pay.stored_share": "dds.client.payment.stored_share",
+    "dds.client.read.beside": "dds.client.read.hedged",
+    "dds.client.read.held": "dds.client.read.handles",
+    "dds.client.read.home_stat": "dds.client.objects.home_stat",
+    "dds.client.read.shelf": "dds.client.read.memory_cache",
+    "dds.client.storing": "dds.client.write.storing",
+    "dds.client.write.committing": "dds.client.transfer.manifest",
+    "dds.client.write.held": "dds.client.write.local_puts",
+    "dds.devnet.nursery": "dds.devnet.fork_server",
     "dds.gateway.file_streams": "dds.runtime.file_streams",
     "dds.gateway.ipns_record": "dds.wire.ipns",
     "dds.gateway.name_text": "dds.primitives.ipns_names",
+    "dds.gateway.page.doors": "dds.gateway.page.routes",
     "dds.gateway.proxies": "dds.runtime.proxies",
     "dds.node.heal": "dds.node.repair",
     "dds.node.heal.absence": "dds.node.repair.absence",
@@ -52,17 +115,54 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.node.heal.part": "dds.node.repair.service",
     "dds.node.heal.refusing": "dds.node.denylist",
     "dds.node.home.mending": "dds.node.repair.home",
+    "dds.node.keep.let_go": "dds.node.keep.garbage_collector",
+    "dds.node.keep.share_fates": "dds.node.keep.assignment_tracker",
     "dds.protocol.healing": "dds.protocol.repair.policy",
     "dds.protocol.lacking": "dds.protocol.repair.health",
+    "dds.protocol.letting_go": "dds.protocol.garbage_collection",
     "dds.protocol.repair_queue": "dds.protocol.repair.queue",
+    "dds.runtime.client": "dds.client.session",
+    "dds.runtime.ledger_checkpoints": "dds.ledger_client.checkpoints",
+    "dds.runtime.ledger_client": "dds.ledger_client.client",
+    "dds.runtime.ledger_failover": "dds.ledger_client.failover",
+    "dds.runtime.ledger_heads": "dds.ledger_client.heads",
+    "dds.runtime.ledger_journal": "dds.ledger_client.journal",
+    "dds.runtime.ledger_outage": "dds.ledger_client.outage",
+    "dds.runtime.ledger_prefetch": "dds.ledger_client.prefetch",
+    "dds.runtime.ledger_reader": "dds.ledger_client.reader",
+    "dds.runtime.ledger_results": "dds.ledger_client.results",
+    "dds.runtime.ledger_sender": "dds.ledger_client.sender",
+    "dds.runtime.ledger_survey": "dds.ledger_client.survey",
+    "dds.runtime.ledger_watch": "dds.ledger_client.watch",
+    "dds.runtime.node_entries": "dds.ledger_client.node_entries",
+    "dds.runtime.registered_nodes": "dds.ledger_client.registered_nodes",
+    "dds.runtime.results": "dds.client.results",
+    "dds.storage.lost_word": "dds.storage.node_state.loss_decision",
+    "dds.storage.node_state.lost_word": "dds.storage.node_state.loss_decision",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed in it
+    "dds.client.catalog.packs": {"Packs": "CatalogPacks"},
+    "dds.client.client": {"Client": "ClientSession"},
+    "dds.client.find.patience": {
+        "may_pass": "is_transient",
+        "SILENCE_BORNE_S": "RETRY_DEADLINE_S",
+        "Retry.bear_first": "Retry.run_stream",
+        "Patience": "Retry",
+        "Retry.bear": "Retry.run",
+    },
     "dds.client.mend.segment_mend": {
         "Mended": "SegmentReport",
         "look": "check_segment",
         "mend": "repair_segment",
         "mend_for_put": "repair_for_put",
     },
+    "dds.client.move.tier_status": {"TierDesk": "TierReporter"},
+    "dds.client.own_terms": {"OwnTerms": "Lifecycle"},
+    "dds.client.pay.contract_desk": {"ContractDesk": "PutPayment"},
+    "dds.client.pay.left_reservations": {"LeftReservations": "UnusedReservations"},
+    "dds.client.read.beside": {"Beside": "HedgedSource"},
+    "dds.client.read.held": {"HeldContent": "ContentHandle", "HeldContents": "ContentHandles"},
+    "dds.client.read.shelf": {"Shelf": "MemoryCache"},
     "dds.node.heal.absence": {"Absence": "AbsenceWatcher"},
     "dds.node.heal.leaving": {"Leaving": "GracefulExit"},
     "dds.node.heal.leaving_free": {"LeavingFree": "UnpaidExit"},
@@ -71,6 +171,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed i
     "dds.node.heal.part": {"Healing": "NodeRepair"},
     "dds.node.heal.refusing": {"Refusing": "Denylist"},
     "dds.node.home.mending": {"Mending": "HomeRepair"},
+    "dds.node.keep.let_go": {"LetGo": "GarbageCollector"},
+    "dds.node.keep.share_fates": {"ShareFates": "AssignmentTracker"},
 }
 
 
@@ -79,9 +181,14 @@ class _Alias(Loader):
         self._new = new
 
     def exec_module(self, module: ModuleType) -> None:
-        target = vars(import_module(self._new))
-        vars(module).update({name: value for name, value in target.items() if not name.startswith("__")})
-        vars(module).update({old: target[new] for old, new in NAMES.get(module.__name__, {}).items()})
+        target = import_module(self._new)
+        for old, new in NAMES.get(module.__name__, {}).items():
+            owner, _, name = old.rpartition(".")
+            setattr(getattr(target, owner) if owner else target, name, attrgetter(new)(target))
+        if hasattr(target, "__path__"):  # a copy, or the package's modules would be loaded again under their old names
+            vars(module).update({name: value for name, value in vars(target).items() if not name.startswith("__")})
+        else:
+            sys.modules[module.__name__] = target
 
     def get_code(self, name: str) -> CodeType:
         """What `python -m` runs under the old name."""

@@ -20,8 +20,8 @@ from dds.protocol.audit_round import (
     Close,
     Derive,
     Derived,
-    Held,
     Keep,
+    LeafOutcome,
     LookAgain,
     LookedAgain,
     MessageCame,
@@ -59,7 +59,7 @@ class _Witness:
                     self.knows = True
                     self.step(Derived(HOLDER.public, ASKED))
                 case Recheck():  # a slow disk answers too late
-                    self.step(LookedAgain(HOLDER.public, ((effect.targets[0], Held.OFFLINE),)))
+                    self.step(LookedAgain(HOLDER.public, ((effect.targets[0], LeafOutcome.OFFLINE),)))
                 case Keep():
                     self.kept = effect
             self.against += isinstance(effect, Refuse | Accuse) + len(getattr(effect, "losses", ()))

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from dds.client.find.questions import leaves_of
+from dds.client.discovery.queries import leaves_of
 from dds.erasure.fragment_tree import leaf_hashes_of, path_for
 from dds.erasure.reed_solomon import decode
 from dds.node.audit.auditor import prove

@@ -19,13 +19,13 @@ from dds.ledger import inventory
 from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import devnet_params
 from dds.ledger.records import EPOCHS, SEGMENTS, STANDINGS, Assignment, EpochRecord, Holding, Segment, Standing, number_key
+from dds.ledger_client.client import ledger_at
 from dds.ledger_host.host import LedgerHost
 from dds.node.audit.audits import AuditParts, NodeAudits
 from dds.primitives.errors import NotFoundError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
-from dds.runtime.ledger_client import ledger_at
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
 from dds.storage.fragments.fragment_store import FragmentStore

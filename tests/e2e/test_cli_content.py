@@ -13,8 +13,8 @@ import pytest
 
 from dds.apps.cli.admin import doctor_network
 from dds.apps.cli.common.session import plain
-from dds.client.client import open_client
 from dds.client.results import ContentStat, HomeStat, PutResult
+from dds.client.session import open_client
 from dds.devnet.guard import guard
 from dds.primitives.cid import cid_of, cid_text
 from dds.runtime import processes
@@ -274,7 +274,7 @@ def test_doctor_is_content_with_a_running_devnet(dds: Program) -> None:
 async def test_doctor_waits_longer_for_the_dht_than_a_read_before_it_blames_the_firewall(
     dds: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dds.client.find.dht_guest.CONTACT_WAIT_S_MAX", 0)  # every node is too late for a read
+    monkeypatch.setattr("dds.client.discovery.dht_guest.CONTACT_WAIT_S_MAX", 0)  # every node is too late for a read
     monkeypatch.setattr(doctor_network, "DHT_TIMEOUT_S", HANG_S)
     async with open_client(Home.open(dds.home)) as client:
         assert (await doctor_network.check_dht(client.network)).grade == "ok"

@@ -12,10 +12,10 @@ from random import Random
 
 import pytest
 
-from dds.client.client import Client, open_client
-from dds.client.find import network
-from dds.client.find.hooks import Hooks, NewHook
+from dds.client.discovery import network
+from dds.client.discovery.fingerprints import Hooks, NewHook
 from dds.client.results import PutOptions, PutResult
+from dds.client.session import ClientSession, open_client
 from dds.client.write import dedup, packer
 from dds.erasure.compression import StoredBlock
 from dds.primitives.cid import CID, cid_of
@@ -202,7 +202,7 @@ async def test_command_says_from_where_it_reused(published: PutResult, dds: Prog
 # ---- strangers
 
 
-async def announce(client: Client, blocks: list[CID], segment: SegmentID, holders: tuple[NodeID, ...]) -> None:
+async def announce(client: ClientSession, blocks: list[CID], segment: SegmentID, holders: tuple[NodeID, ...]) -> None:
     Hooks(client.network).announce([NewHook(block, segment, holders) for block in blocks])
 
 

@@ -14,13 +14,13 @@ from dds.engines.comet_rpc import CometRpc
 from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis
 from dds.ledger.records import ACCOUNTS, Account
+from dds.ledger_client.client import open_ledger
 from dds.ledger_host.engines import open_engine
 from dds.ledger_host.host import LedgerHost
 from dds.ledger_host.keeping import Keeper
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
 from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.storage.ledger_state.ledger_pruning import prune_piece

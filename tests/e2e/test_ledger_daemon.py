@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from dds.ledger.records import ACCOUNTS, Account
+from dds.ledger_client.client import open_ledger
 from dds.ledger_host.engines import open_engine
 from dds.primitives.errors import ConfigError
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
 from dds.wire.ledger import Transfer

@@ -17,12 +17,12 @@ from dds.engines.replica import Replica
 from dds.ledger import machine
 from dds.ledger.records import ACCOUNTS, PARAMS, Account
 from dds.ledger.state import State
+from dds.ledger_client.client import LedgerClient, open_ledger
+from dds.ledger_client.failover import HostLink
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import LedgerRefused, PeerProtocolError, PeerRefused, PeerUnreachable
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import LedgerClient, open_ledger
-from dds.runtime.ledger_failover import HostLink
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import Transfer, Tx, sign_tx
 from dds.wire.ledger_api import EntriesReply, ProvenEntry, SubmitReply, SubmitRequest, TxOutcome, sign_head
@@ -142,8 +142,8 @@ class SlowOnce(EmbeddedEngine):
 async def test_a_lost_answer_is_asked_for_again_and_the_transaction_happens_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dds.runtime.ledger_client.SUBMIT_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_ATTEMPTS_MAX", 12)  # a slow disk makes further answers late
+    monkeypatch.setattr("dds.ledger_client.client.SUBMIT_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_ATTEMPTS_MAX", 12)  # a slow disk makes further answers late
     async with hosted(tmp_path, SlowOnce) as (_, address), open_ledger(address, network=NETWORK) as ledger:
         done = await ledger.submit(ANNA, Transfer(BERT.public, 5))
         assert SlowOnce.lost and [event.delta for event in done.events] == [-5, 5]
@@ -258,7 +258,7 @@ async def test_a_host_that_answers_for_fewer_transactions_is_at_fault(ledger: Le
 
 
 async def test_a_host_that_is_away_is_a_remote_fault(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_PAUSE_S", 0.01)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_PAUSE_S", 0.01)
     async with hosted(tmp_path) as (_, address):
         pass
     async with open_ledger(address, network=NETWORK) as ledger:

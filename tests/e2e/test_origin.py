@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import open_network
+from dds.client.discovery.network import open_network
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import DDSError, PeerRefused
 from dds.primitives.ids import NodeID, parse_id

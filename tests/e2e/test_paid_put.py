@@ -15,20 +15,20 @@ from typing import Any
 
 import pytest
 
-from dds.client.client import open_client
-from dds.client.find import network
-from dds.client.pay.renewal import Renewal
+from dds.client.discovery import network
+from dds.client.objects.renewal import Renewal
 from dds.client.results import PutOptions, PutResult
+from dds.client.session import open_client
 from dds.client.write import dedup
 from dds.ledger import records
 from dds.ledger.records import SEGMENTS, Holding, Node, Segment, SponsorEntry, number_key
+from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import parse_cid
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID, id_text, parse_id
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.runtime import processes
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home, load_client_config, write_client_config
 from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random

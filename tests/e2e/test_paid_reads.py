@@ -15,12 +15,12 @@ import pytest
 
 from dds import NotFoundError, SyncClient
 from dds.devnet.devnet import EDGE_FREE_READ_BYTES_PER_DAY
+from dds.ledger_client.client import open_ledger
+from dds.ledger_client.registered_nodes import assigned_holders
 from dds.node.reads.meter import BOOK_FILE
 from dds.primitives.ids import SegmentID, id_text, parse_id
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
-from dds.runtime.ledger_client import open_ledger
-from dds.runtime.registered_nodes import assigned_holders
 from dds.storage.client_state.purse_book import PurseBook
 from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node_config, write_client_config, write_node_config
 from dds.storage.node_state.reading_book import Earnings, ReadingBook

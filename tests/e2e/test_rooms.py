@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.client import open_client
+from dds.client.session import open_client
 from dds.ledger.records import SEGMENTS, Holding
 from dds.primitives.cid import cid_text
 from dds.primitives.units import MIB

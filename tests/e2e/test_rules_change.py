@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from dds.client.client import Client, open_client
+from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import show_site
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
@@ -111,7 +111,7 @@ async def change_rules(story: Story, devnet: Devnet, bucket: Bucket, fragments: 
         await story.check(bucket)
 
 
-async def are_rooms(client: Client) -> bool:
+async def are_rooms(client: ClientSession) -> bool:
     return {row.name for row in (await client.contents(health=False)).contents if row.room} >= ANCHORS
 
 

@@ -15,11 +15,11 @@ from dds.engines.embedded import EmbeddedEngine
 from dds.engines.outcome import Outcome
 from dds.engines.replica import Replica
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Account, contract_id
+from dds.ledger_client.client import LedgerClient, TxDone, open_ledger
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import LedgerClient, TxDone, open_ledger
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import AnyBody, OpenContract, TopUp, Transfer
 from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, NETWORK, small_genesis
@@ -31,7 +31,7 @@ PROCESSES, EACH = 2, 40
 # Equal bodies, one by one and several at once: what two programs of one home would send.
 PROGRAM = f"""
 import asyncio, sys
-from dds.runtime.ledger_client import open_ledger
+from dds.ledger_client.client import open_ledger
 from dds.wire.ledger import AnyBody, OpenContract, TopUp, Transfer
 from tests.support.ledger.ledger_kit import ANNA, BERT, NETWORK
 
@@ -92,9 +92,9 @@ async def test_lost_answers_of_two_clients_are_never_taken_for_each_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Equal bodies, equal nonces and answers that do not arrive: each finds out what became of its own."""
-    monkeypatch.setattr("dds.runtime.ledger_client.SUBMIT_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_PAUSE_S", 0.01)
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_ATTEMPTS_MAX", 12)
+    monkeypatch.setattr("dds.ledger_client.client.SUBMIT_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_PAUSE_S", 0.01)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_ATTEMPTS_MAX", 12)
     async with hosted(tmp_path, Forgetful) as (replica, address), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(open_ledger(address, network=NETWORK)) for _ in range(2)]
 

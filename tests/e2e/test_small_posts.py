@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.units import KIB
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode

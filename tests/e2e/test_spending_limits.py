@@ -13,9 +13,9 @@ import pytest
 from dds.engines.replica import Replica
 from dds.ledger.outflow import outflow
 from dds.ledger.records import ACCOUNTS, contract_id
+from dds.ledger_client.client import LedgerClient, open_ledger
+from dds.ledger_client.spending import quoted, separately, spending_limit
 from dds.primitives.errors import LedgerRefused, OverLimit
-from dds.runtime.ledger_client import LedgerClient, open_ledger
-from dds.runtime.spending import quoted, separately, spending_limit
 from dds.wire.ledger import AnyBody, ExtendSegments, OpenContract, TopUp, Transfer, WithdrawEscrow
 from tests.e2e.test_shared_account import hosted
 from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, NETWORK

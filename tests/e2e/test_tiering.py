@@ -13,14 +13,14 @@ from typing import Any
 
 import pytest
 
-from dds.client.client import open_client
 from dds.client.links import parse_link
+from dds.client.session import open_client
 from dds.ledger.records import MOVE_BUDGETS, NUMBERS, STANDINGS, number_key
+from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.homes.home import Home, load_node_config, parse_host_port, write_client_config, write_node_config
 from dds.transport.client import PeerClient
 from tests.e2e.devnet_cli import Program, running_devnet, write_random

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from dds.client.find.resolver import Resolver
+from dds.client.discovery.resolver import Resolver
 from dds.devnet.devnet import Devnet
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import ConfigError, DDSError, FormatError, NotFoundError, UnsupportedVersion

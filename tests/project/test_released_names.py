@@ -3,29 +3,36 @@
 import importlib
 import subprocess
 import sys
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
-import dds.client.client
-import dds.client.results
 import dds.moved
-import dds.runtime.client
-import dds.runtime.results
+from dds.client import results, session
 from dds.storage.client_state.catalog import Catalog
 from tests.support.patience import HANG_S
 
 
 def test_the_client_and_its_results_are_imported_from_where_they_were() -> None:
-    assert dds.runtime.client.open_client is dds.client.client.open_client
-    assert dds.runtime.client.Client is dds.client.client.Client
-    assert dds.runtime.results.PutOptions is dds.client.results.PutOptions
+    import dds.client.client
+    import dds.runtime.client
+    import dds.runtime.results
+
+    assert dds.runtime.client is dds.client.client is session  # so that patching a name there has its effect
+    assert dds.runtime.client.Client is session.ClientSession
+    assert dds.runtime.results.PutOptions is results.PutOptions
 
 
 def test_every_released_module_is_imported_by_its_name() -> None:
     released = Path(__file__).with_name("released_modules.txt").read_text().split()
     assert len(released) > 400
-    replaced = ("dds.devnet.losses", "dds.node.home.knowing", "dds.sim.life")  # internals of mechanisms that were replaced
+    replaced = (
+        "dds.devnet.losses",
+        "dds.node.home.knowing",
+        "dds.sim.life",
+        "dds.harness.sim.life",
+    )  # internals of mechanisms that were replaced
     for name in released:
         if not name.startswith(replaced):
             importlib.import_module(name)
@@ -46,13 +53,13 @@ def test_modules_that_have_moved_are_imported_by_their_old_names() -> None:
     for old, new in dds.moved.MODULES.items():
         before, now = importlib.import_module(old), importlib.import_module(new)
         renamed = dds.moved.NAMES.get(old, {})
-        assert all(getattr(before, was) is getattr(now, name) for was, name in renamed.items())
+        assert all(attrgetter(was)(before) is attrgetter(name)(now) for was, name in renamed.items())
     from dds.client.mend.results import RepairResult
     from dds.client.mend.segment_mend import mend
 
     from dds.protocol import healing
 
-    assert RepairResult.__module__ == "dds.client.repair.results" and mend.__name__ == "repair_segment"
+    assert RepairResult.__module__ == "dds.client.maintenance.repair.results" and mend.__name__ == "repair_segment"
     assert healing.levels(10, 6).due == 14
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module("dds.client.mend.nothing")

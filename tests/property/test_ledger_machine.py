@@ -1,6 +1,6 @@
 """The whole ledger at random: every kind of transaction, good and broken, through epochs, pauses and slashes.
 
-`ledger_moves.py` chooses what is done by looking at the state, `ledger_watch.py` checks every transaction, block and epoch
+`ledger_moves.py` chooses what is done by looking at the state, `watch.py` checks every transaction, block and epoch
 against models of its own. A failure names its seed, or the steps to it.
 """
 

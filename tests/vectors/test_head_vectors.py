@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dds.client.heads.keys import derive_key
+from dds.client.replicated.heads.keys import derive_key
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.primitives.ids import id_text
 from dds.primitives.ipns_names import ed25519_key

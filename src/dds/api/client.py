@@ -6,7 +6,7 @@
             print(await file.read())
 
 A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site may
-replace the ContentID. This module is a thin layer over client/client.py; sync.py wraps it for programs without asyncio.
+replace the ContentID. This module is a thin layer over client/session.py; sync.py wraps it for programs without asyncio.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from dds.api.results import (
     stat_of,
     stored_of,
 )
-from dds.client import client as core
+from dds.client import session as core
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_address, find_name
 from dds.client.read.opened import OpenedContent
@@ -108,7 +108,7 @@ class Client:
         self._root = home_path(None if home is None else Path(home))
         self._region, self._grant, self._bytes_per_s_max = region, grant, parse_rate(limit_rate)
         self._stack, self._process = AsyncExitStack(), os.getpid()
-        self._core: core.Client | None = None
+        self._core: core.ClientSession | None = None
         self._home: Home | None = None
 
     async def __aenter__(self) -> Self:
@@ -427,7 +427,7 @@ class Client:
 
     # -- shared -----------------------------------------------------------------------------------------------------------
 
-    def _opened(self) -> tuple[core.Client, Home]:
+    def _opened(self) -> tuple[core.ClientSession, Home]:
         self._leave_to_parent()
         if self._core is None or self._home is None:
             raise InputError("this client is not open in this process", hint="async with Client() as client: ...")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
+from dds.ledger_client.spending import Priced, spending_limit
 from dds.primitives.errors import InputError
 from dds.primitives.money import format_tokens, parse_tokens
-from dds.runtime.spending import Priced, spending_limit
 from dds.storage.homes.home import Home
 
 

@@ -1,4 +1,4 @@
-"""The Python clients' methods that pay for anybody's content: argument checks around client/pay/patronage.py.
+"""The Python clients' methods that pay for anybody's content: argument checks around client/objects/sponsoring.py.
 
 That module loads the ledger's rules, so each function imports it when it is called.
 """
@@ -16,8 +16,8 @@ from dds.primitives.ids import id_text, parse_id
 from dds.primitives.money import parse_tokens
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.pay.renewal import RenewalOffer, RenewalResult
+    from dds.client.objects.renewal import RenewalOffer, RenewalResult
+    from dds.client.session import ClientSession
 
 
 def _units(amount: object) -> int:
@@ -27,9 +27,9 @@ def _units(amount: object) -> int:
 
 
 async def sponsor(
-    client: Client, content: CID, amount: object, over: str, max_price: int | None, edges: Sequence[str], edge_share: int
+    client: ClientSession, content: CID, amount: object, over: str, max_price: int | None, edges: Sequence[str], edge_share: int
 ) -> Sponsorship:
-    from dds.client.pay import patronage
+    from dds.client.objects import sponsoring as patronage
     from dds.ledger.records import NUMBERS
 
     if type(edge_share) is not int or (max_price is not None and type(max_price) is not int):
@@ -47,23 +47,23 @@ async def sponsor(
     return await sponsorship(client, content)
 
 
-async def sponsorship(client: Client, content: CID) -> Sponsorship:
-    from dds.client.pay import patronage
+async def sponsorship(client: ClientSession, content: CID) -> Sponsorship:
+    from dds.client.objects import sponsoring as patronage
 
     return Sponsorship(**asdict(await patronage.sponsorship(client.ledger(), client.network.key.public, content)))
 
 
-async def stop_sponsoring(client: Client, content: CID) -> Sponsorship:
-    from dds.client.pay import patronage
+async def stop_sponsoring(client: ClientSession, content: CID) -> Sponsorship:
+    from dds.client.objects import sponsoring as patronage
 
     ledger, key = client.ledger(), client.network.key
     return Sponsorship(**asdict(await patronage.stop(ledger, key.public, content, lambda body: ledger.submit(key, body))))
 
 
-async def endow(client: Client, target: CID | str, amount: object) -> Endowed:
+async def endow(client: ClientSession, target: CID | str, amount: object) -> Endowed:
     """`target`: an object, or the name in a site's address."""
     from dds.client.endowing import gift_for_object, prepay_replaceable
-    from dds.client.pay import patronage
+    from dds.client.objects import sponsoring as patronage
     from dds.client.sites.by_address import contents_at
     from dds.ledger.records import ENDOWMENTS
     from dds.ledger.rules.content_endowments import endowed_contract_id
@@ -81,7 +81,7 @@ async def endow(client: Client, target: CID | str, amount: object) -> Endowed:
 
 
 async def renew(
-    client: Client, targets: Sequence[CID | str], term: str, confirm: Callable[[RenewalOffer], bool]
+    client: ClientSession, targets: Sequence[CID | str], term: str, confirm: Callable[[RenewalOffer], bool]
 ) -> RenewalResult:
     """`targets`: as of `endow`."""
     from dds.client.sites.by_address import renew_with_sites

@@ -15,13 +15,13 @@ from dds.runtime.dates import LAST_MS
 
 if TYPE_CHECKING:
     from dds.client import results as core
-    from dds.client.check.content import AuditResult
-    from dds.client.class_choice import Explanation
-    from dds.client.move.tiering import MoveResult
-    from dds.client.pay.home_list import ContentRow
-    from dds.client.pay.renewal import Renewed as CoreRenewed
-    from dds.client.repair.results import RepairedContent
+    from dds.client.maintenance.audit.content import AuditResult
+    from dds.client.maintenance.repair.results import RepairedContent
+    from dds.client.maintenance.tiering.move import MoveResult
+    from dds.client.objects.listing import ContentRow
+    from dds.client.objects.renewal import Renewed as CoreRenewed
     from dds.client.sites.sites import Publication
+    from dds.client.write.class_choice import Explanation
 
 
 @dataclass(frozen=True, slots=True)

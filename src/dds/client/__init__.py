@@ -1,1 +1,1 @@
-"""The client behind the Python API and the command line: `client.py`, its results, and one subpackage per task."""
+"""The client behind the Python API and the command line. Start at session.py; CONTRIBUTING.md lists the subpackages."""

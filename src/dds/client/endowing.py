@@ -1,6 +1,6 @@
 """Endows an object, a site or a contract together with the anchors that it depends on, out of one amount.
 
-The caller sends the transactions, as with pay/patronage.py. Source: docs/spec/lifetime.md, "Dependencies".
+The caller sends the transactions, as with objects/sponsoring.py. Source: docs/spec/lifetime.md, "Dependencies".
 """
 
 from __future__ import annotations
@@ -11,12 +11,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from dds.client.client import Client
-from dds.client.pay import patronage
-from dds.client.pay.adopting import Adopted
-from dds.client.pay.dependencies import Dependencies, is_replaceable
-from dds.client.pay.home_terms import all_contents, contract_of, find_all
-from dds.client.pay.prepaying import match_endowment
+from dds.client.objects import sponsoring as patronage
+from dds.client.objects.adoption import Adopted
+from dds.client.objects.dependencies import Dependencies, is_replaceable
+from dds.client.objects.home_terms import all_contents, contract_of
+from dds.client.objects.prepaying import match_endowment
+from dds.client.payment.books import find_all
+from dds.client.session import ClientSession
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, SEGMENTS
 from dds.ledger.rent import sponsored_bytes
 from dds.placement.roles import storage_role
@@ -42,7 +43,7 @@ class Gift:
         return rest == amount or (self.has_anchors and rest < amount)
 
 
-async def gift_for_object(client: Client, found: Adopted, amount: int, anchors: Sequence[CID] = ()) -> Gift:
+async def gift_for_object(client: ClientSession, found: Adopted, amount: int, anchors: Sequence[CID] = ()) -> Gift:
     """`anchors`: those that the catalog may not know, as of another publisher's site. Raises as `patronage.endowing`."""
     await client.refresh_catalog()
     needed = await asyncio.to_thread(Dependencies.needed_by, client.catalog, [found.note.cid])
@@ -50,7 +51,7 @@ async def gift_for_object(client: Client, found: Adopted, amount: int, anchors: 
     return await _divide(client, amount, await _pool_of(client, found), list(wanted))
 
 
-async def gift_for_contract(client: Client, contract: bytes, amount: int) -> Gift:
+async def gift_for_contract(client: ClientSession, contract: bytes, amount: int) -> Gift:
     """The anchors are those that this home's objects under the contract need, and that another contract pays for."""
     catalog, publisher, ledger = client.catalog, client.network.key.public, client.ledger()
 
@@ -64,7 +65,7 @@ async def gift_for_contract(client: Client, contract: bytes, amount: int) -> Gif
     return await _divide(client, amount, Pool(max(1, cost), 0 if pool is None else pool.pool), anchors)
 
 
-async def prepay_replaceable(client: Client) -> None:
+async def prepay_replaceable(client: ClientSession) -> None:
     """After a gift: the packs of the catalog and of a bucket index follow their anchors. A failure is only a warning."""
     catalog = client.catalog
     indexes, needs = await asyncio.to_thread(lambda: (Dependencies.read(catalog).indexes(), catalog.terms.needs()))
@@ -80,7 +81,7 @@ async def prepay_replaceable(client: Client) -> None:
         await client.look(health=False)
 
 
-async def _divide(client: Client, amount: int, main: Pool, anchors: Sequence[CID]) -> Gift:
+async def _divide(client: ClientSession, amount: int, main: Pool, anchors: Sequence[CID]) -> Gift:
     if not anchors or amount < 1:
         return Gift([], amount)
     found = [await client.parts_of(each) for each in anchors]
@@ -92,7 +93,7 @@ async def _divide(client: Client, amount: int, main: Pool, anchors: Sequence[CID
     return Gift(bodies, amount - sum(shares), has_anchors=True)
 
 
-async def _pool_of(client: Client, found: Adopted) -> Pool:
+async def _pool_of(client: ClientSession, found: Adopted) -> Pool:
     ledger = client.ledger()
     (chain,), segments = await ledger.find_many([(CHAIN, b"")]), await find_all(ledger, SEGMENTS, list(found.needs))
     cost = sum(

@@ -2,7 +2,7 @@
 
     NAME/path  /ipns/NAME/path  ipns://NAME/path  dds://NAME/path  https://gateway/ipns/NAME/path  https://NAME.ipns.gateway/path
 
-Does not resolve them (heads/names.py).
+Does not resolve them (replicated/heads/names.py).
 """
 
 from __future__ import annotations

@@ -13,9 +13,9 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.client import Client, open_client
-from dds.client.pay.care import Seen
-from dds.client.pay.home_terms import find_all
+from dds.client.objects.health import Seen
+from dds.client.payment.books import find_all
+from dds.client.session import ClientSession, open_client
 from dds.ledger.months import month_epochs, month_price
 from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDINGS, number_key
 from dds.placement.roles import storage_role
@@ -106,7 +106,7 @@ class Observer:
         self,
         home: Home,
         members: Callable[[], Sequence[NodeRow]] = list,
-        client: Client | None = None,
+        client: ClientSession | None = None,
         *,
         contents: bool = True,
     ) -> None:
@@ -210,7 +210,7 @@ class Observer:
 
     # -- the ledger and this home's contents --------------------------------------------------------------------------------
 
-    async def _look_sometimes(self, nodes: Sequence[str], client: Client, *, whole: bool) -> None:
+    async def _look_sometimes(self, nodes: Sequence[str], client: ClientSession, *, whole: bool) -> None:
         now = asyncio.get_running_loop().time()
         if self._looking is None and now - self._looked_s >= LOOK_EVERY_S:
             self._looking = asyncio.create_task(self._look(nodes, client))
@@ -218,7 +218,7 @@ class Observer:
             self._looked, self._looking = await self._looking, None
             self._looked_s = asyncio.get_running_loop().time()
 
-    async def _look(self, nodes: Sequence[str], client: Client) -> _Looked:
+    async def _look(self, nodes: Sequence[str], client: ClientSession) -> _Looked:
         found = _Looked()
         try:
             if address := self._home.client_config().ledger:
@@ -252,7 +252,7 @@ def segments_of(seen: Seen) -> Mapping[str, int] | None:
     return {each.name.lower().replace("_", "-"): states.count(each) for each in Urgency}
 
 
-async def _pay(client: Client, address: str, nodes: Sequence[str]) -> tuple[int, dict[str, Pay]]:
+async def _pay(client: ClientSession, address: str, nodes: Sequence[str]) -> tuple[int, dict[str, Pay]]:
     ledger = client.network.ledger(address)
     params, chain = await ledger.find(PARAMS), await ledger.find(CHAIN)
     assert params is not None and chain is not None, "genesis puts both there"

@@ -1,4 +1,4 @@
-"""The reading half of the client: get, open, list, export and stat, for any content. client.py adds the home's own contents.
+"""The reading half of the client: get, open, list, export and stat, for any content. session.py adds the home's own contents.
 
 An operation imports what it alone needs: loading all of them takes longer than reading a post.
 """
@@ -12,11 +12,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from dds.client.find.network import Network
-from dds.client.find.upkeep import upkeep
+from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import upkeep
 from dds.client.read.disk_cache import DiskCache
 from dds.client.read.get import Reading
-from dds.client.read.held import HeldContent, HeldContents
+from dds.client.read.handles import ContentHandle, ContentHandles
 from dds.client.read.opened import OpenedContent, open_content
 from dds.client.read.paths import check_kept
 from dds.client.read.private import Key, PlainContents
@@ -32,11 +32,11 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home
 
 if TYPE_CHECKING:
-    from dds.client.check.content import AuditResult
-    from dds.client.own_terms import OwnTerms
+    from dds.client.lifecycle import Lifecycle
+    from dds.client.maintenance.audit.content import AuditResult
     from dds.client.read.content_stat import Payers
     from dds.client.read.exporting import ExportResult
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
 
 
 def silent(progress: Progress) -> None:
@@ -50,7 +50,7 @@ class Reader:
         self.network = network
         self._catalog, self._home = catalog, home
         self._plain = PlainContents()
-        self._contents = HeldContents(network, self._holders, catalog)
+        self._contents = ContentHandles(network, self._holders, catalog)
         self._blocks = SingleBlocks(self._contents)
 
     def use_disk_cache(self) -> None:
@@ -144,7 +144,7 @@ class Reader:
             return await (open_following if follow_symlinks else open_content)(held, path)
 
     @asynccontextmanager
-    async def reading(self, cid: CID) -> AsyncIterator[tuple[HeldContent, Ref]]:
+    async def reading(self, cid: CID) -> AsyncIterator[tuple[ContentHandle, Ref]]:
         """By what the blocks of a content are fetched, and where they begin. `cid` may be a part of one whose block that links
         to it was seen (`saw`)."""
         content, ref = self._blocks.place(cid)
@@ -196,7 +196,7 @@ class Reader:
     @upkeep
     async def stat(self, content: CID) -> ContentStat:
         """Sizes, savings, segments and how many of their fragments are live; on a paid network, what others pay for too."""
-        from dds.client.read.home_stat import index_from
+        from dds.client.objects.home_stat import index_from
 
         async with self.telling_its_end(content):
             found = await self._reading(content, silent).stat(index_from(self._catalog), self._payers())
@@ -224,7 +224,7 @@ class Reader:
         Raises:
             DDSError: the manifest cannot be read, or the ledger is unreachable.
         """
-        from dds.client.check.content import audit_content
+        from dds.client.maintenance.audit.content import audit_content
 
         async with self.telling_its_end(content):
             hints = self._holders(content)
@@ -241,7 +241,7 @@ class Reader:
 
     async def with_term(self, stat: ContentStat) -> ContentStat:
         """The same with until when it is paid for, by the ledger; where that cannot be asked, as this home noted it."""
-        from dds.client.pay.content_term import add_term
+        from dds.client.objects.term import add_term
 
         return await add_term(stat, self._paying_ledger(), self._catalog, self.network.now_ms())
 
@@ -255,10 +255,10 @@ class Reader:
             await self._own_terms().explain_absence(content, error)
             raise
 
-    def _own_terms(self) -> OwnTerms:
-        from dds.client.own_terms import OwnTerms
+    def _own_terms(self) -> Lifecycle:
+        from dds.client.lifecycle import Lifecycle
 
-        return OwnTerms(self.network, self._catalog, self._home, self._paying_ledger())
+        return Lifecycle(self.network, self._catalog, self._home, self._paying_ledger())
 
     def ledger(self) -> LedgerClient:
         """

@@ -1,67 +1,599 @@
-"""Opening and closing what a client works with: the home's catalog, identity, read payments and network."""
+"""The client: what programs and the command line use to put and get content.
+
+async with open_client(Home.open()) as client:
+    result = await client.put(Path("site"), PutOptions())
+    await client.get(result.content, Path("copy"))
+
+Reading is in reader.py; here is what stores content, and what manages the contents of the home.
+An operation imports what it alone needs: loading all of them takes longer than reading a post.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import os
-import secrets
-import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
-from dds.client.find.network import Network, open_network
-from dds.client.pay.purse import Purse, PurseTerms
-from dds.primitives.keys import SEED_BYTES, SigningKey
+from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import upkeep
+from dds.client.links import link_text
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import Confirm, accept
+from dds.client.read.private import find_envelope
+from dds.client.reader import Reader, silent
+from dds.client.resources import open_purse as open_purse
+from dds.client.resources import open_session
+from dds.client.results import ContentStat as ContentStat
+from dds.client.results import Entry as Entry
+from dds.client.results import GetResult as GetResult
+from dds.client.results import HomeStat, Progress, PutOptions, PutResult, on_network
+from dds.client.stores.catalog.schedule import Batching
+from dds.content.private import Envelope, Keys
+from dds.erasure.geometry import class_geometry
+from dds.ledger_client.spending import quoted
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError, PrivateError
+from dds.primitives.ids import NodeID, SegmentID, parse_id
+from dds.primitives.text import counted
+from dds.storage.client_state.care_notes import Private
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.homes.home import ClientConfig, Home, in_region
-from dds.storage.homes.known_nodes import load_known_nodes
-from dds.transport.borrowing import socket_name
-from dds.transport.heap import CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN, keep_freed_memory
-from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
-from dds.wire.codec import building_lock
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+from dds.storage.homes.home import Home
+from dds.storage.trees.named_path import readable
 
-# A child that inherited the lock while another thread held it could decode nothing new.
-os.register_at_fork(before=building_lock.acquire, after_in_parent=building_lock.release, after_in_child=building_lock.release)
+if TYPE_CHECKING:
+    from dds.client.maintenance.audit.content import AuditResult
+    from dds.client.maintenance.repair.results import ExplainedSegment, RepairResult
+    from dds.client.maintenance.tiering.move import MovePlan, MoveResult
+    from dds.client.maintenance.tiering.status import TierStatus
+    from dds.client.objects.adoption import Adopted
+    from dds.client.objects.health import Seen
+    from dds.client.objects.listing import ContentRow, HomeList
+    from dds.client.objects.recovery import RecoveryResult
+    from dds.client.objects.removal import RemovalPlan
+    from dds.client.objects.renewal import RenewalOffer, RenewalResult
+    from dds.client.payment.auto_renewal import Funded
+    from dds.client.replicated.heads.heads import Heads
+    from dds.client.replicated.log.logs import Logs
+    from dds.client.stores.catalog.sync import CatalogSync
+    from dds.client.stores.posts.posts import Posts
+    from dds.client.stores.posts.routing import PostRouting
+    from dds.client.write.class_choice import Explanation
+    from dds.client.write.importing import CarSources, ImportedRoot
+    from dds.client.write.storing import Storing
+    from dds.protocol.compaction import CompactionResult
+    from dds.wire.rooms import Room
+
+T = TypeVar("T")
+
+
+class ClientSession(Reader):
+    """One session: connections, known nodes and the home's catalog are shared by all operations."""
+
+    def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
+        super().__init__(network, catalog, home)
+        self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
+        self.batching = Batching(lambda: self.catalog_sync.sync_unattended())
+
+    @cached_property
+    def _log(self) -> PostRouting:
+        from dds.client.stores.posts.routing import PostRouting
+
+        return PostRouting(self.network, self._catalog, self._home, lambda: self.posts)
+
+    @cached_property
+    def storing(self) -> Storing:
+        from dds.client.maintenance.repair.segment import repair_for_put
+        from dds.client.write.storing import Storing
+
+        return Storing(self.network, self._catalog, self._home, self._claims, self._standing, repair_for_put)
+
+    @property
+    def catalog(self) -> Catalog:
+        return self._catalog
+
+    @property
+    def home(self) -> Home:
+        return self._home
+
+    @cached_property
+    def logs(self) -> Logs:
+        """The append logs of this identity."""
+        from dds.client.replicated.log.logs import Logs
+
+        return Logs(self.network, self.heads.anchors, self.storing)
+
+    @cached_property
+    def posts(self) -> Posts:
+        """The small objects that are still in the log."""
+        from dds.client.stores.posts.posts import Posts
+
+        return Posts(self.network, self._catalog, self.logs, self.catalog_sync, self.storing, lambda: self._changed(None))
+
+    async def pack(self, contents: Sequence[CID] | None = None) -> None:
+        """Move the objects that are in the log into a segment; with `contents`, only if one of these is among them.
+
+        Raises:
+            NotFoundError: the log has expired. As `put`.
+        """
+        await self._log.pack(contents)
+
+    async def parts_of(self, content: CID) -> Adopted:
+        """Where anybody's object lies, to sponsor or endow it. One of this home's that is in the log gets a segment first.
+
+        Raises:
+            InputError: it has too many segments. DDSError: nobody has it.
+        """
+        from dds.client.objects.sponsoring import locate
+
+        await self.pack([content])
+        return await locate(self.network, self._catalog, content)
+
+    @cached_property
+    def heads(self) -> Heads:
+        """Signed mutable heads: resolving anybody's, and updating those of this identity."""
+        from dds.client.replicated.heads.heads import Heads
+
+        return Heads(self.network, self._catalog, self._home, self)
+
+    @cached_property
+    def catalog_sync(self) -> CatalogSync:
+        """The catalog on the network."""
+        from dds.client.stores.catalog.sync import CatalogSync
+
+        return CatalogSync(self.network, self._catalog, self._home, self.heads, self.storing)
+
+    def _changed(self, result: T) -> T:
+        if catalog_mode(self._home).is_on:
+            self.batching.changed()
+        return result
+
+    async def refresh_catalog(self, *, to_list: bool = False) -> list[str]:
+        """Merge other homes' changes, if the catalog is on the network. Returns notes for the user if that fails.
+
+        Raises:
+            DDSError: with `to_list`, no holder answers a restored home that has never read it: an empty list would be a lie.
+        """
+        notes = await self._log.refresh() if to_list else []  # first: what has left the log is in the catalog by then
+        try:
+            if catalog_mode(self._home).is_on and not self._catalog.refusal:
+                await self.catalog_sync.pull()
+                if to_list:
+                    notes += await self._log.forget_abandoned()
+        except DDSError as error:
+            is_unread = to_list and catalog_mode(self._home) == CatalogMode.RESTORING
+            if is_unread:
+                with suppress(DDSError):
+                    await self.catalog_sync.glimpse()
+                if not await asyncio.to_thread(self._catalog.contents, limit=1):
+                    raise
+            return [f"changes from other homes may be missing: {error.message}"]
+        return notes
+
+    async def close(self) -> None:
+        await self.batching.cancel()
+        if "logs" in vars(self):
+            await self.logs.close()
+        if "heads" in vars(self):
+            await self.heads.close()
+        await super().close()
+
+    async def put(
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions | None = None,
+        progress: Callable[[Progress], None] = silent,
+        *,
+        total_bytes: int | None = None,
+        confirm: Confirm = accept,
+    ) -> PutResult:
+        """Store a file, directory or stream; returns when every fragment has a durable receipt, or with ack "fast" when so
+        many have that this home's origin daemon, which it is handed over to, may be left alone with the rest. With ack "local"
+        it returns once the daemon has a durable copy: `on_network` is False then, and small ones are sent together, which
+        costs the ledger no more than one (`send_held` has them sent now, and waits). A path that is a symbolic link is
+        followed, and one to a pipe is read as a stream.
+
+        Where the network is paid, `confirm` is asked with the quote before anything is sent.
+
+        Raises:
+            InputError, SourceChangedError: about the source or the options, or the quote was declined.
+            ConfigError: the home's rule file of class policy does not hold.
+            NotEnoughNodes: too few nodes took their fragments; running it again resumes where it stopped.
+        """
+        from dds.client.write.slow_paths import warn_if_chunking_is_slow
+        from dds.content.chunking import FASTCDC
+        from dds.wire.log import LOGGED_CLASS
+
+        options = options or PutOptions()
+        if options.chunker == FASTCDC:
+            warn_if_chunking_is_slow()
+        salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
+        post = await self._log.putting(options)
+        with readable(source) as opened:
+            result = await self.storing.put(opened, options, progress, total_bytes, confirm, salt, post)
+        return self._changed(result) if result.on_network and result.class_name != LOGGED_CLASS else result
+
+    async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
+        """For `heads.keep`. Raises as `put`."""
+        return self._changed(await self.storing.put_anchor(name, room, options))
+
+    @property
+    def keys(self) -> Keys:
+        """Of this home's private contents. No read uses them unasked: a program may read what strangers name."""
+        return Keys(self.network.key.seed)
+
+    async def link(self, content: CID) -> str:
+        """The link of a private content that was put with this home's identity, here or elsewhere.
+
+        Raises:
+            InputError: it is public, or another's. NotFoundError, UnavailableError: as of `open`.
+        """
+        return link_text(content, self.keys.key_of(await self._own_salt(content)))
+
+    async def was_private(self, name: str) -> bool:
+        """Whether this home has put something of this name privately."""
+        return await asyncio.to_thread(self._catalog.care.is_guarded, name)
+
+    async def _own_salt(self, content: CID) -> bytes:
+        found: Private | Envelope | None = (await asyncio.to_thread(self._catalog.care.privates)).get(content)
+        if found is None:
+            async with self.reading(content) as (held, root):
+                found = await find_envelope(root, held.fetch)
+        if found is None:
+            raise InputError(f"{cid_text(content)} is public: it has no key")
+        if not self.keys.key_of(found.salt):
+            raise PrivateError(
+                f"{cid_text(content)} was encrypted with a different identity than this home's",
+                hint="ask its owner for the link; if it is yours, restore your identity: dds key restore FILE",
+            )
+        return found.salt
+
+    async def send_held(self, progress: Callable[[Progress], None] = silent) -> list[CID]:
+        """Have this home's daemon send now what was put with ack "local", and wait until it is on the network.
+
+        Raises:
+            InputError: no daemon runs. UnavailableError: a try has failed; the daemon goes on trying.
+        """
+        from dds.client.write.local_puts import send_held
+
+        return self._changed(await send_held(self._home, self.network, progress))
+
+    async def explain(self, source: Path | BinaryIO, options: PutOptions | None = None) -> Explanation:
+        """What a put of `source` would be: its class and why, how safe, how large, what it costs. Stores nothing.
+
+        Raises:
+            InputError, SourceChangedError: about the source or the options.
+            ConfigError: the home's rule file does not hold.
+        """
+        options = options or PutOptions()
+        return await self.storing.explain(source, options, await self._log.explaining(options))
+
+    async def import_car(
+        self,
+        source: CarSources,
+        options: PutOptions | None = None,
+        progress: Callable[[Progress], None] = silent,
+        *,
+        confirm: Confirm = accept,
+        partial: bool = False,
+    ) -> AsyncGenerator[ImportedRoot, None]:
+        """Store the DAG of each root that one or more CAR files name; a DAG may be split across the files. Nothing is stored
+        before every DAG is known to be complete, unless `partial` is set.
+
+        Raises:
+            InputError: blocks are missing, or nothing in it says where a DAG begins. FormatError: it is no CAR, or damaged.
+            As `put` does.
+        """
+        roots = self.storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
+        async with aclosing(roots):
+            async for root in roots:
+                yield self._changed(root)
+
+    @upkeep
+    async def index(self, content: CID, *, again: bool = False) -> int:
+        """Let any home read each file, directory and chunk of this home's content by its own CID. Returns how many blocks it
+        has. `again`: also send what this home has sent before.
+
+        Raises:
+            InputError: it is not this home's, or is private.
+            UnavailableError: too many holders are unreachable; running it again is safe.
+        """
+        from dds.client.write.indexing import index_content
+
+        self._catalog.check_writable()
+        await self.network.keep_current()
+        await self.pack([content])
+        return await index_content(self.network, self._catalog, content, again=again)
+
+    @upkeep
+    async def home_stat(self, progress: Callable[[Progress], None] = silent) -> HomeStat:
+        """Totals over everything that was put from this home; a block of several contents counts once."""
+        from dds.client.objects.home_stat import measure_home
+
+        found, logged = await measure_home(self.network, self._catalog, progress), len(await self._log.logged())
+        left_out = [f"not counted: {counted(logged, 'small object')} in the log; 'dds compact' packs them"] if logged else []
+        return replace(found, contents=found.contents + logged, findings=[*found.findings, *left_out])
+
+    @upkeep
+    async def tier_status(self) -> list[TierStatus]:
+        """Every content of this home: its class, how often it is read, and which class it should be in."""
+        from dds.client.maintenance.tiering.status import TierReporter
+
+        desk = TierReporter(self.network, self._catalog, self._home.client_config().archive_after_days)
+        return [row async for row in desk.all()]
+
+    @upkeep
+    async def move(
+        self,
+        content: CID,
+        class_name: str,
+        *,
+        k: int | None = None,
+        m: int | None = None,
+        term: str = "",
+        price_max: int | None = None,
+        confirm: Confirm = accept,
+        on_plan: Callable[[MovePlan], None] = lambda plan: None,
+        progress: Callable[[Progress], None] = silent,
+    ) -> MoveResult:
+        """Move a content of this home to another class; its ContentID stays, and readers notice nothing.
+
+        Raises:
+            InputError: not this home's, others pay for it too, or the quote was declined.
+            UnavailableError: nodes or the ledger would not; what is stored is as it was, and running it again goes on.
+        """
+        from dds.client.maintenance.tiering.move import Move, Target
+        from dds.client.payment.put_payment import PutPayment
+
+        self._catalog.check_writable()
+        await self.network.keep_current()
+        await self.pack([content])
+        note = self._catalog.content(content)
+        if note is None:
+            raise InputError(
+                f"{cid_text(content)} was not put from this home",
+                hint="only its publisher can move it; list this home's content with: dds tier status",
+            )
+        config, key = self._home.client_config(), self.network.key
+        options = on_network(PutOptions(class_name=class_name, k=k, m=m), config)
+        target, address = Target(class_name, class_geometry(class_name, options.k, options.m)), config.ledger
+        with quoted(confirm, may_pay_for_reads=True) as limiting:
+            desk = None
+            if address:
+                name, ledger = target.contract_name, self.network.ledger(address)
+                desk = PutPayment(ledger, key, name, target.geometry, term, price_max, limiting, self._claims, self._standing)
+            moved = await Move(self.network, self._catalog, self._home.spool_dir, note, target, desk, on_plan, progress).run()
+        return self._changed(moved)
+
+    async def stat(self, content: CID, *, as_listed: bool = False) -> ContentStat:
+        """`as_listed`: an object of this home gets the dates that `contents` shows, which takes the terms of all objects."""
+        found = await self._log.with_term(await super().stat(content))
+        return await self.with_listed_dates(found) if as_listed else found
+
+    async def with_listed_dates(self, stat: ContentStat) -> ContentStat:
+        """Only the owner knows what an object depends on, and what else the same money pays for."""
+        from dds.client.objects.term import NO_LEDGER, with_dates_of
+        from dds.client.stores.posts.listing import noted_list
+
+        is_own = await asyncio.to_thread(lambda: self._catalog.content(stat.content) or self._catalog.posts.get(stat.content))
+        if not is_own or stat.term in ("ended", "unregistered"):
+            return stat
+        if not any(each.startswith(NO_LEDGER) for each in stat.findings):
+            return with_dates_of(stat, (await self.dates()).get(stat.content))
+        noted = await asyncio.to_thread(noted_list, self._catalog, self.network.now_ms(), is_paid=True)
+        return with_dates_of(stat, next((row for row in noted.contents if row.content == stat.content), None))
+
+    async def dates(self) -> dict[CID, ContentRow]:
+        """The rows of `contents` without health and sizes, for their dates; empty on a network without a ledger."""
+        from dds.client.stores.posts.listing import with_posts
+
+        if self._paying_ledger() is None:
+            return {}
+        await self.refresh_catalog()
+        found = await self.rows_of(await self.look(health=False))
+        found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
+        return {row.content: row for row in found.contents}
+
+    async def audit(self, content: CID, *, read: bool = False, progress: Callable[[Progress], None] = silent) -> AuditResult:
+        await self.pack([content])
+        return await super().audit(content, read=read, progress=progress)
+
+    async def repair(self, contents: Sequence[CID], progress: Callable[[Progress], None] = silent) -> RepairResult:
+        """Rebuild what contents have lost on other nodes: only what is missing moves. Any content may be repaired by anybody.
+
+        Raises:
+            RemoteError: the ledger does not answer. What is wrong with one content is told in its row.
+        """
+        from dds.client.maintenance.repair.contents import Repair
+
+        contents = await self._log.with_anchor(contents)
+        return await self._log.repair(await Repair(self.network, self._catalog, self._paying_ledger(), progress).run(contents))
+
+    @upkeep
+    async def explain_repair(self, contents: Sequence[CID], segments: Sequence[SegmentID] = ()) -> list[ExplainedSegment]:
+        """How the segments of contents are, and these `segments`: what is left, why the rest waits, whose turn it is.
+
+        Raises:
+            DDSError: a content's segments cannot be found out. What is wrong with one segment is told in its row.
+        """
+        from dds.client.maintenance.repair.contents import Repair
+
+        contents = await self._log.with_anchor(contents)
+        return await Repair(self.network, self._catalog, self._paying_ledger()).explain(contents, segments)
+
+    # -- terms ------------------------------------------------------------------------------------------------------------
+
+    @upkeep
+    async def contents(self, *, health: bool = True) -> HomeList:
+        """Everything that was put from this home: until when it is paid for, what it costs and, with `health`, how many
+        fragments are there now. Where the ledger does not answer, terms are as they were noted last."""
+        from dds.client.maintenance.compaction.usage import with_sizes
+        from dds.client.stores.posts.listing import with_posts
+
+        notes = await self.refresh_catalog(to_list=True)
+        seen = await self.look(health=health)
+        is_new = not (seen.terms.notes or self._catalog.refusal) and catalog_mode(self._home) == CatalogMode.UNSET
+        if is_new and seen.terms.books is not None and await self.catalog_sync.is_on():  # its key was copied by hand
+            return await self.contents(health=health)
+        found = await self.rows_of(seen)  # the catalog's own objects count for the dates, but not for the sizes
+        seen.terms.notes = [note for note in seen.terms.notes if not note.holds_catalog]
+        found = await with_sizes(self.network, self._catalog, seen.terms, found)
+        found = await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms())
+        if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
+            notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
+        return replace(found, notes=[*notes, *found.notes])
+
+    async def look(self, *, health: bool = True) -> Seen:
+        """How everything that was put from this home is, by segment too: what `contents` tells in rows."""
+        from dds.client.objects.health import look
+        from dds.client.objects.home_terms import LIST_PATIENCE_S
+
+        await self.network.keep_current()
+        node = self._home.node.read_state()
+        own = None if node is None else NodeID(parse_id(node.id))
+        now_ms, ledger = self.network.now_ms(), self._paying_ledger()
+        return await look(self.network, self._catalog, ledger, now_ms, LIST_PATIENCE_S, health=health, own=own)
+
+    async def rows_of(self, seen: Seen) -> HomeList:
+        from dds.client.maintenance.tiering.upgrade import upgrade_notes
+        from dds.client.objects.listing import list_rows
+
+        live, is_paid = None if seen.is_offline else seen.live, self._paying_ledger() is not None
+        rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid)
+        return replace(rows, notes=[*seen.notes, *rows.notes, *await upgrade_notes(self._paying_ledger(), seen.terms)])
+
+    @upkeep
+    async def renew(
+        self,
+        contents: Sequence[CID],
+        term: str = "",
+        *,
+        confirm: Callable[[RenewalOffer], bool] = lambda offer: True,
+        adopt: bool = False,
+    ) -> RenewalResult:
+        """Pay for contents `term` longer ("30d", the default, "5y", or a number of epochs), each from its present end. With
+        `adopt` others' contents too: from then on they are of this home like its own. What has ended is revived for `term`
+        from now, if nodes still hold it.
+
+        Raises:
+            InputError: not this home's, no such term, too little money, a quote that was declined, or nobody pays here.
+            RemoteError: the ledger does not answer; running it again goes on where it stopped.
+        """
+        from dds.client.objects.revival import Reviver
+
+        self._catalog.check_writable()
+
+        async def renew(wanted: Sequence[CID], confirm: Callable[[RenewalOffer], bool]) -> RenewalResult:
+            failed = await self._log.pack_to_renew(wanted, self.refresh_catalog)
+            unpacked = {row.content for row in failed}
+            result = await self._own_terms().renew([cid for cid in wanted if cid not in unpacked], term, confirm, adopt=adopt)
+            return replace(result, contents=[*result.contents, *failed])
+
+        if (ledger := self._paying_ledger()) is None:
+            return self._changed(await renew(contents, confirm))
+        logged = await self._log.logged(contents)
+        anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}
+        reviver = Reviver(self.network, self._catalog, ledger)
+        return self._changed(await reviver.renew(contents, term, confirm, renew, anchors=anchors, adopt=adopt))
+
+    @upkeep
+    async def recover(
+        self, contents: Sequence[CID] = (), term: str = "", *, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+    ) -> RecoveryResult:
+        """Register again what a restored or replaced ledger has lost: these contents, anybody's, or all of this home.
+
+        Raises:
+            InputError, RemoteError: as `renew`. UnavailableError: the ledger's nodes have reported no rollback.
+        """
+        self._catalog.check_writable()
+        return self._changed(await self._own_terms().recover(await self._log.with_anchor(contents), term, confirm))
+
+    @upkeep
+    async def remove(
+        self,
+        contents: Sequence[CID],
+        *,
+        confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
+        progress: Callable[[Progress], None] = silent,
+    ) -> RemovalPlan:
+        """Stop paying for contents and forget them in this home. What others of its contents need stays paid, and is
+        compacted where that pays; a failure of that is only reported in the result.
+
+        Raises:
+            InputError: not this home's, or declined.
+            UnavailableError: what they share with others cannot be told now. RemoteError: the ledger does not answer.
+        """
+        self._catalog.check_writable()
+
+        async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
+            return await self._own_terms().remove(stored, confirm, progress, self.catalog_sync.releasing)
+
+        if await self._log.involves(contents):
+            return await self.posts.remove(contents, confirm, remove_stored)
+        return await remove_stored(contents, confirm)
+
+    @upkeep
+    async def compact(
+        self,
+        *,
+        dry_run: bool = False,
+        only_home: bool = False,
+        confirm: Callable[[CompactionResult], bool] = lambda plan: True,
+        progress: Callable[[Progress], None] = silent,
+    ) -> CompactionResult:
+        """Repack small and partly dead segments where that saves more than it costs. ContentIDs stay. `only_home`: the caller
+        knows that no other home stores with this key.
+
+        Raises:
+            InputError: declined, or the network has no ledger. RemoteError: the ledger does not answer.
+            UnavailableError: the home is busy, or another home may rely on its segments.
+        """
+        self._catalog.check_writable()
+        await self.network.keep_current()
+        if dry_run:
+            await self.refresh_catalog()
+        packed = len(await self._log.logged()) if dry_run else await self._log.pack_to_compact()
+        async with nullcontext() if dry_run else self.catalog_sync.releasing():
+            result = await self._own_terms().compact(confirm, progress, dry_run=dry_run, only_home=only_home)
+        return replace(result, packed=packed)
+
+    async def fund_renewals(self, limit: int) -> Funded:
+        """Fill the escrow for automatic renewal, with at most `limit` base units from the account in any 30 days.
+
+        Raises:
+            InputError: the network has no ledger. RemoteError: the ledger does not answer.
+        """
+        from dds.client.payment.auto_renewal import fund_renewals
+
+        self._catalog.check_writable()
+        if (ledger := self._paying_ledger()) is None:
+            raise InputError("this network has no ledger: content has no term to renew")
+        return await fund_renewals(ledger, self.network.key, self._catalog, limit, self.network.now_ms())
 
 
 @asynccontextmanager
-async def open_session(
-    home: Home, region: str | None, grant: bytes, *, via_daemon: bool
-) -> AsyncIterator[tuple[Network, Catalog]]:
-    """Arguments and errors: see `open_client`."""
-    config = home.client_config()
-    if region is not None:
-        config = in_region(config, region)
-    keep_freed_memory(CLIENT_KEPT_BYTES, CLIENT_MAPPED_BYTES_MIN)
-    need_open_files(CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED)
-    catalog = await asyncio.to_thread(Catalog, home.catalog_file)
-    try:
-        key = _identity(home, catalog)
-        known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
-        may_borrow = via_daemon and sys.platform == "linux" and not (config.iroh or config.simulated_rtt_ms)
-        daemon = socket_name(home.root, key, config.network) if may_borrow else ""
-        async with (
-            open_purse(key, config, home, grant) as purse,
-            open_network(key, config, purse, remembered=known, cache=home.known_nodes_file, daemon=daemon) as network,
-        ):
-            yield network, catalog
-    finally:
-        catalog.close()
+async def open_client(
+    home: Home, *, region: str | None = None, grant: bytes = b"", via_daemon: bool = False
+) -> AsyncIterator[ClientSession]:
+    """A session of this home, as if it stood in `region`, where that is given. `grant`: a signed grant whose sponsor pays for
+    what is read. `via_daemon`: for a short session, use the open connections of the home's daemon if it runs.
 
-
-def _identity(home: Home, catalog: Catalog) -> SigningKey:
-    """The home's; where none was made yet and none can be, one for this session: nobody minds who reads."""
-    if catalog.refusal and not home.identity_file.exists():
-        return SigningKey(secrets.token_bytes(SEED_BYTES))
-    return home.identity()
-
-
-@asynccontextmanager
-async def open_purse(key: SigningKey, config: ClientConfig, home: Home, grant: bytes) -> AsyncIterator[Purse]:
-    """What a session pays with; the ledger is asked when the deposit must be looked at, and not before."""
-    terms = PurseTerms(config.reading_deposit, config.reading_price_max)
-    purse = Purse(key, config.network, home.catalog_file, terms, config.ledger_access, grant=grant)
-    try:
-        yield purse
-    finally:
-        await purse.close()
+    Raises:
+        ConfigError: the home is not set up, or the grant is another's. UnavailableError: no bootstrap node answers.
+        LimitError: this process may not have enough files and connections open.
+        InputError: no name of a region. FormatError, IntegrityError: no genuine grant of this network.
+    """
+    async with open_session(home, region, grant, via_daemon=via_daemon) as (network, catalog):
+        client = ClientSession(network, catalog, home)
+        try:
+            if home.client_config().cache == "all":
+                client.use_disk_cache()
+            yield client
+            await client.batching.finish()
+        finally:
+            await client.close()

@@ -26,7 +26,7 @@ import msgspec
 import psutil
 
 from dds.devnet.engines import PORTS_MAX, LedgerProcesses, LedgerStatus, require_program
-from dds.devnet.nursery import spawn_nodes
+from dds.devnet.fork_server import spawn_nodes
 from dds.devnet.parameters import EDGE_FREE_READ_BYTES_PER_DAY as EDGE_FREE_READ_BYTES_PER_DAY
 from dds.devnet.parameters import Difference, differences, home_config, node_config
 from dds.devnet.shape import HOME_REGION, Member, Site, places

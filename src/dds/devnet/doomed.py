@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from dds.client.repair.new_share import NewShare
-from dds.client.repair.segment import _SegmentRepair
+from dds.client.maintenance.repair.new_share import NewShare
+from dds.client.maintenance.repair.segment import _SegmentRepair
 from dds.node import daemon
 from dds.node.exit.handover import HandingOver
 

@@ -23,7 +23,7 @@ from dds.wire.ledger import CONSENT_TAG, RegisterNode
 
 if TYPE_CHECKING:
     from dds.devnet.shape import Member
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
 
 
 CREATOR_BALANCE: Final = 10_000 * TOKEN

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from dds.client.client import Client
-from dds.client.find.pointers import is_indexed
+from dds.client.discovery.pointers import is_indexed
+from dds.client.session import ClientSession
 from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names
-from dds.gateway.page.doors import page_doors
+from dds.gateway.page.routes import page_doors
 from dds.gateway.port import Door, refused_by
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
@@ -39,7 +39,7 @@ class Settings:
 
 
 @asynccontextmanager
-async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterator[int]:
+async def hosting(client: ClientSession, home: Home, settings: Settings) -> AsyncIterator[int]:
     """Serve what `client` reads; gives the port.
 
     Raises:
@@ -72,7 +72,7 @@ async def hosting(client: Client, home: Home, settings: Settings) -> AsyncIterat
             yield port
 
 
-def _names(client: Client, home: Home, dns: str) -> Names:
+def _names(client: ClientSession, home: Home, dns: str) -> Names:
     if not dns:
         return Names(home.names_dir, heads=client.heads.names.record)
     from dds.gateway.dnslink import DnsLinks  # its library is loaded only for who asks the DNS

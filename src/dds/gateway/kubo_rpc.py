@@ -20,8 +20,8 @@ from aiohttp import BodyPartReader, web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from dds import __version__
-from dds.client.client import Client
-from dds.gateway.page.doors import PATIENCE_S
+from dds.client.session import ClientSession
+from dds.gateway.page.routes import PATIENCE_S
 from dds.gateway.page.token import check_token
 from dds.gateway.page.uploads import FREE_BYTES_MIN
 from dds.gateway.refusal import Refusal
@@ -46,7 +46,7 @@ Event = dict[str, object]
 class KuboRpc:
     """The routes below /api."""
 
-    def __init__(self, client: Client, home: Home, keep_alive_s: float = KEEP_ALIVE_S) -> None:
+    def __init__(self, client: ClientSession, home: Home, keep_alive_s: float = KEEP_ALIVE_S) -> None:
         self._client, self._home, self._keep_alive_s = client, home, keep_alive_s
         self._imports = 0
 

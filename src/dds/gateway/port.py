@@ -9,7 +9,7 @@ from typing import Protocol
 
 from aiohttp import web
 
-from dds.client.read.held import HeldContent
+from dds.client.read.handles import ContentHandle
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text
 from dds.runtime.logs import TOLD
@@ -18,9 +18,9 @@ from dds.storage.node_state.refused import RefusedList
 
 
 class Contents(Protocol):
-    """The part of client/client.py that the gateway uses."""
+    """The part of client/session.py that the gateway uses."""
 
-    def reading(self, cid: CID) -> AbstractAsyncContextManager[tuple[HeldContent, Ref]]: ...
+    def reading(self, cid: CID) -> AbstractAsyncContextManager[tuple[ContentHandle, Ref]]: ...
 
     def saw(self, content: CID, ref: Ref, block: bytes) -> None: ...
 

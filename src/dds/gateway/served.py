@@ -14,7 +14,7 @@ from contextlib import aclosing, asynccontextmanager
 from typing import Final
 
 from dds.client.read.dag_export import Wanted, all_links, walk_dag
-from dds.client.read.held import HeldContent
+from dds.client.read.handles import ContentHandle
 from dds.client.read.own_parts import OwnParts
 from dds.content.block import Ref
 from dds.gateway.port import Contents
@@ -46,7 +46,7 @@ class ServedContents:
         self._lock = asyncio.Lock()
 
     @asynccontextmanager
-    async def reading(self, cid: CID) -> AsyncIterator[tuple[HeldContent, Ref]]:
+    async def reading(self, cid: CID) -> AsyncIterator[tuple[ContentHandle, Ref]]:
         """
         Raises:
             ContentRefused: `cid` is on the denylist, or is found as a part of something that is.

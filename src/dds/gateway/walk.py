@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dds.client.read.held import HeldContent
+from dds.client.read.handles import ContentHandle
 from dds.client.read.opened import OpenedContent, open_ref
 from dds.content.block import Ref
 from dds.content.dag_path import follow
@@ -67,7 +67,7 @@ class Found:
 class Reading:
     """One content for one request, restricted by the denylist. Implements `Held` (client/read/opened.py)."""
 
-    def __init__(self, held: HeldContent, root: Step, refused: Refused, saw: Callable[[CID, Ref, bytes], None]) -> None:
+    def __init__(self, held: ContentHandle, root: Step, refused: Refused, saw: Callable[[CID, Ref, bytes], None]) -> None:
         self.root, self.shelf = held.root, held.shelf
         self._held, self._root, self._refused, self._saw = held, root, refused, saw
 

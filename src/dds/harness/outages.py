@@ -23,8 +23,8 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.ledger_text import table
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.devnet.devnet import Devnet, Label
 from dds.devnet.guard import guard
 from dds.devnet.shape import Shape
@@ -78,7 +78,7 @@ async def put_all(home: Home, classes: Sequence[str], at_once: int = AT_ONCE) ->
     """
     room = asyncio.Semaphore(at_once)
 
-    async def put(client: Client, number: int, class_name: str) -> Stored:
+    async def put(client: ClientSession, number: int, class_name: str) -> Stored:
         async with room:
             done = await client.put(BytesIO(bytes_of(number)), PutOptions(class_name=class_name))
             return Stored(number, done.content, class_name)
@@ -98,7 +98,7 @@ async def read_all(home: Home, objects: Iterable[Stored]) -> list[str]:
     """What did not come back byte for byte, and why. The client starts anew: it knows nothing of who was there before."""
     room = asyncio.Semaphore(AT_ONCE)
 
-    async def problem_of(client: Client, stored: Stored) -> str:
+    async def problem_of(client: ClientSession, stored: Stored) -> str:
         async with room:
             out = BytesIO()
             try:

@@ -50,7 +50,7 @@ class Reader(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class InventoryItem:
     """One assignment in an inventory, as of the epoch's beginning."""
 
     segment_id: bytes
@@ -76,7 +76,7 @@ class _Sum(NamedTuple):
 
 
 _NOTHING: Final = _Sum(0, 0, EMPTY_ROOT)
-Changes = dict[bytes, Held]  # by digest; no leaves: it goes
+Changes = dict[bytes, InventoryItem]  # by digest; no leaves: it goes
 
 
 def _digest(segment_id: bytes, index: int) -> bytes:
@@ -135,12 +135,14 @@ def locate(reader: Reader, number: int, leaf: int) -> tuple[bytes, int, int]:
     raise AssertionError("a page's sums are its entries'")
 
 
-def find_held(reader: Reader, number: int, segment_id: bytes, index: int) -> Held | None:
+def find_held(reader: Reader, number: int, segment_id: bytes, index: int) -> InventoryItem | None:
     """What the inventory of the present epoch says of one assignment; None: it is not in it."""
     path, way = b"", _nibbles(_digest(segment_id, index))
     while (page := _page(reader, number, path))[:1] == _INNER:
         path += bytes((way[len(path)],))
-    return next((Held(*entry) for entry in _ENTRY.iter_unpack(page[1:]) if entry[0] == segment_id and entry[1] == index), None)
+    return next(
+        (InventoryItem(*entry) for entry in _ENTRY.iter_unpack(page[1:]) if entry[0] == segment_id and entry[1] == index), None
+    )
 
 
 def new_assignments(reader: Reader, number: int) -> tuple[tuple[bytes, int], ...]:
@@ -156,7 +158,7 @@ def page_id(number: int, path: bytes = b"") -> bytes:
     return number_key(number) + b"t" + path
 
 
-def read_page(found: Page | None, path: bytes) -> tuple[list[Held], list[bytes]]:
+def read_page(found: Page | None, path: bytes) -> tuple[list[InventoryItem], list[bytes]]:
     """What the page at `path` lists, or the paths of the pages below it that have anything."""
     if found is None:
         return [], []
@@ -182,8 +184,8 @@ def _children(page: bytes) -> list[_Sum]:
     return [_Sum(*child) for child in _CHILD.iter_unpack(page[1:])]
 
 
-def _entries(page: bytes) -> Iterator[Held]:
-    return (Held(*entry) for entry in _ENTRY.iter_unpack(page[1:]))
+def _entries(page: bytes) -> Iterator[InventoryItem]:
+    return (InventoryItem(*entry) for entry in _ENTRY.iter_unpack(page[1:]))
 
 
 def _nibbles(digest: bytes) -> bytes:
@@ -195,7 +197,7 @@ def _nibbles(digest: bytes) -> bytes:
 
 def set_leaves(state: State, number: int, segment_id: bytes, index: int, leaves: int, released: int = 0) -> None:
     """From the next epoch on the node can be asked for so many leaves of this assignment; 0: for none."""
-    if _append(state, number_key(number) + b"q", Held(segment_id, index, leaves, released).pack()) == 1:
+    if _append(state, number_key(number) + b"q", InventoryItem(segment_id, index, leaves, released).pack()) == 1:
         _append(state, b"d", number_key(number))
 
 
@@ -228,8 +230,8 @@ def freeze(state: State, ending: int, beginning: int) -> None:
         state.delete(SEGMENTS, segment_id)
 
 
-def _unpack(raw: bytes) -> Held:
-    return Held(*_ENTRY.unpack(raw))
+def _unpack(raw: bytes) -> InventoryItem:
+    return InventoryItem(*_ENTRY.unpack(raw))
 
 
 def _note_new(state: State, number: int, epoch: int, changes: Changes) -> None:
@@ -283,9 +285,9 @@ def _write_inner(state: State, number: int, path: bytes, children: list[_Sum]) -
     return _Sum(sum(child.assignments for child in children), sum(child.leaves for child in children), _hash(data))
 
 
-def _collect(state: State, number: int, path: bytes) -> list[Held]:
+def _collect(state: State, number: int, path: bytes) -> list[InventoryItem]:
     """What lies below an inner page that has become too small to be one; its children's pages are gone then."""
-    found: list[Held] = []
+    found: list[InventoryItem] = []
     for nibble in range(FANOUT):
         below = path + bytes((nibble,))
         page = _page(state, number, below)
@@ -338,3 +340,6 @@ def _write(state: State, key: bytes, data: bytes) -> None:
         state.put(PAGES, key, Page(data))
     elif state.find(PAGES, key) is not None:
         state.delete(PAGES, key)
+
+
+Held = InventoryItem  # released name

@@ -1,7 +1,7 @@
 """The most that a transaction can take from its sender, by its body alone.
 
-Pure. runtime/spending.py charges it to the spending limits. Not covered: the fee of a congested epoch (rules/traffic.py), and
-what a node's operator forfeits. Source: docs/spec/quotes.md.
+Pure. ledger_client/spending.py charges it to the spending limits. Not covered: the fee of a congested epoch (rules/traffic.py),
+and what a node's operator forfeits. Source: docs/spec/quotes.md.
 """
 
 from __future__ import annotations

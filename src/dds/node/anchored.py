@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from dds.client.find.holders import LEDGER_TIMEOUT_S
-from dds.client.heads.holders import has_lapsed, ledger_group
+from dds.client.discovery.holders import LEDGER_TIMEOUT_S
+from dds.client.replicated.heads.holders import has_lapsed, ledger_group
 from dds.node.keep.service import NodeService, Receipted, own_encoding
 from dds.node.part import Part
 from dds.primitives.errors import DDSError, InputError, UnavailableError
@@ -31,7 +31,7 @@ from dds.wire.segment import EncodingRecord
 from dds.wire.standing import ROOTS_MAX, UNDATED, Query, Seat, Standing
 
 if TYPE_CHECKING:
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
 
 T = TypeVar("T")
 log = logging.getLogger("dds.anchors")

@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.ledger.records import NodeStatus
+from dds.ledger_client.watch import LedgerPort
 from dds.node.part import Job, Part
 from dds.node.repair.inventory import own_entry
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
 from dds.protocol.asking import next_price
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.storage.homes.home import NodeHome, load_node_config
 from dds.storage.node_state.leaving_notes import LeavingFiles

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
 from dds.node.keep.folds import Folds
-from dds.node.keep.let_go import keep_without_ledger
+from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.routes import NodeFaces, NodeRoutes
 from dds.node.keep.service import NodeService, Receipted
@@ -55,9 +55,9 @@ from dds.wire.manifest import Manifest
 from dds.wire.providers import content_key
 
 if TYPE_CHECKING:
-    from dds.client.pay.purse import Purse
+    from dds.client.payment.channels import Purse
     from dds.node.audit.audits import NodeAudits
-    from dds.node.keep.let_go import LetGo
+    from dds.node.keep.garbage_collector import GarbageCollector
     from dds.node.log import LogKeeper
     from dds.node.reads.meter import PaidMeter
     from dds.node.repair.service import NodeRepair
@@ -177,7 +177,7 @@ class Assembly:
 
         return LogKeeper(context.logs, context.store, self._service, context.config.network, self._heads.client, ledger, posted)
 
-    def _rooms(self, audits: NodeAudits | None, let_go: LetGo | None) -> list[Part]:
+    def _rooms(self, audits: NodeAudits | None, let_go: GarbageCollector | None) -> list[Part]:
         """Of a node that is paid for the heads and logs that it keeps."""
         context, heads, logs = self._context, self._heads, self._logs
         if audits is None or let_go is None or heads is None or logs is None:
@@ -195,7 +195,9 @@ class Assembly:
         conversion.follow(let_go)
         return [holder, conversion]
 
-    def _tiering(self, repair: NodeRepair | None, let_go: LetGo | None, popularity: PopularityCounter | None) -> Part | None:
+    def _tiering(
+        self, repair: NodeRepair | None, let_go: GarbageCollector | None, popularity: PopularityCounter | None
+    ) -> Part | None:
         """Of a node that is paid for what it keeps. It moves segments with the client of its repairs."""
         if repair is None or let_go is None or popularity is None:
             return None
@@ -206,7 +208,11 @@ class Assembly:
         return tiering
 
     def _routes(
-        self, audits: NodeAudits | None, meter: PaidMeter | None, popularity: PopularityCounter | None, let_go: LetGo | None
+        self,
+        audits: NodeAudits | None,
+        meter: PaidMeter | None,
+        popularity: PopularityCounter | None,
+        let_go: GarbageCollector | None,
     ) -> NodeRoutes:
         context, service = self._context, self._service
         if not context.config.ledger:  # a ledger draws it no more, and what was drawn before is taken and handed over

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from dataclasses import dataclass
 
-from dds.client.find.network import Purse
+from dds.client.discovery.network import Purse
 from dds.node.peers.announce import Announcer
 from dds.node.peers.host import PeerHost
 from dds.node.peers.questions import PeerQuestions

@@ -13,7 +13,8 @@ import logging
 from collections.abc import Mapping, Sequence, Set
 from typing import Final
 
-from dds.client.find.segments import open_segment
+from dds.client.discovery.segments import open_segment
+from dds.ledger_client.client import LedgerClient
 from dds.node.exit.handover import HandingOver
 from dds.node.exit.unpaid import copy_elsewhere
 from dds.node.keep.service import named_segments, own_manifest
@@ -24,7 +25,6 @@ from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
 from dds.storage.node_state.refused import Refused, RefusedList

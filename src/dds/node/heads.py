@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from dds.client.heads.holders import Poll
+from dds.client.replicated.heads.holders import Poll
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
 from dds.node.keep.service import NodeService, own_encoding
 from dds.node.part import Job
@@ -41,7 +41,7 @@ from dds.wire.segment import INDEX_HEAD_BYTES, INDEX_ROW_BYTES, EncodingRecord
 from dds.wire.standing import Query, Standing, parse_query
 
 if TYPE_CHECKING:
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
 
 GOSSIP_PEERS: Final = 2  # that a holder which is up to date compares with
 DISK_THREADS: Final = 2

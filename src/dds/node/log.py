@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import astuple
 from msgspec.structs import replace as replace_fields
 
-from dds.client.log.holders import Answers, Holders
+from dds.client.replicated.log.holders import Answers, Holders
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
 from dds.node.keep.service import NodeService, own_encoding
 from dds.node.part import Job
@@ -39,7 +39,7 @@ from dds.protocol.log_anchor import anchor_of, room_of
 from dds.runtime.tasks import finished
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
-from dds.storage.node_state.log_store import Held, LogStore, Offer
+from dds.storage.node_state.log_store import LogState, LogStore, Offer
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.api import (
     FOR_UPKEEP,
@@ -77,7 +77,7 @@ from dds.wire.segment import EncodingRecord
 from dds.wire.standing import Query, parse_query
 
 if TYPE_CHECKING:
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
 
 SHARES_OF_CAPACITY: Final = 2  # 7 of 16 holders have a batch, so on average a holder is paid for what it keeps
 CONTENT_ROUTE: Final = ("GET", "/v1/content/{cid}")
@@ -251,7 +251,9 @@ class LogKeeper(AnchorKeeper):
             )
         return reply, posts
 
-    def _take(self, anchor: SegmentID, shape: Shape, held: Held, asked: LogRequest, query: Query) -> tuple[Held, list[CID]]:
+    def _take(
+        self, anchor: SegmentID, shape: Shape, held: LogState, asked: LogRequest, query: Query
+    ) -> tuple[LogState, list[CID]]:
         """Store a writer's offer. Raises as `LogStore.merge`."""
         offer = self._verified(anchor, shape, held, asked)
         posts, epoch = self._posts_in(offer.batches), offer.fence.value.epoch
@@ -275,7 +277,7 @@ class LogKeeper(AnchorKeeper):
             shape = self._shapes[anchor] = max((each for each in shapes if each is not None), default=None)
         return shape
 
-    def _verified(self, anchor: SegmentID, shape: Shape, held: Held, asked: LogRequest) -> Offer:
+    def _verified(self, anchor: SegmentID, shape: Shape, held: LogState, asked: LogRequest) -> Offer:
         key, network = asked.key, self._network_name
         fence = held.fence if (asked.fence, key) == (held.fence.raw, held.key) else verified(key, network, asked.fence, Fence)
         if key != held.key and (held.key or anchor_of(key, shape.room_bytes).segment != anchor):
@@ -300,7 +302,7 @@ class LogKeeper(AnchorKeeper):
             return True
         return False
 
-    def _fetch(self, anchor: SegmentID, held: Held, ids: Sequence[BatchID]) -> list[Batch]:
+    def _fetch(self, anchor: SegmentID, held: LogState, ids: Sequence[BatchID]) -> list[Batch]:
         found, room = list[Batch](), BODY_BYTES_MAX
         for each in ids:
             if (batch := self._intact(anchor, held, each)) is None:
@@ -313,7 +315,7 @@ class LogKeeper(AnchorKeeper):
                 break
         return found
 
-    def _intact(self, anchor: SegmentID, held: Held, batch: BatchID) -> VerifiedBatch | None:
+    def _intact(self, anchor: SegmentID, held: LogState, batch: BatchID) -> VerifiedBatch | None:
         """A damaged batch is deleted."""
         try:
             raw = self._logs.batch(anchor, batch)
@@ -416,7 +418,7 @@ class LogKeeper(AnchorKeeper):
         return is_handed_over(group, survey_quorum(group.width, holders.copies), answers)
 
 
-def _progress(offer: Offer, held: Held, asked: LogRequest, end: int | None) -> Progress:
+def _progress(offer: Offer, held: LogState, asked: LogRequest, end: int | None) -> Progress:
     """What the writer of this request believes. One of an older release says where the log ends only by what it writes."""
     epoch = offer.fence.value.epoch
     marks = Marks().merge([*offer.marks, *(each for each in held.marks if each.raw in asked.marks)])

@@ -23,13 +23,13 @@ from dds.storage.node_state.leaving_notes import LeavingFiles
 from dds.storage.node_state.refused import RefusedList
 
 if TYPE_CHECKING:
-    from dds.client.pay.purse import Purse
+    from dds.client.payment.channels import Purse
     from dds.ledger.records import Segment
     from dds.node.anchored import AnchorKeeper
     from dds.node.audit.audits import NodeAudits
     from dds.node.edge.part import EdgePart
     from dds.node.heads import HeadKeeper
-    from dds.node.keep.let_go import LetGo
+    from dds.node.keep.garbage_collector import GarbageCollector
     from dds.node.keep.manifest_sync import ManifestSync
     from dds.node.keep.recovery import Recovery
     from dds.node.keep.service import NodeService
@@ -48,7 +48,7 @@ def make_purse(config: NodeConfig, files: NodeHome, key: SigningKey) -> Purse | 
     """Of a node that pays for what it reads."""
     if not config.ledger or not config.reading_deposit:
         return None
-    from dds.client.pay.purse import Purse, PurseTerms
+    from dds.client.payment.channels import Purse, PurseTerms
 
     terms = PurseTerms(config.reading_deposit, config.reading_price_max)
     return Purse(key, config.network, files.purse_file, terms, config.ledger_access)
@@ -141,7 +141,7 @@ def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
     """`meter`: keeps the accounts of those who read."""
     if "ecn" not in node.config.roles:
         return None
-    from dds.client.find.network import Network
+    from dds.client.discovery.network import Network
     from dds.node.edge.cache import Edge, EdgeParts
     from dds.node.edge.part import EdgePart
 
@@ -164,8 +164,8 @@ def make_audits(node: NodeContext) -> NodeAudits | None:
     config = node.config
     if not config.ledger:
         return None
+    from dds.ledger_client.client import ledger_at
     from dds.node.audit.audits import AuditParts, NodeAudits
-    from dds.runtime.ledger_client import ledger_at
 
     def learn(other: NodeID) -> None:
         """A witness that stores proves that to itself too."""
@@ -209,7 +209,7 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None) -> list[Pa
     return [index, sender]
 
 
-def make_letting_go(node: NodeContext, audits: NodeAudits | None) -> LetGo | None:
+def make_letting_go(node: NodeContext, audits: NodeAudits | None) -> GarbageCollector | None:
     """Of a node that is paid for what it keeps."""
     return None if audits is None else audits.letting_go(node.store, node.files.root, node.announcer)
 
@@ -232,7 +232,7 @@ def _repair_context(node: NodeContext) -> RepairContext:
     )
 
 
-def make_repair(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | None) -> NodeRepair | None:
+def make_repair(node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None) -> NodeRepair | None:
     """Of a node that is paid for what it keeps; `let_go` hears of each segment what the ledger has of it."""
     if audits is None or let_go is None:
         return None
@@ -246,7 +246,11 @@ def make_repair(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | No
 
 
 def make_own_losses(
-    node: NodeContext, audits: NodeAudits | None, repair: NodeRepair | None, let_go: LetGo | None, refused: RefusedList
+    node: NodeContext,
+    audits: NodeAudits | None,
+    repair: NodeRepair | None,
+    let_go: GarbageCollector | None,
+    refused: RefusedList,
 ) -> OwnLosses | None:
     """Of a node that is paid for what it keeps: it hears of each segment what the ledger has of it, as repairs do."""
     if audits is None or repair is None or let_go is None:
@@ -327,7 +331,9 @@ def make_heads(node: NodeContext, audits: NodeAudits | None, service: NodeServic
     return HeadKeeper(node.heads, node.store, service, node.config.network, client, ledger)
 
 
-def make_recovery(node: NodeContext, audits: NodeAudits | None, let_go: LetGo | None, refused: RefusedList) -> Recovery | None:
+def make_recovery(
+    node: NodeContext, audits: NodeAudits | None, let_go: GarbageCollector | None, refused: RefusedList
+) -> Recovery | None:
     """Of a node that is paid for what it keeps."""
     if audits is None or let_go is None:
         return None

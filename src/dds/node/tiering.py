@@ -5,7 +5,7 @@ segment when it is its turn.
                                                         -> a majority has voted, and it is this node's turn -> lease -> move
 
 It keeps nothing on disk: consent, votes and lease are on the ledger. protocol/tiering.py decides on a vote, ledger/tiering.py
-on what may move, and client/move/leased.py moves. Source: docs/spec/tiering.md, "Automatic tiering".
+on what may move, and client/maintenance/tiering/leased.py moves. Source: docs/spec/tiering.md, "Automatic tiering".
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dds.client.move.leased import move_leased
-from dds.client.pay.registry import count_established
+from dds.client.maintenance.tiering.leased import move_leased
+from dds.client.payment.registry import count_established
 from dds.ledger import rent, tiering
 from dds.ledger.params import Params
 from dds.ledger.records import (
@@ -40,7 +40,8 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.turns import losers, repairer
-from dds.node.keep.let_go import LetGo
+from dds.ledger_client.client import LedgerClient
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Job, Part
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.repair.manifests import hand_on
@@ -50,7 +51,6 @@ from dds.placement.sizing import nodes_to_widen
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.tiering import wants_move
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.wire.ledger import BATCH_MAX, BeginMove, VoteMoves
 
@@ -78,7 +78,7 @@ class NodeTiering(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"tiering-votes": self._watch, "tiering-moves": self._work}
 
-    def follow(self, let_go: LetGo) -> None:
+    def follow(self, let_go: GarbageCollector) -> None:
         """Hear, beside whoever does already, what the ledger has of each segment here."""
         others = let_go.heard
 

@@ -1,7 +1,7 @@
 """Checks possession proofs (folds) against each other: the correct folds of a segment form a Reed-Solomon codeword.
 
 A fold that disagrees is not yet a verdict: the publisher may have encoded the segment incorrectly, which only the data can show
-(client/check/segment.py).
+(client/maintenance/audit/segment.py).
 Source: docs/spec/proofs.md, "Possession".
 """
 

@@ -41,7 +41,7 @@ RECHECKED_LEAVES_MAX: Final = 8  # of one node
 ACCUSATIONS_MAX: Final = 16  # an epoch
 
 
-class Held(Enum):
+class LeafOutcome(Enum):
     """What came of asking a node for a leaf itself."""
 
     HELD = "held"
@@ -79,7 +79,7 @@ class LookAgain:
 @dataclass(frozen=True, slots=True)
 class LookedAgain:
     node_id: bytes
-    found: tuple[tuple[Target, Held], ...]
+    found: tuple[tuple[Target, LeafOutcome], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +181,7 @@ class _Node:
     messages: int = 0
     deriving: bool = False
     scan_root: bytes = b""
-    looked: dict[Target, Held] = field(default_factory=dict)
+    looked: dict[Target, LeafOutcome] = field(default_factory=dict)
     found_lost: tuple[Target, ...] = ()
     is_unproven: bool = False  # in a fold round, or of a room
     is_room_checked: bool = False
@@ -257,9 +257,9 @@ class AuditRound:
         node = self._nodes[node_id]
         if node.has_passed and not node.is_unproven:
             return Outcome.FAIL if node.found_lost else Outcome.PASS
-        if node.wrong or node.found_lost or Held.LOST in node.looked.values():
+        if node.wrong or node.found_lost or LeafOutcome.LOST in node.looked.values():
             return Outcome.FAIL
-        return Outcome.OFFLINE if not node.heard and Held.OFFLINE in node.looked.values() else Outcome.UNKNOWN
+        return Outcome.OFFLINE if not node.heard and LeafOutcome.OFFLINE in node.looked.values() else Outcome.UNKNOWN
 
     def outcomes(self) -> dict[Outcome, int]:
         """How many nodes there are of each."""
@@ -425,5 +425,8 @@ def _losses(node: _Node) -> Iterator[tuple[int, bytes, int]]:
     yield from ((node.number, target.segment_id, target.index) for target in node.found_lost)
     missing = set(node.missing())
     for target, held in node.looked.items():
-        if held is Held.LOST and target in missing:
+        if held is LeafOutcome.LOST and target in missing:
             yield node.number, target.segment_id, target.index
+
+
+Held = LeafOutcome  # released name

@@ -1,7 +1,7 @@
 """Which segments are worth repacking, and what a manifest says afterwards. No I/O.
 
 A block is *live* while a content of the home needs it. Repacking copies the live blocks of some segments into one new segment.
-Does not decide which segments may be touched at all (client/move/usage.py). Source: docs/spec/compaction.md.
+Does not decide which segments may be touched at all (client/maintenance/compaction/usage.py). Source: docs/spec/compaction.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Selects discovery records from the untrusted values under a DHT key, and remembers the signers that proved reliable.
 
 Decides: which of many values are looked at, verified and used, and in which order. Does not fetch or store anything
-(client/find/locate.py), does not define records (wire/discovery.py). Source: docs/spec/discovery.md, "Choosing".
+(client/discovery/locate.py), does not define records (wire/discovery.py). Source: docs/spec/discovery.md, "Choosing".
 
 A key can be flooded with thousands of values. What bounds the damage:
 

@@ -1,8 +1,8 @@
 """Deduplication fingerprints ("hooks"): the few announced blocks of a segment, by which similar puts find all of it.
 
-Decides which blocks are hooks and which blocks a put looks up. Does not ask or announce (client/find/hooks.py) and trusts
-nothing (client/write/dedup.py). Source: docs/spec/deduplication.md; Lillibridge et al., "Sparse Indexing", FAST 2009: blocks
-that repeat come in runs, so one sampled block that is found leads to a segment whose index has its neighbours.
+Decides which blocks are hooks and which blocks a put looks up. Does not ask or announce (client/discovery/fingerprints.py) and
+trusts nothing (client/write/dedup.py). Source: docs/spec/deduplication.md; Lillibridge et al., "Sparse Indexing", FAST 2009:
+blocks that repeat come in runs, so one sampled block that is found leads to a segment whose index has its neighbours.
 
 Sampling goes by the digest, so both sides choose the same blocks without knowing each other. Three more blocks act as hooks
 for what sampling misses: the first of a segment, which the same content begins with, and the two with the smallest digests of

@@ -1,9 +1,8 @@
 """A reader's side of a payment channel: the amount that it promises a node for its reads.
 
 Vouchers are cumulative and never decrease. The amount never exceeds what the node asks, the cost of the unpaid bytes, or the
-available funds, and nothing is promised to a node whose price is above the reader's limit. client/pay/purse.py decides when to
-send a voucher and provides the funds. Pure; money is in base units.
-Source: docs/spec/retrieval.md, "Paying for reads".
+available funds, and nothing is promised to a node whose price is above the reader's limit. client/payment/channels.py decides
+when to send a voucher and provides the funds. Pure; money is in base units. Source: docs/spec/retrieval.md, "Paying for reads".
 """
 
 from __future__ import annotations

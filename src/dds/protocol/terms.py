@@ -1,7 +1,7 @@
 """Term arithmetic on ledger entries: until when content is paid for, and what extending it requires.
 
 An object needs certain stripes of certain segments, and is paid for until the earliest of their ends. Decides which
-sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/pay/renewal.py sends the transactions.
+sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/objects/renewal.py sends the transactions.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 

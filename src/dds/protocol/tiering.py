@@ -1,8 +1,8 @@
 """Recommends a storage class for stored content, with the reason, and decides a holder's vote on a move.
 
-Uses only age and demand, and does no I/O; client/move/tiering.py moves the content. Content is archived only if its home or its
-policy rule says so, and returns to its previous class when it is read again.
-Source: docs/spec/tiering.md, "Recommendations" and "Automatic tiering".
+Uses only age and demand, and does no I/O; client/maintenance/tiering/move.py moves the content. Content is archived only if its
+home or its policy rule says so, and returns to its previous class when it is read again. Source: docs/spec/tiering.md,
+"Recommendations" and "Automatic tiering".
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Code shared by the client and daemons: tasks, logs, signals, supervisors, metrics, processes and the ledger client."""
+"""Code shared by the client and the daemons: tasks, logs, signals, supervisors, metrics and processes."""

@@ -16,8 +16,8 @@ from aiohttp import web
 
 from dds.client.buckets.store import ROOM_BYTES, Store, open_store
 from dds.client.buckets.usage import describe, uploads_of
-from dds.client.client import Client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.ledger.records import PARAMS
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -63,7 +63,7 @@ class Settings:
 class Stores:
     """Opens the store that a server serves, and closes those that it served before."""
 
-    def __init__(self, client: Client, settings: Settings) -> None:
+    def __init__(self, client: ClientSession, settings: Settings) -> None:
         self._client, self._open, self.settings = client, dict[Store, AsyncExitStack](), settings
         self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes)
 
@@ -228,7 +228,7 @@ class Hosted:
 
 
 @asynccontextmanager
-async def hosting(client: Client, settings: Settings) -> AsyncIterator[Hosted]:
+async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Hosted]:
     """Binds the port before it opens the store: a server that cannot listen must not fence one that runs."""
     need_open_files(0, OPEN_FILES_WANTED)
     proxies = Proxies(settings.trusted_proxies)
@@ -264,7 +264,7 @@ def _no_buckets() -> DDSError:
     return NotFoundError("no buckets of this identity were found", hint="start the writer first: dds s3 run")
 
 
-async def _ledger_failure(client: Client) -> DDSError | None:
+async def _ledger_failure(client: ClientSession) -> DDSError | None:
     try:
         if (ledger := client.network.configured_ledger()) is not None:
             await ledger.find(PARAMS, b"")
@@ -273,6 +273,6 @@ async def _ledger_failure(client: Client) -> DDSError | None:
     return None
 
 
-def owner_id(client: Client) -> str:
+def owner_id(client: ClientSession) -> str:
     """The canonical user ID. Anonymous listings show it, so it does not reveal the account."""
     return tagged_hash(b"dds/s3-owner/v1", client.network.key.seed).hex()

@@ -2,7 +2,7 @@
 
 Decides the service's name and fields, on which interface it is spoken and when that begins anew (an interface may come up after
 us, or get another address), what of an answer is well-formed, and how much a stranger on the LAN can make us keep. Does not
-believe or dial anybody: a find says "ask there", and whoever answers must prove its NodeID (client/find/lan.py). Source:
+believe or dial anybody: a find says "ask there", and whoever answers must prove its NodeID (client/discovery/lan.py). Source:
 docs/spec/discovery.md, "On the LAN"; docs/why/discovery.md.
 
 IPv4 only. Only addresses of private ranges are taken from an answer: nobody on the LAN can have us dial the internet.

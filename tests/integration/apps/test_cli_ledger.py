@@ -56,14 +56,14 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.records import NODES as NODE_TABLE
+from dds.ledger_client import sender as ledger_sender
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.journal import Record
 from dds.primitives.errors import FormatError, InputError, PeerUnreachable
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN, short_tokens
 from dds.primitives.units import GIB, MIB
-from dds.runtime import ledger_sender
-from dds.runtime.ledger_client import LedgerClient
-from dds.runtime.ledger_journal import Record
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import ClientConfig, Home, load_node_config, write_client_config
 from dds.storage.homes.keyfile import create_key

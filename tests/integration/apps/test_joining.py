@@ -12,8 +12,8 @@ import pytest
 
 from dds.apps.cli.admin.doctor_network import check_nodes, check_responding
 from dds.apps.cli.admin.doctor_node import check_peers
-from dds.client.find.invitations import contact_of, genesis_of, survey
-from dds.client.find.network import RECHECK_MS, Network, open_network
+from dds.client.discovery.invitations import contact_of, genesis_of, survey
+from dds.client.discovery.network import RECHECK_MS, Network, open_network
 from dds.node.node import Node, open_node
 from dds.primitives.errors import PeerRefused, PeerUnreachable, UnavailableError
 from dds.primitives.ids import id_text

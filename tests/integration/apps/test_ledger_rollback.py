@@ -12,27 +12,27 @@ import pytest
 
 from dds.apps.cli.admin.doctor import note_lost_contents
 from dds.apps.cli.nodes.node_rollback import check_rollback
-from dds.client.client import open_client
-from dds.client.pay.care import troubles
-from dds.client.pay.home_list import ContentRow
-from dds.client.pay.keeping import Keeper
-from dds.client.pay.recovering import RecoveryResult
+from dds.client.objects.health import troubles
+from dds.client.objects.listing import ContentRow
+from dds.client.objects.recovery import RecoveryResult
+from dds.client.objects.renewal_loop import Keeper
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis
 from dds.ledger.records import ACCOUNTS, SEGMENTS, Holding, room_of
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.ledger_host.host import LedgerHost
 from dds.node.keep.admission import Admission
-from dds.node.keep.let_go import LetGo
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.recovery import Recovery
 from dds.primitives.cid import CID
 from dds.primitives.errors import RemoteError, UnavailableError
 from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
-from dds.protocol.letting_go import grace_epochs
-from dds.runtime.ledger_client import LedgerClient, open_ledger
+from dds.protocol.garbage_collection import grace_epochs
 from dds.runtime.metrics import Registry
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
@@ -60,7 +60,7 @@ class Holder:
         await self.running.aclose()
         site, self.metrics = self.site, Registry()
         ledger = await self.running.enter_async_context(open_ledger(self.world.address, network=NETWORK))
-        self.let_go = LetGo(site.node_id, site.store, ledger, self.root, Said(), self.metrics)
+        self.let_go = GarbageCollector(site.node_id, site.store, ledger, self.root, Said(), self.metrics)
         self.recovery = Recovery(site.key, site.store, ledger, self.let_go, self.metrics)
         site.admission, site.more_routes = Admission(ledger, site.node_id, lambda: self.world.now_ms), self.recovery.routes()
         await site.start([each.site for each in self.world.holders])

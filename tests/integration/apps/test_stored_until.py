@@ -16,10 +16,10 @@ import pytest
 from dds import SyncClient
 from dds.apps.cli.admin.doctor import check_contents
 from dds.client.buckets.store import open_store
-from dds.client.client import open_client
-from dds.client.pay.home_list import list_rows
-from dds.client.pay.home_terms import HomeTerms, Term
-from dds.client.pay.stored_text import until_text
+from dds.client.objects.home_terms import HomeTerms, Term
+from dds.client.objects.listing import list_rows
+from dds.client.objects.stored_until import until_text
+from dds.client.session import open_client
 from dds.client.sites.site_parts import is_of_buckets
 from dds.gateway.hosting import Settings, hosting
 from dds.gateway.page.token import make_token

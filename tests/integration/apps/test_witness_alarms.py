@@ -14,10 +14,10 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.witness_health import WitnessHealth
 from dds.ledger.genesis import GenesisOperator
 from dds.ledger.records import SEATS, STANDINGS, number_key
+from dds.ledger_client.client import open_ledger
+from dds.ledger_client.registered_nodes import registered_nodes
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.primitives.money import TOKEN
-from dds.runtime.ledger_client import open_ledger
-from dds.runtime.registered_nodes import registered_nodes
 from dds.storage.homes.keyfile import create_key
 from dds.wire.ledger import OpenContract, Transfer, WitnessReport
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK, NODES, STRANGER, LedgerDesk, genesis, ledger_desk

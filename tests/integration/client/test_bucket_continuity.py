@@ -9,7 +9,7 @@ import pytest
 
 from dds.client.buckets import journal
 from dds.client.buckets.upkeep import Upkeep
-from dds.client.log.logs import Logs
+from dds.client.replicated.log.logs import Logs
 from dds.primitives.errors import NotEnoughNodes, NotFoundError
 from dds.protocol.buckets.errors import Damaged
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode

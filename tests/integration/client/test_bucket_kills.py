@@ -25,9 +25,9 @@ from dds.client.buckets import layers
 from dds.client.buckets.bodies import Body
 from dds.client.buckets.store import Store, open_store
 from dds.client.buckets.upkeep import Upkeep
-from dds.client.client import Client, open_client
-from dds.client.find.resolver import Resolver
+from dds.client.discovery.resolver import Resolver
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB
@@ -61,7 +61,7 @@ async def state_of(store: Store) -> State:
 @dataclass
 class Writer:
     paid: PaidNetwork
-    checker: Client  # has the key, and never writes
+    checker: ClientSession  # has the key, and never writes
     acknowledged: State = field(default_factory=dict)
     in_doubt: State = field(default_factory=dict)  # with the change that is under way
     victim: Victim | None = None

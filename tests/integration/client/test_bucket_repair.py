@@ -18,7 +18,7 @@ from dds.apps.cli.main import run
 from dds.client.buckets import layers
 from dds.client.buckets.repair import RepairReport, repair_store
 from dds.client.buckets.upkeep import Upkeep
-from dds.client.client import Client
+from dds.client.session import ClientSession
 from dds.ledger.records import SEGMENTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
@@ -38,7 +38,7 @@ def no_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Upkeep, "run", lambda _: asyncio.sleep(0))
 
 
-def lose(paid: PaidNetwork, client: Client, content: bytes, shares: Iterable[int] = range(3)) -> None:
+def lose(paid: PaidNetwork, client: ClientSession, content: bytes, shares: Iterable[int] = range(3)) -> None:
     for node, segment, share in product(paid.nodes, client.catalog.terms.needs()[CID(content)], shares):
         node.store.config = replace(node.store.config, trash_window_ms=0)
         if node.store.release(segment, share):

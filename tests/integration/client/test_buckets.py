@@ -14,12 +14,12 @@ import pytest
 from dds.client.buckets import bodies, upkeep
 from dds.client.buckets.publishing import publish_bucket
 from dds.client.buckets.store import open_store
-from dds.client.client import Client
-from dds.client.log.logs import Logs
-from dds.client.log.writer import Log
-from dds.client.pay import renewal_budget
-from dds.client.pay.home_terms import contract_of
+from dds.client.objects.home_terms import contract_of
+from dds.client.payment import renewal_budget
+from dds.client.replicated.log.logs import Logs
+from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.sites.site_parts import removal_harm
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Consent
@@ -39,7 +39,7 @@ from tests.support.network.paid_network import WITNESS, PaidNetwork, paid_networ
 from tests.support.patience import HANG_S
 
 
-def paid_bytes(paid: PaidNetwork, client: Client, segments: set[bytes]) -> int:
+def paid_bytes(paid: PaidNetwork, client: ClientSession, segments: set[bytes]) -> int:
     """Of the home's objects, after checking that the ledger charges for no other of `segments`."""
     needs = client.catalog.terms.needs()
     charged = {each for each in segments if any(entry.end_epoch > 2 for entry in paid.segment(each).sponsors)}

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from dds.client.maintenance.repair.rebuilder import run_length
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.read import dag_host
 from dds.client.read.fetcher import BATCH_ENDS_KEPT
 from dds.client.read.get import Reading
-from dds.client.repair.rebuilder import run_length
-from dds.client.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.client.transfer import fragment
 from dds.client.transfer.stripe import Piece

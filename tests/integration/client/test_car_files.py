@@ -14,13 +14,13 @@ import multiformats
 import pytest
 import zstandard
 
-from dds.client.client import Client
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.exporting import export_car
 from dds.client.read.get import Reading
-from dds.client.read.held import HeldContents
+from dds.client.read.handles import ContentHandles
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.write.importing import kept_source, read_car
 from dds.content.block import Ref
 from dds.content.car import car_header, car_section
@@ -136,7 +136,7 @@ async def imported(network: Network, directory: Path, car: bytes) -> list[CID]:
 
 
 async def exported(network: Network, content: CID, spelled: bytes = b"", path: str = "") -> bytes:
-    held, out = HeldContents(network, lambda content: ()), io.BytesIO()
+    held, out = ContentHandles(network, lambda content: ()), io.BytesIO()
     try:
         await export_car(held.of(content), out, path, spelled, lambda progress: None, overwrite=False)
     finally:
@@ -189,22 +189,22 @@ async def test_data_with_links_is_read_as_its_own_bytes(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-async def client(tmp_path: Path) -> AsyncIterator[Client]:
+async def client(tmp_path: Path) -> AsyncIterator[ClientSession]:
     home = Home.open(tmp_path / "home")
     write_client_config(home.config_file, ClientConfig(NETWORK))
     async with network_of(tmp_path) as network:
         with Catalog(home.catalog_file) as catalog:
-            yield (made := Client(network, catalog, home))
+            yield (made := ClientSession(network, catalog, home))
             await made.close()
 
 
-async def car_of(client: Client, root: bytes, *, partial: bool = False) -> bytes:
+async def car_of(client: ClientSession, root: bytes, *, partial: bool = False) -> bytes:
     out = io.BytesIO()
     await client.export(kept_cid(root), out, spelled=root, partial=partial)
     return out.getvalue()
 
 
-async def test_a_dag_that_is_split_over_several_cars_is_joined(client: Client, tmp_path: Path) -> None:
+async def test_a_dag_that_is_split_over_several_cars_is_joined(client: ClientSession, tmp_path: Path) -> None:
     """Splitters repeat the root in each part, write a placeholder, or name no root at all."""
     made = Made()
     root = made.file([b"%d" % number for number in range(2 * OPEN_FILES_MAX)])
@@ -236,7 +236,7 @@ def bluesky_repository(made: Made) -> tuple[bytes, bytes, bytes]:
     return bytes(commit), bytes(post), bytes(picture)
 
 
-async def test_a_bluesky_repository_is_complete_without_its_blobs_and_never_loses_them(client: Client) -> None:
+async def test_a_bluesky_repository_is_complete_without_its_blobs_and_never_loses_them(client: ClientSession) -> None:
     made = Made()
     root, post, picture = bluesky_repository(made)
     with_picture = made.car(root)
@@ -252,7 +252,7 @@ async def test_a_bluesky_repository_is_complete_without_its_blobs_and_never_lose
 
 
 async def test_a_partial_export_skips_what_was_never_stored_and_nothing_else(
-    client: Client, monkeypatch: pytest.MonkeyPatch
+    client: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = Made()
     gone, kept = made.add(b"gone"), made.add(b"kept")

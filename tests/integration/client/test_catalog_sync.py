@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish, site_names
 from dds.ledger.records import Course
 from dds.node.home.session import HomeSession
@@ -49,12 +49,12 @@ def album(directory: Path, *photos: int) -> Path:
     return directory
 
 
-async def listed(client: Client) -> dict[CID, tuple[object, ...]]:
+async def listed(client: ClientSession) -> dict[CID, tuple[object, ...]]:
     rows = (await client.contents()).contents
     return {row.content: (row.name, row.size_bytes, row.private, row.health, row.paid_until_ms, row.kept_term) for row in rows}
 
 
-def add_rows(client: Client, numbers: range) -> list[CID]:
+def add_rows(client: ClientSession, numbers: range) -> list[CID]:
     """Entries as large as those of real puts."""
     cids = [cid_of(str(number).encode(), RAW) for number in numbers]
     for cid in cids:
@@ -63,7 +63,7 @@ def add_rows(client: Client, numbers: range) -> list[CID]:
     return cids
 
 
-def own(client: Client) -> dict[CID, Any]:
+def own(client: ClientSession) -> dict[CID, Any]:
     return SyncNotes(client.catalog.database).own()
 
 

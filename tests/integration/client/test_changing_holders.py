@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.client import Client, open_client
-from dds.client.heads.holders import LINGER_S, ledger_group
-from dds.client.log.keys import LogKey
-from dds.client.log.writer import Log
+from dds.client.replicated.heads.holders import LINGER_S, ledger_group
+from dds.client.replicated.log.keys import LogKey
+from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.node.anchored import DOUBT_MS, FIRST_SYNC_MS, SYNC_EVERY_MS
 from dds.primitives.errors import LogBehind, NotEnoughNodes, PeerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
@@ -41,7 +41,7 @@ ROUTES = [("POST", LOG_PATH), ("POST", HEADS_PATH)]
 @dataclass
 class World:
     paid: PaidNetwork
-    client: Client
+    client: ClientSession
     key: LogKey
 
     async def holders(self, anchor: SegmentID | None = None) -> list[Site]:

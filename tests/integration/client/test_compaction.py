@@ -16,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from dds.client.client import Client, open_client
-from dds.client.move import compaction, repack
-from dds.client.move.compaction import Compaction
-from dds.client.pay.contract_desk import ContractDesk
+from dds.client.maintenance.compaction import compaction, repack
+from dds.client.maintenance.compaction.compaction import Compaction
+from dds.client.payment.put_payment import PutPayment
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.ledger.records import CONTRACTS, SEGMENTS, Course, contract_id
 from dds.node.home.compacting import Compacting
 from dds.node.keep.manifest_exchange import file_all
@@ -54,7 +54,7 @@ CONTRACT = contract_id(CREATOR.public, "custom-2-1")
 @dataclass
 class Blog:
     paid: PaidNetwork
-    client: Client
+    client: ClientSession
     site: Path
     versions: dict[CID, dict[str, bytes]] = field(default_factory=dict)
 
@@ -168,8 +168,8 @@ async def test_the_requests_of_a_version_do_not_grow_with_the_segments_that_it_r
 @pytest.mark.parametrize(
     ("owner", "step", "calls", "is_done"),
     [
-        (ContractDesk, "register", 1, False),
-        (ContractDesk, "register", 1, True),
+        (PutPayment, "register", 1, False),
+        (PutPayment, "register", 1, True),
         (compaction, "takes_manifest", 1, False),
         (compaction, "takes_manifest", 2, True),
         (compaction, "end_rent", 1, False),
@@ -300,7 +300,7 @@ async def test_a_put_during_the_copy_keeps_the_segment_that_it_relies_on(
 ) -> None:
     """It brings back a dead block, and has not noted its content when the copy is done."""
     async with blogging(tmp_path) as blog:
-        kept, real_check, real_reuse = await blog.mostly_dead(), repack.check_new_segment, ContractDesk.reuse_all
+        kept, real_check, real_reuse = await blog.mostly_dead(), repack.check_new_segment, PutPayment.reuse_all
         first, relying, go_on = next(iter(blog.versions)), asyncio.Event(), asyncio.Event()
         (again := tmp_path / "again").mkdir()
         for name, data in blog.versions[first].items():
@@ -319,7 +319,7 @@ async def test_a_put_during_the_copy_keeps_the_segment_that_it_relies_on(
 
         with monkeypatch.context() as patch:
             patch.setattr(repack, "check_new_segment", check)
-            patch.setattr(ContractDesk, "reuse_all", reuse)
+            patch.setattr(PutPayment, "reuse_all", reuse)
             patch.setattr(compaction, "LOCK_WAIT_S", 0)
             with pytest.raises(UnavailableError, match=r"a put.* is running"):
                 await blog.client.compact()

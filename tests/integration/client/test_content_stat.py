@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dds.client.objects.home_stat import index_from, measure_home
 from dds.client.read.get import Reading
-from dds.client.read.home_stat import index_from, measure_home
 from dds.client.results import ContentStat, PutOptions
 from dds.client.write.publishing import Publishing
 from dds.content.block import Block

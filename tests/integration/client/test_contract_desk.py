@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.pay import contract_desk
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.offers import Offer, accept
+from dds.client.payment import put_payment as contract_desk
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import Offer, accept
+from dds.client.payment.put_payment import PutPayment
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, Contract, contract_id
+from dds.ledger_client.client import open_ledger
 from dds.primitives.errors import UnavailableError
 from dds.primitives.money import TOKEN
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.wire.codec import decode
 from dds.wire.ledger import OpenContract, Transfer
@@ -36,17 +36,17 @@ def books(tmp_path: Path) -> Iterator[LedgerDesk]:
 
 
 @asynccontextmanager
-async def a_put(books: LedgerDesk, term: str = "720") -> AsyncIterator[ContractDesk]:
+async def a_put(books: LedgerDesk, term: str = "720") -> AsyncIterator[PutPayment]:
     async with open_ledger(books.home.client_config().ledger, network=NETWORK) as ledger:
-        yield ContractDesk(ledger, CREATOR, CLASS, Geometry(2, 1), term, None, accept)
+        yield PutPayment(ledger, CREATOR, CLASS, Geometry(2, 1), term, None, accept)
 
 
 @asynccontextmanager
-async def a_session(books: LedgerDesk) -> AsyncIterator[Callable[[], ContractDesk]]:
+async def a_session(books: LedgerDesk) -> AsyncIterator[Callable[[], PutPayment]]:
     """Gives desks that share what those of one program share."""
     async with open_ledger(books.home.client_config().ledger, network=NETWORK) as ledger:
         claims = EscrowClaims()
-        yield lambda: ContractDesk(ledger, CREATOR, CLASS, Geometry(2, 1), "720", None, accept, claims)
+        yield lambda: PutPayment(ledger, CREATOR, CLASS, Geometry(2, 1), "720", None, accept, claims)
 
 
 def contract(books: LedgerDesk) -> Contract:
@@ -126,7 +126,7 @@ def test_two_puts_at_once_do_not_starve_each_other_of_escrow(books: LedgerDesk) 
 def test_many_puts_at_once_all_get_what_they_reserve_and_those_that_fail_get_their_money_back(
     books: LedgerDesk, programs: int
 ) -> None:
-    async def pays(desk: ContractDesk, fails: bool) -> int:
+    async def pays(desk: PutPayment, fails: bool) -> int:
         await desk.begin(4 * FRAGMENT)
         for _ in range(2):
             await desk.reserve(3, 1, FRAGMENT)

@@ -12,9 +12,9 @@ from typing import TypeVar
 
 import pytest
 
-from dds.client.find.announcing import ORIGIN_LIFETIME_MS, put_origin_record
-from dds.client.find.hooks import Hooks
-from dds.client.find.network import Network
+from dds.client.discovery.announcing import ORIGIN_LIFETIME_MS, put_origin_record
+from dds.client.discovery.fingerprints import Hooks
+from dds.client.discovery.network import Network
 from dds.client.write.put_origin import RENEW_S, PutOrigin
 from dds.primitives.ids import SegmentID
 from dds.protocol.discovery import Sieve
@@ -133,7 +133,9 @@ async def test_a_segments_holders_are_found_behind_those_of_last_week() -> None:
 
 
 async def test_a_blocks_newest_hook_is_found_behind_the_publishers_older_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.client.find.hooks.GRACE_S", 10.0)  # all of them are to be seen, however busy the machine
+    monkeypatch.setattr(
+        "dds.client.discovery.fingerprints.GRACE_S", 10.0
+    )  # all of them are to be seen, however busy the machine
     now_ms, place = wall_clock_ms(), hook_place(NETWORK, CONTENT)
 
     def hook(number: int, age: int, segment: SegmentID) -> bytes:

@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 
 from dds.apps.cli.main import run
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.gateway.hosting import Settings, hosting
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import UnavailableError
@@ -36,7 +36,7 @@ def set_cache(home: Home, mode: str) -> None:
 async def test_a_restarted_gateway_serves_from_disk_what_get_shows_to_be_lost(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dds.client.read.get.SILENCE_BORNE_S", 0)
+    monkeypatch.setattr("dds.client.read.get.RETRY_DEADLINE_S", 0)
     async with sites(tmp_path, 3) as nodes, aiohttp.ClientSession() as session:
         home = home_of(tmp_path / "home", nodes, None)
 

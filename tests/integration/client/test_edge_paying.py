@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.pay.purse import Purse, PurseTerms
+from dds.client.discovery.network import Network
+from dds.client.payment.channels import Purse, PurseTerms
 from dds.client.read.edge_blocks import Edges
 from dds.client.read.get import Reading
 from dds.client.results import GetResult
 from dds.content.block import Ref
 from dds.ledger.records import DEPOSITS
+from dds.ledger_client.client import open_ledger
 from dds.node.node import open_node
 from dds.node.reads.meter import PaidMeter
 from dds.primitives.cid import CID, cid_of
@@ -28,7 +29,6 @@ from dds.primitives.money import AMOUNT_MAX, TOKEN, mul_div_ceil
 from dds.primitives.units import GIB, KIB, MIB
 from dds.protocol import edge_choice
 from dds.protocol.reading_account import ReadingPolicy
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.client_state.purse_book import PurseBook
 from dds.storage.homes.home import NodeConfig, NodeHome, parse_host_port
 from dds.storage.homes.keyfile import create_key

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.read.edge_blocks import Edges, _groups
 from dds.client.read.get import Reading
-from dds.client.read.held import HeldContents
+from dds.client.read.handles import ContentHandles
 from dds.client.read.opened import open_content
 from dds.client.results import GetResult, PutOptions
 from dds.content.block import Ref
@@ -116,7 +116,7 @@ async def test_a_range_is_served_without_the_rest_being_fetched(tmp_path: Path) 
             await until(lambda: edge.cache.count == 2)  # the root and one chunk
         assert edge.edge.warmer.counters.fetched_blocks == 2
         async with reader_near(nodes, edge) as network:
-            contents = HeldContents(network, lambda content: ())
+            contents = ContentHandles(network, lambda content: ())
             opened = await open_content(contents.of(content), "")
             assert await opened.read(3 * MIB, 3 * MIB + 9) == file.read_bytes()[3 * MIB : 3 * MIB + 9]
             assert received_from(network, nodes) == 0

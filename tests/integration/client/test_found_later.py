@@ -6,7 +6,7 @@ import random
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.node.peers.announce import Announcer

@@ -15,11 +15,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.client.client import Client
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
 from dds.client.read.size_guard import SizeGuard
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.write import put_source
 from dds.content.block import Built, Ref
 from dds.content.builder import Output, PostOrder, Sink
@@ -44,12 +44,12 @@ REF = Ref(CID(b""))
 
 
 @pytest.fixture
-async def client(tmp_path: Path) -> AsyncIterator[Client]:
+async def client(tmp_path: Path) -> AsyncIterator[ClientSession]:
     home = Home.open(tmp_path / "home")
     write_client_config(home.config_file, ClientConfig(NETWORK))
     async with sites(tmp_path / "sites", 5) as nodes, reader(nodes) as network:
         with Catalog(home.catalog_file) as catalog:
-            yield Client(network, catalog, home)
+            yield ClientSession(network, catalog, home)
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def work(tmp_path: Path) -> Path:
     return tmp_path / "work"
 
 
-async def test_a_client_follows_what_it_is_given_and_what_it_writes_to(client: Client, work: Path) -> None:
+async def test_a_client_follows_what_it_is_given_and_what_it_writes_to(client: ClientSession, work: Path) -> None:
     data = random.Random(1).randbytes(700_000)
     (work / "file").write_bytes(data)
     (work / "link").symlink_to("file")
@@ -81,7 +81,7 @@ async def test_a_client_follows_what_it_is_given_and_what_it_writes_to(client: C
     assert ((work / "file").read_bytes(), (work / "link").is_symlink()) == (data, True)
 
 
-async def test_a_client_lays_a_directory_into_one_that_is_there(client: Client, work: Path) -> None:
+async def test_a_client_lays_a_directory_into_one_that_is_there(client: ClientSession, work: Path) -> None:
     (work / "in" / "sub").mkdir(parents=True)
     (work / "in" / "sub" / "same").write_bytes(b"new")
     content = (await client.put(work / "in", OPTIONS)).content
@@ -97,7 +97,7 @@ async def test_a_client_lays_a_directory_into_one_that_is_there(client: Client, 
     assert (result.kind, (work / "out" / "same").read_bytes()) == ("file", b"new")
 
 
-async def test_what_is_listed_can_be_fetched_by_its_path(client: Client, work: Path) -> None:
+async def test_what_is_listed_can_be_fetched_by_its_path(client: ClientSession, work: Path) -> None:
     (work / "in" / "sub" / "deep").mkdir(parents=True)
     (work / "in" / "sub" / "deep" / "b").write_bytes(b"b" * 5000)
     (work / "in" / "sub" / "a").write_bytes(b"a")
@@ -111,7 +111,7 @@ async def test_what_is_listed_can_be_fetched_by_its_path(client: Client, work: P
     assert itself.path == ""
 
 
-async def test_a_put_tells_what_of_its_source_is_not_stored(client: Client, work: Path) -> None:
+async def test_a_put_tells_what_of_its_source_is_not_stored(client: ClientSession, work: Path) -> None:
     for name in (".hidden", "left.tmp", "run"):
         (work / name).touch(0o755 if name == "run" else 0o644)
     result = await client.put(work, replace(OPTIONS, exclude=("*.tmp",)))
@@ -119,11 +119,11 @@ async def test_a_put_tells_what_of_its_source_is_not_stored(client: Client, work
     assert [note.split(" ", 2)[:2] for note in result.notes] == [["1", "hidden"], ["1", "entry"], ["1", "file"]]
 
 
-async def test_a_home_that_cannot_be_written_to_reads_and_says_why_it_puts_nothing(client: Client, work: Path) -> None:
+async def test_a_home_that_cannot_be_written_to_reads_and_says_why_it_puts_nothing(client: ClientSession, work: Path) -> None:
     (work / "a").write_bytes(b"a")
     content = (await client.put(work / "a", OPTIONS)).content
     with Catalog(Path("/sys/catalog.sqlite")) as unwritable:  # nobody makes a file there
-        reading = Client(client.network, unwritable, Home(work))
+        reading = ClientSession(client.network, unwritable, Home(work))
         await reading.get(content, work / "b")
         assert (work / "b").read_bytes() == b"a"
         assert [entry.size for entry in await reading.ls(content)] == [1]
@@ -208,7 +208,7 @@ async def test_a_manifest_that_says_less_than_its_blocks_is_not_believed(
         assert os.listdir(work) == []
 
 
-async def test_an_honest_file_of_zeros_is_written_where_there_is_room(client: Client, work: Path) -> None:
+async def test_an_honest_file_of_zeros_is_written_where_there_is_room(client: ClientSession, work: Path) -> None:
     with (work / "sparse").open("wb") as file:
         file.truncate(40 * MIB)
     content = (await client.put(work / "sparse", OPTIONS)).content

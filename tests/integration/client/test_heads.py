@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.client import Client, open_client
-from dds.client.heads.holders import Poll, ledger_group
-from dds.client.heads.keys import HeadKey, derive_key
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.repair.segment import repair_segment
+from dds.client.replicated.heads.holders import Poll, ledger_group
+from dds.client.replicated.heads.keys import HeadKey, derive_key
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
+from dds.ledger_client.client import LedgerClient
 from dds.node.anchored import SYNC_EVERY_MS
 from dds.node.keep.service import own_encoding
 from dds.primitives.errors import HeadConflict, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.protocol.heads import Replica
-from dds.runtime.ledger_client import LedgerClient
 from dds.storage.node_state.head_store import Stored
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.heads import HEADS_PATH, HeadReply, Numbered
@@ -36,7 +36,7 @@ def holders(nodes: Sequence[Site], key: HeadKey) -> list[Site]:
     return [node for node in nodes if node.store.holding([key.anchor.segment])[0]]
 
 
-async def append(client: Client, key: HeadKey, letter: bytes) -> None:
+async def append(client: ClientSession, key: HeadKey, letter: bytes) -> None:
     while True:
         current = await client.heads.resolve(key.name)
         note = b"" if current is None else current.note

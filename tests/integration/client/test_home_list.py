@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.resolver import Resolver, own_manifest
-from dds.client.pay.after_end import over
-from dds.client.pay.content_term import tell_end, tell_unpaid
-from dds.client.pay.home_list import health_of, list_rows, live_fragments
-from dds.client.pay.home_terms import all_contents, look_at_terms, needs_of_home, note_put, read_needs
+from dds.client.discovery.resolver import Resolver, own_manifest
+from dds.client.objects.expiry import over
+from dds.client.objects.home_terms import all_contents, look_at_terms, needs_of_home, note_put, read_needs
+from dds.client.objects.listing import health_of, list_rows, live_fragments
+from dds.client.objects.term import tell_end, tell_unpaid
 from dds.client.results import PutOptions
 from dds.ledger.params import Params
+from dds.ledger_client.client import open_ledger
 from dds.primitives.errors import NotFoundError
 from dds.primitives.units import MIB
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.dates import date_text
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_notes import End, Need
 from tests.support.ledger.ledger_desk import ledger_desk

@@ -20,18 +20,18 @@ from dds.apps.cli.common.ends_notice import tell_ends
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.content.own_contents import older_versions
 from dds.apps.cli.content.renew import quote_lines, result_line
-from dds.client.pay.home_terms import read_books
-from dds.client.pay.renewal import RenewalOffer, Renewed
+from dds.client.objects.renewal import RenewalOffer, Renewed
+from dds.client.payment.books import read_books
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, SponsorEntry, contract_id
 from dds.ledger.rent import rent
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import PeerUnreachable
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID, id_text
 from dds.protocol.terms import Books, is_unpaid, paid_until_ms
 from dds.runtime.dates import date_text, iso_text
-from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.ports import free_ports
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_notes import DAY_MS, End, Need, ends_soon

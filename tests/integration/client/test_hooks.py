@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from dds.client.find import hooks
-from dds.client.find.hooks import SEGMENTS_PER_BLOCK_MAX, Hooks, NewHook
-from dds.client.find.network import Network
+from dds.client.discovery import fingerprints as hooks
+from dds.client.discovery.fingerprints import SEGMENTS_PER_BLOCK_MAX, Hooks, NewHook
+from dds.client.discovery.network import Network
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_of
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.primitives.cid import CID, cid_of

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import open_desk
-from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.offers import accept
-from dds.client.repair.contents import Repair
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.contents import Repair
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import accept
+from dds.client.payment.put_payment import open_desk
 from dds.client.results import PutOptions
 from dds.client.write import dedup
 from dds.client.write.put import KeptPack, KeptSource, Put

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.client import open_client
-from dds.client.heads.holders import ledger_group
-from dds.client.log.keys import LogKey, derive_log_key
-from dds.client.log.writer import Log
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.repair.segment import repair_segment
+from dds.client.replicated.heads.holders import ledger_group
+from dds.client.replicated.log.keys import LogKey, derive_log_key
+from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions
+from dds.client.session import open_client
+from dds.ledger_client.client import LedgerClient
 from dds.node.anchored import SYNC_EVERY_MS
 from dds.node.keep.service import own_encoding
 from dds.primitives.errors import LogFenced, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, PeerRefused
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.protocol.log_anchor import anchor_bytes
-from dds.runtime.ledger_client import LedgerClient
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.log import LOG_PATH, BatchID, Fence, LogReply, LogRequest, Point, Record, pack_ids, sign_batch, signed
 from tests.support.ledger.ledger_desk import CREATOR

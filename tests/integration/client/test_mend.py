@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.find.segments import open_segment
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import open_segment
+from dds.client.maintenance.repair.new_share import NewShare
+from dds.client.maintenance.repair.segment import check_segment, repair_segment
 from dds.client.read.get import Reading
-from dds.client.repair.new_share import NewShare
-from dds.client.repair.segment import check_segment, repair_segment
 from dds.client.results import PutOptions
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.repair.explain import explain
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.repair.explain import explain
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.ledger.records import SEGMENTS, Holding, receipt_contract
+from dds.ledger_client.client import TxDone
 from dds.primitives.cid import CID
 from dds.primitives.errors import NotFoundError, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import TxDone
 from dds.transport.routes import Request, Response
 from dds.wire.api import CommitRequest
 from dds.wire.ledger import AddReceipts, AnyBody

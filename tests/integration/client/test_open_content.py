@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.read import held
-from dds.client.read.held import HeldContents
+from dds.client.discovery.network import Network
+from dds.client.read import handles as held
+from dds.client.read.handles import ContentHandles
+from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.opened import open_content
-from dds.client.read.shelf import Shelf
 from dds.client.read.single_blocks import SingleBlocks
 from dds.client.results import PutOptions
 from dds.content.block import Ref
@@ -33,15 +33,15 @@ OPTIONS = PutOptions(class_name="custom", k=2, m=3)
 
 
 @asynccontextmanager
-async def opened(network: Network) -> AsyncIterator[HeldContents]:
-    contents = HeldContents(network, lambda content: ())
+async def opened(network: Network) -> AsyncIterator[ContentHandles]:
+    contents = ContentHandles(network, lambda content: ())
     try:
         yield contents
     finally:
         await contents.close()
 
 
-async def settled(contents: HeldContents) -> None:
+async def settled(contents: ContentHandles) -> None:
     """Nothing is under way for streams any more."""
     while contents.under_way:
         await asyncio.wait(contents.under_way, timeout=HANG_S)
@@ -90,7 +90,7 @@ async def test_a_stream_survives_lost_nodes_and_blocks_thrown_away(tmp_path: Pat
     async with sites(tmp_path, 5) as nodes, reader(nodes) as network:
         content = (await put(network, tmp_path / "home", tmp_path / "film", OPTIONS)).content
         async with opened(network) as contents:
-            contents.shelf = Shelf(9 * MIB)
+            contents.shelf = MemoryCache(9 * MIB)
             film = await open_content(contents.of(content), "")
             pieces = film.read_range()
             got = [await anext(pieces), await anext(pieces)]
@@ -192,7 +192,7 @@ def refs(*blocks: bytes) -> list[Ref]:
 
 
 async def test_a_block_that_several_want_is_fetched_once_though_the_first_gives_up() -> None:
-    shelf, asked, go = Shelf(), list[int](), asyncio.Event()
+    shelf, asked, go = MemoryCache(), list[int](), asyncio.Event()
 
     async def fetch(wanted: Sequence[Ref]) -> list[bytes]:
         asked.append(len(wanted))
@@ -212,7 +212,7 @@ async def test_a_block_that_several_want_is_fetched_once_though_the_first_gives_
 
 
 async def test_the_shelf_keeps_what_was_asked_for_last() -> None:
-    shelf, asked = Shelf(2 * MIB), list[CID]()
+    shelf, asked = MemoryCache(2 * MIB), list[CID]()
     blocks = {cid_of(block): block for block in (bytes([number]) * MIB for number in range(3))}
 
     async def fetch(wanted: Sequence[Ref]) -> list[bytes]:

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from dds.client.find.announcing import put_origin_record
-from dds.client.find.network import Network
+from dds.client.discovery.announcing import put_origin_record
+from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
-from dds.client.read.held import HeldContents
+from dds.client.read.handles import ContentHandles
 from dds.client.read.opened import open_content
 from dds.client.results import Culprit, Progress, PutOptions
 from dds.primitives.cid import CID, cid_text, parse_cid
@@ -130,7 +130,7 @@ async def test_a_range_of_a_file_takes_only_its_blocks(source: Path) -> None:
         assert out.getvalue() == (source / "sub" / "file").read_bytes()[1_500_000:1_500_100]
         assert result.kind == "file"
         assert len(site.asked) == 4  # two directories, the file's node, one chunk
-        contents = HeldContents(network, lambda content: ())
+        contents = ContentHandles(network, lambda content: ())
         opened = await open_content(contents.of(content), "sub/file")
         assert [await opened.read(at, at + 9) for at in (1_500_000, 1_600_000)] == [
             (source / "sub" / "file").read_bytes()[at : at + 9] for at in (1_500_000, 1_600_000)
@@ -221,7 +221,7 @@ async def test_nodes_that_are_silent_for_a_while_are_not_left_for_an_origin_that
     source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They answer only when the origin has been tried in vain."""
-    monkeypatch.setattr("dds.client.read.beside.STALL_S", 0.05)
+    monkeypatch.setattr("dds.client.read.hedged.STALL_S", 0.05)
     tried, real_get = asyncio.Event(), PeerClient.get
 
     async def get(client: PeerClient, node: NodeID, path: str, **rest: Any) -> bytes:
@@ -252,8 +252,8 @@ async def test_a_read_waits_for_nodes_that_are_all_silent_and_says_so(
 ) -> None:
     """They are silent until the reader has said that it waits."""
     monkeypatch.setattr("dds.client.transfer.fragment.FETCH_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("dds.client.find.resolver.ASK_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("dds.client.find.patience.PAUSE_S", 0.05)
+    monkeypatch.setattr("dds.client.discovery.resolver.ASK_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("dds.client.discovery.retry.PAUSE_S", 0.05)
     told: list[str] = []
     async with stored_with(tmp_path, source) as (network, nodes, content):
         for node in nodes:
@@ -275,7 +275,7 @@ async def test_a_read_waits_for_nodes_that_are_all_silent_and_says_so(
 
 async def test_patience_with_silent_nodes_has_an_end(source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dds.client.transfer.fragment.FETCH_TIMEOUT_S", 0.2)
-    monkeypatch.setattr("dds.client.read.get.SILENCE_BORNE_S", 0.1)
+    monkeypatch.setattr("dds.client.read.get.RETRY_DEADLINE_S", 0.1)
     async with stored_with(tmp_path, source) as (network, nodes, content):
         for node in nodes:
             node.lies["GET", "/v1/fragments/{root}"] = hang

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.content.stat import describe
-from dds.client.check.content import audit_content
-from dds.client.client import Client
-from dds.client.pay.adopting import find_foreign
+from dds.client.maintenance.audit.content import audit_content
+from dds.client.objects.adoption import find_foreign
 from dds.client.results import PutOptions, PutResult
+from dds.client.session import ClientSession
 from dds.content.car import car_header, car_section
 from dds.node.keep.service import NodeService, own_manifest
 from dds.primitives.cid import CID, cid_of
@@ -46,14 +46,14 @@ class World:
         return self.directory / "m"
 
     @asynccontextmanager
-    async def home(self, name: str, key: SigningKey = PUBLISHER) -> AsyncIterator[Client]:
+    async def home(self, name: str, key: SigningKey = PUBLISHER) -> AsyncIterator[ClientSession]:
         home = Home.open(self.directory / name)
         write_client_config(home.config_file, ClientConfig(NETWORK))
         async with reader(self.nodes, key) as network:
             with Catalog(home.catalog_file) as catalog:
-                yield Client(network, catalog, home)
+                yield ClientSession(network, catalog, home)
 
-    async def import_only(self, client: Client, names: str) -> PutResult:
+    async def import_only(self, client: ClientSession, names: str) -> PutResult:
         """The root of the directory and these files, as a gateway gives them for a path."""
         blocks: dict[CID, bytes] = {}
         root = build_dag(self.source, SourceOptions(), lambda block, _: blocks.update({block.cid: block.data})).root.cid
@@ -73,13 +73,13 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
         yield World(nodes, tmp_path)
 
 
-async def read(client: Client, content: CID, name: str) -> bytes:
+async def read(client: ClientSession, content: CID, name: str) -> bytes:
     out = io.BytesIO()
     await client.get(content, out, path=name)
     return out.getvalue()
 
 
-async def health(client: Client) -> list[str]:
+async def health(client: ClientSession) -> list[str]:
     return [row.health for row in (await client.contents()).contents]
 
 

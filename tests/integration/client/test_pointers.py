@@ -10,11 +10,11 @@ import pytest
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.main import run
-from dds.client.client import open_client
-from dds.client.find.annotations import annotate
-from dds.client.find.pointers import is_indexed
+from dds.client.discovery.annotations import annotate
+from dds.client.discovery.pointers import is_indexed
 from dds.client.read.indexed_part import segments_of_part
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.erasure import segment_builder
 from dds.gateway.served import ServedContents
 from dds.node.keep.manifest_exchange import file_all

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.content.audit import lines
-from dds.client.check.content import audit_content
-from dds.client.check.segment import AuditedSegment, audit_segment
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
+from dds.client.maintenance.audit.content import audit_content
+from dds.client.maintenance.audit.segment import AuditedSegment, audit_segment
 from dds.devnet.hostile import LyingStore
 from dds.erasure.fragment_tree import record_of
 from dds.erasure.reed_solomon import decode as rebuild

@@ -6,10 +6,10 @@ import re
 import sqlite3
 from contextlib import closing
 
-from dds.client.find import manifest_search
-from dds.client.pay.contract_desk import open_desk
-from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.offers import accept
+from dds.client.discovery import manifest_search
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import accept
+from dds.client.payment.put_payment import open_desk
 from dds.client.read import sources
 from dds.client.results import PutOptions
 from dds.primitives.units import MIB

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 from itertools import count, cycle
 from pathlib import Path
 
-from dds.client.client import Client, open_client
-from dds.client.log.choice import noted_anchor
-from dds.client.log.post_log import PostLog
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
+from dds.client.stores.posts.choice import noted_anchor
+from dds.client.stores.posts.post_log import PostLog
 from dds.erasure.geometry import SMALL_CLASS, SMALL_GEOMETRIES, contract_class
 from dds.ledger.records import CONTRACTS, contract_id
 from dds.node.home.packing import AGE_MS_MAX, Packing
@@ -49,7 +49,7 @@ class Writer:
     """An identity, its home, and the posts that were acknowledged to it since the last recovery."""
 
     paid: PaidNetwork
-    stranger: Client
+    stranger: ClientSession
     key: SigningKey = CREATOR
     posts: dict[CID, bytes] = field(default_factory=dict)
     home: Home = field(init=False)
@@ -63,7 +63,7 @@ class Writer:
     def _new_path(self) -> Path:
         return self.paid.directory / f"file-{next(self._numbers)}"
 
-    async def post(self, client: Client, victim: Victim | None = None) -> None:
+    async def post(self, client: ClientSession, victim: Victim | None = None) -> None:
         path = self._new_path()
         path.write_bytes(data := random.Random(path.name).randbytes(2000))
         result = await client.put(path, LOGGED)
@@ -86,11 +86,11 @@ class Writer:
             await self.stranger.get(content, out := io.BytesIO())
             assert out.getvalue() == data
 
-    async def check_listed(self, other: Client) -> None:
+    async def check_listed(self, other: ClientSession) -> None:
         assert not await other.refresh_catalog(to_list=True)
         assert all(other.catalog.content(each) or other.catalog.posts.get(each) for each in self.posts)
 
-    async def check_packed(self, client: Client) -> None:
+    async def check_packed(self, client: ClientSession) -> None:
         """The home lists each post as paid by the ledger's word, and it is served once the log is empty."""
         rows = {row.content: row for row in (await client.contents(health=False)).contents}
         assert {(rows[each].class_name, rows[each].term) for each in self.posts} <= {("small", "paid")}
@@ -100,7 +100,7 @@ class Writer:
         self.posts.clear()
 
 
-Story = Callable[[Writer, Client, Victim], Awaitable[None]]
+Story = Callable[[Writer, ClientSession, Victim], Awaitable[None]]
 Recovery = Callable[[Writer], Awaitable[None]]
 
 
@@ -134,7 +134,7 @@ def is_tried(step: Step) -> bool:
 
 
 async def kill_at_every_step(
-    writer: Writer, story: Story, prepare: Recovery, recoveries: list[Recovery], other: Client | None = None
+    writer: Writer, story: Story, prepare: Recovery, recoveries: list[Recovery], other: ClientSession | None = None
 ) -> set[str]:
     """Until the story runs to its end, because it was killed before each step that it takes. Returns their kinds.
 
@@ -164,7 +164,7 @@ async def check_a_registered_pack_is_used(writer: Writer, *, posts: int, by_anot
         ids = (contract_id(writer.key.public, contract_class(SMALL_CLASS, *each)) for each in SMALL_GEOMETRIES)
         return sum(found.segments for each in ids if (found := writer.paid.desk.replica.find(CONTRACTS, each)))
 
-    async def pack(_writer: Writer, client: Client, _victim: Victim) -> None:
+    async def pack(_writer: Writer, client: ClientSession, _victim: Victim) -> None:
         await client.posts.pack()
 
     async with open_client(writer.home) as client:
@@ -196,10 +196,10 @@ async def test_no_kill_while_opening_appending_packing_or_truncating_loses_a_pos
             for _ in range(2):
                 await writer.post(client)
 
-    async def post_and_close(writer: Writer, client: Client, victim: Victim) -> None:
+    async def post_and_close(writer: Writer, client: ClientSession, victim: Victim) -> None:
         await writer.post(client, victim)
 
-    async def pack(_writer: Writer, client: Client, _victim: Victim) -> None:
+    async def pack(_writer: Writer, client: ClientSession, _victim: Victim) -> None:
         await client.posts.pack()
 
     async with network(tmp_path) as writer:
@@ -217,7 +217,7 @@ async def test_no_kill_while_a_log_is_created_keeps_it_from_being_used(tmp_path:
         await writer.paid.ledger.submit(CREATOR, Transfer(writer.key.public, TOKEN))
         writer.home = writer.new_home(CatalogMode.OFF)
 
-    async def first_post(writer: Writer, client: Client, victim: Victim) -> None:
+    async def first_post(writer: Writer, client: ClientSession, victim: Victim) -> None:
         await writer.post(client, victim)
 
     async with network(tmp_path) as writer:

@@ -16,14 +16,14 @@ from typing import Any
 import pytest
 
 from dds.apps.cli.main import run
-from dds.client.client import Client, open_client
 from dds.client.links import parse_link
-from dds.client.log.choice import BUSY_MS, wants_anchor
-from dds.client.log.logs import Logs
-from dds.client.log.post_log import PostLog
-from dds.client.pay.content_removal import RemovalPlan
+from dds.client.objects.removal import RemovalPlan
+from dds.client.replicated.log.logs import Logs
 from dds.client.results import PutOptions, PutResult
+from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish
+from dds.client.stores.posts.choice import BUSY_MS, wants_anchor
+from dds.client.stores.posts.post_log import PostLog
 from dds.client.write.put import KeptPack, Packed, Put
 from dds.node.home.packing import AGE_MS_MAX, Packing
 from dds.node.home.session import HomeSession
@@ -54,8 +54,8 @@ USUAL, LOGGED = PutOptions(log=None), PutOptions(log=True)
 @dataclass
 class World:
     paid: PaidNetwork
-    client: Client
-    stranger: Client
+    client: ClientSession
+    stranger: ClientSession
 
     def home(self, name: str) -> Home:
         return home_of(self.paid.directory / name, self.paid.nodes, CREATOR, self.paid.desk.home.client_config().ledger)
@@ -64,7 +64,9 @@ class World:
     def height(self) -> int:
         return self.paid.desk.replica.height
 
-    async def put(self, name: str, options: PutOptions = LOGGED, size: int = 2000, by: Client | None = None) -> PutResult:
+    async def put(
+        self, name: str, options: PutOptions = LOGGED, size: int = 2000, by: ClientSession | None = None
+    ) -> PutResult:
         path = self.paid.directory / name
         path.write_bytes(data_of(name, size))
         return await (by or self.client).put(path, options)
@@ -79,7 +81,7 @@ def data_of(name: str, size: int = 2000) -> bytes:
     return random.Random(name).randbytes(size)
 
 
-async def classes(client: Client) -> dict[str, str]:
+async def classes(client: ClientSession) -> dict[str, str]:
     return {row.name: row.class_name for row in (await client.contents(health=False)).contents}
 
 

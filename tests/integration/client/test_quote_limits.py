@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.client import Client
-from dds.client.find.network import Network
-from dds.client.pay.offers import Offer
+from dds.client.discovery.network import Network
+from dds.client.payment.offers import Offer
 from dds.client.results import Progress, PutOptions
+from dds.client.session import ClientSession
 from dds.client.sites.sites import publish
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
+from dds.ledger_client.client import LedgerClient
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending
 from dds.primitives.errors import OverLimit
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
-from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.node_state.block_file import BlockFileWriter
 from dds.storage.node_state.origin_jobs import SavedJob
@@ -143,7 +143,7 @@ async def test_a_publication_is_quoted_and_reported_with_its_address(tmp_path: P
 class Borrowed:
     """A daemon's session over a client's connections."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: ClientSession) -> None:
         self.home, self.identity, self._client = client.home, CREATOR, client
 
     async def catalog(self) -> Catalog:

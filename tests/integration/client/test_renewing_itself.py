@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.client.pay.contract_desk import open_desk
-from dds.client.pay.escrow_claims import EscrowClaims
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.put_payment import open_desk
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
+from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import CID
 from dds.primitives.ids import id_text
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.client_state.care_notes import Look
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_notes import ends_soon

@@ -7,9 +7,9 @@ import random
 from collections.abc import Sequence
 from pathlib import Path
 
-from dds.client.find.network import Network
-from dds.client.repair.contents import Repair
-from dds.client.repair.results import RepairResult
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.contents import Repair
+from dds.client.maintenance.repair.results import RepairResult
 from dds.client.results import Progress
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey

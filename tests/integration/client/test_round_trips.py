@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from dds.api.client import Client
-from dds.client.client import open_client
-from dds.client.find import connections
-from dds.client.find.manifest_search import ManifestSearch
+from dds.client.discovery import connections
+from dds.client.discovery.manifest_search import ManifestSearch
 from dds.client.read import read_ahead
-from dds.client.read.held import HeldContents
+from dds.client.read.handles import ContentHandles
 from dds.client.read.opened import open_content
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.ledger.records import CONTRACTS
 from dds.ledger_host import host
 from dds.node.home.lending import Lending
@@ -163,7 +163,7 @@ async def test_a_page_takes_four_exchanges_or_is_read_file_by_file_on_a_slow_lin
         content = (await put(network, tmp_path / "home", site, OPTIONS)).content
         if is_slow:
             monkeypatch.setattr(read_ahead, "TIMEOUT_S", -network.connections.wait_s(0))
-        held, browser = HeldContents(network, lambda _: ()), asyncio.Semaphore(6)
+        held, browser = ContentHandles(network, lambda _: ()), asyncio.Semaphore(6)
 
         async def fetch(file):
             async with browser:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.write import segment_sender
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder

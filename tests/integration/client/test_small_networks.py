@@ -8,10 +8,10 @@ from random import Random
 
 import pytest
 
-from dds.client.client import Client, open_client
-from dds.client.move import upgrade
-from dds.client.move.upgrade import Upgrader, UpgradeResult
+from dds.client.maintenance.tiering import upgrade
+from dds.client.maintenance.tiering.upgrade import Upgrader, UpgradeResult
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, contract_id
 from dds.placement.sizing import default_geometry, upgrade_geometry
 from dds.primitives.errors import LedgerRefused, NotEnoughNodes, PeerUnreachable, UnavailableError
@@ -41,7 +41,7 @@ async def resize(paid: PaidNetwork, count: int) -> None:
         await paid.ledger.submit(node.key, SetRoles(node.number, ["ssn" if node.number < count else "ecn"]))
 
 
-async def upgraded(paid: PaidNetwork, client: Client, *, unasked: bool = False) -> UpgradeResult:
+async def upgraded(paid: PaidNetwork, client: ClientSession, *, unasked: bool = False) -> UpgradeResult:
     with Catalog(paid.desk.home.catalog_file) as catalog:
         upgrader = Upgrader(client.network, catalog, paid.desk.home, paid.ledger)
         return await upgrader.run(lambda plan: [step for step in plan.steps if step.is_within_limit or not unasked])

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.find.segments import open_segment
-from dds.client.move.tiering import Move, MoveResult, Target
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import open_segment
+from dds.client.maintenance.tiering.move import Move, MoveResult, Target
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes

@@ -13,11 +13,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dds.client.client import Client, open_client
-from dds.client.find.network import Network
-from dds.client.move.tier_status import TierDesk, TierStatus
+from dds.client.discovery.network import Network
+from dds.client.maintenance.tiering.status import TierReporter, TierStatus
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import id_text
 from dds.protocol.popularity import DAY_MS, READ, VOICE_MAX
@@ -53,7 +53,7 @@ def file_of(directory: Path, name: str) -> Path:
 
 
 @asynccontextmanager
-async def client_of(home: Path, nodes: Sequence[Site]) -> AsyncIterator[Client]:
+async def client_of(home: Path, nodes: Sequence[Site]) -> AsyncIterator[ClientSession]:
     bootstrap = f"{id_text(nodes[0].node_id)}@{nodes[0].address}"
     home.mkdir(mode=0o700, exist_ok=True)
     config = ClientConfig(NETWORK, bootstrap=(bootstrap,), archive="6+6", archive_after_days=30)
@@ -137,7 +137,7 @@ async def test_looking_after_content_is_not_reading_it(tmp_path: Path) -> None:
 
 async def measured(network: Network, home: Path) -> TierStatus:
     with Catalog(home / "catalog.sqlite") as catalog:
-        (row,) = [row async for row in TierDesk(network, catalog, 30).all()]
+        (row,) = [row async for row in TierReporter(network, catalog, 30).all()]
     return row
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 from random import Random
 
 from dds.client.buckets.store import open_store
-from dds.client.client import open_client
-from dds.client.pay.offers import Offer
+from dds.client.payment.offers import Offer
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.client.sites.sites import publish
 from dds.ledger.params import ROOMS
 from dds.primitives.cid import CID

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
 from dds.client.results import LeftOut, PutOptions
 from dds.client.write import put_source

@@ -12,11 +12,11 @@ import pytest
 from dds.engines.abci import AbciEngine
 from dds.engines.replica import Replica
 from dds.ledger.records import ACCOUNTS, Account
+from dds.ledger_client.client import TxDone, open_ledger
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import TxDone, open_ledger
 from dds.runtime.ports import free_ports
 from dds.wire.ledger import Transfer
 from tests.support.engines.abci_client import HandComet, comet_by_hand
@@ -103,7 +103,7 @@ async def test_a_nonce_that_a_block_has_given_away_is_final(running: tuple[AbciE
 async def test_who_was_told_that_nobody_knows_and_pays_again_has_paid_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_ATTEMPTS_MAX", 1)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_ATTEMPTS_MAX", 1)
     async with AsyncExitStack() as stack:
         engine, comet = await stack.enter_async_context(member(tmp_path))
         port = await LedgerHost(HOST_KEY, engine, GENESIS).start(stack)
@@ -124,8 +124,8 @@ async def test_one_payment_is_made_once_though_cometbft_forgets_it_and_another_v
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The block with the payment comes in the worst moment: after its host was asked for it, before the nonce is."""
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_PAUSE_S", 0.001)
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_ATTEMPTS_MAX", 1000)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_PAUSE_S", 0.001)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_ATTEMPTS_MAX", 1000)
     async with AsyncExitStack() as stack:
         engine, comet = await stack.enter_async_context(member(tmp_path))
         engine._submit_timeout_s = 0.2

@@ -13,7 +13,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from dds.client.read.shelf import Shelf
+from dds.client.read.memory_cache import MemoryCache
 from dds.content.block import Ref
 from dds.content.car import CarReader
 from dds.content.dagpb import PBLink, PBNode, encode_node
@@ -291,7 +291,7 @@ async def test_many_slow_readers_share_what_they_hold_and_are_let_go(monkeypatch
     monkeypatch.setattr(server._Patience, "__enter__", lambda patience: untimed.append(patience) or patience)
     data = random.Random(2).randbytes(24 * MIB)
     store, root = stored(data, chunk_bytes=MIB)
-    contents = ContentsHere(store.blocks, Shelf(8 * MIB))
+    contents = ContentsHere(store.blocks, MemoryCache(8 * MIB))
     address = f"/ipfs/{cid_text(root.cid)}?filename=a.mp4"
     async with browsing(contents, times=Times(stalled_s=1.0), streams_max=8) as browser:
         slow = [await _begin(browser, address) for _ in range(8)]

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.opened import open_ref
-from dds.client.read.shelf import Shelf
 from dds.content.block import Ref
 from dds.gateway import server
 from dds.gateway.reply import Span
@@ -26,7 +26,7 @@ async def test_a_further_reader_holds_no_block_and_moves_up_when_there_is_room(m
     monkeypatch.setattr(file_streams, "IN_MEMORY_MAX", 1)
     data = random.Random(1).randbytes(3 * MIB)
     store, root = stored(data, chunk_bytes=MIB)
-    contents, streams = ContentsHere(store.blocks, Shelf(0)), FileStreams()
+    contents, streams = ContentsHere(store.blocks, MemoryCache(0)), FileStreams()
     read = (await open_ref(HeldHere(contents, root.cid), root, "")).read_range
     first, further = streams.pieces(Span(read, 0, MIB)), streams.pieces(Span(read, MIB + 7, 3 * MIB))
     assert await anext(first) == data[:MIB]

@@ -11,8 +11,8 @@ from pathlib import Path
 import aiohttp
 
 from dds.apps.cli.main import run
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.gateway.hosting import Settings, hosting
 from dds.node.node import open_node
 from dds.primitives.cid import cid_of, cid_text

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import aiohttp
 
-from dds.client.client import open_client
+from dds.client.session import open_client
 from dds.content.car import car_header, car_section
 from dds.gateway.hosting import Settings, hosting
 from dds.gateway.kubo_rpc import KuboRpc

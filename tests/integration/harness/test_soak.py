@@ -12,7 +12,7 @@ from dds.devnet.devnet import Devnet
 from dds.devnet.faults import Kind, flip_bit
 from dds.devnet.shape import Member, Shape, places
 from dds.harness.soak.__main__ import keep_logs
-from dds.harness.soak.health import Health, Held
+from dds.harness.soak.health import Health, SegmentHolders
 from dds.harness.soak.plan import AT_FAULT_MAX, CABLED_MAX, ever_cut, leaver, plan, under_way
 from dds.harness.soak.record import Record, quantile
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
@@ -64,36 +64,36 @@ def test_long_faults_outlast_the_ledgers_wait_for_a_node() -> None:
 
 def test_a_segment_may_lose_six_holders_and_no_seventh() -> None:
     health = Health(Record(1))
-    health.see({b"s": Held(10, HOLDERS)}, {}, 0)
+    health.see({b"s": SegmentHolders(10, HOLDERS)}, {}, 0)
     assert health.may_lose("node-15", HOLDERS[:5])
     assert not health.may_lose("node-15", HOLDERS[:6])
     assert health.may_lose("node-20", HOLDERS[:6])  # holds nothing of it
-    health.see({b"s": Held(10, (None, *HOLDERS[1:]))}, {}, 0)  # one is awaited
+    health.see({b"s": SegmentHolders(10, (None, *HOLDERS[1:]))}, {}, 0)  # one is awaited
     assert not health.may_lose("node-15", HOLDERS[1:6])
     assert health.lacking() == {b"s": "15 of 16 holders"}
-    health.see({b"s": Held(1, HOLDERS[:7])}, {}, 0)  # copies
+    health.see({b"s": SegmentHolders(1, HOLDERS[:7])}, {}, 0)  # copies
     assert health.may_lose("node-06", HOLDERS[:5])
     assert not health.may_lose("node-06", HOLDERS[:6])
 
 
 def test_with_the_production_policy_a_segment_may_lack_one_holder_at_the_end() -> None:
     health = Health(Record(1), Policy())
-    health.see({bytes([lost]): Held(10, (*[None] * lost, *HOLDERS[lost:])) for lost in (0, 1, 2, 7)}, {}, 0)
+    health.see({bytes([lost]): SegmentHolders(10, (*[None] * lost, *HOLDERS[lost:])) for lost in (0, 1, 2, 7)}, {}, 0)
     assert health.lacking() == {b"\x02": "14 of 16 holders", b"\x07": "9 of 16 holders"}
 
 
 def test_a_node_that_leaves_has_to_hand_everything_over() -> None:
     health = Health(Record(1, leaving={"node-00": 2}))
-    health.see({b"s": Held(10, HOLDERS), b"t": Held(10, HOLDERS)}, {}, 0)
+    health.see({b"s": SegmentHolders(10, HOLDERS), b"t": SegmentHolders(10, HOLDERS)}, {}, 0)
     assert health.not_handed_over() == ["node-00 is leaving and still holds 2 shares"]
-    health.see({b"s": Held(10, ("node-20", *HOLDERS[1:]))}, {}, 0)
+    health.see({b"s": SegmentHolders(10, ("node-20", *HOLDERS[1:]))}, {}, 0)
     assert not health.not_handed_over()
 
 
 def test_a_repair_is_timed_from_the_loss() -> None:
     record = Record(1)
     health = Health(record)
-    health.see({b"s": Held(10, HOLDERS)}, {"node-00": 100.0}, 102.0)
+    health.see({b"s": SegmentHolders(10, HOLDERS)}, {"node-00": 100.0}, 102.0)
     failed = Outcome(b"s", 131_000, 0, 0, 0, 1_000, "somebody does not answer")
     done = Outcome(b"s", 140_000, 1, 10, 1, 4_000, "")
     for outcome in (failed, failed, done, done):  # notes are read again and again

@@ -95,5 +95,5 @@ def test_a_network_that_cannot_name_a_stream_is_refused(network: str) -> None:
 
 
 def test_clients_and_nodes_do_not_load_the_nats_client() -> None:
-    code = "import sys, dds.client.client, dds.node.node, dds.apps.cli.main; sys.exit('nats' in sys.modules)"
+    code = "import sys, dds.client.session, dds.node.node, dds.apps.cli.main; sys.exit('nats' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False, timeout=HANG_S).returncode == 0

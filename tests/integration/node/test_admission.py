@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.offers import Reserved, accept
+from dds.client.payment.offers import Reserved, accept
+from dds.client.payment.put_payment import PutPayment
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import NODES, RESERVATIONS, Reservation, number_key
+from dds.ledger_client.client import open_ledger
 from dds.node.keep.admission import ASK_AGAIN_MS, Admission
 from dds.primitives.errors import PaymentRequired
 from dds.primitives.ids import NodeID
-from dds.runtime.ledger_client import open_ledger
 from dds.wire.api import CommitRequest
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK, STRANGER, LedgerDesk, ledger_desk
 
@@ -46,7 +46,7 @@ def tried(books: LedgerDesk, *commits: tuple[NodeID, bytes, int, bytes], late_ep
 
     async def work() -> list[int | str]:
         async with open_ledger(books.home.client_config().ledger, network=NETWORK) as ledger:
-            desk = ContractDesk(ledger, CREATOR, "custom-2-1", Geometry(2, 1), "720", None, accept)
+            desk = PutPayment(ledger, CREATOR, "custom-2-1", Geometry(2, 1), "720", None, accept)
             await desk.begin(FRAGMENT)
             reserved = await desk.reserve(3, 1, FRAGMENT)
             books.pass_epochs(late_epochs)
@@ -95,7 +95,7 @@ def test_who_has_a_reservation_is_known_without_a_ticket(books: LedgerDesk) -> N
     async def work() -> list[bool]:
         async with open_ledger(books.home.client_config().ledger, network=NETWORK) as ledger:
             door = Admission(ledger, NodeID(bytes(32)), lambda: books.now_ms[0])
-            desk = ContractDesk(ledger, CREATOR, "standard", Geometry(2, 1), "720", None, accept)
+            desk = PutPayment(ledger, CREATOR, "standard", Geometry(2, 1), "720", None, accept)
             await desk.begin(FRAGMENT)
             before = await door.has_reserved(WRITER)
             await desk.reserve(3, 1, FRAGMENT)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from dds.client.find.locate import Locator
+from dds.client.discovery.locate import Locator
 from dds.node.peers.announce import LOOKED_UP, Announcer, AnnouncerConfig, sign_announce
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import FormatError, IntegrityError

@@ -16,7 +16,7 @@ from dds.primitives.ids import FragmentRoot
 from dds.primitives.units import GIB
 from dds.proofs.audit import Asked, verify
 from dds.proofs.challenge import SegmentFacts, Target
-from dds.protocol.audit_round import Held
+from dds.protocol.audit_round import LeafOutcome
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.transport.client import PeerClient
@@ -127,7 +127,7 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
         yield nodes[0]
 
 
-async def look(site: Site, *targets: Target, facts: SegmentFacts | None = None) -> list[Held]:
+async def look(site: Site, *targets: Target, facts: SegmentFacts | None = None) -> list[LeafOutcome]:
     host, port = site.address.rsplit(":", 1)
     asked = Asked(SITES_NETWORK, EPOCH, BEACON, 0, site.node_id, targets, {ONE.segment_id: facts or ONE.facts()})
     async with PeerClient(None, network=SITES_NETWORK) as client:
@@ -136,18 +136,18 @@ async def look(site: Site, *targets: Target, facts: SegmentFacts | None = None) 
 
 
 async def test_a_leaf_that_is_there_is_held(site: Site) -> None:
-    assert await look(site, *TARGETS) == [Held.HELD] * 4
+    assert await look(site, *TARGETS) == [LeafOutcome.HELD] * 4
 
 
 async def test_a_segment_that_is_not_there_is_lost(site: Site) -> None:
     site.store.release(ONE.encoding.segment_id, INDEX)
-    assert await look(site, TARGETS[0]) == [Held.LOST]
+    assert await look(site, TARGETS[0]) == [LeafOutcome.LOST]
 
 
 async def test_damaged_bytes_are_lost(site: Site) -> None:
     for path in site.store.home.packs.iterdir():
         path.write_bytes(bytes(path.stat().st_size))
-    assert await look(site, TARGETS[0]) == [Held.LOST]
+    assert await look(site, TARGETS[0]) == [LeafOutcome.LOST]
 
 
 async def test_other_bytes_are_lost(site: Site) -> None:
@@ -157,12 +157,12 @@ async def test_other_bytes_are_lost(site: Site) -> None:
         return message_response(LeavesReply(size, [b"\x01" * len(leaves[0])], paths))
 
     site.lies["POST", "/v1/leaves"] = lie
-    assert await look(site, TARGETS[0]) == [Held.LOST]
+    assert await look(site, TARGETS[0]) == [LeafOutcome.LOST]
 
 
 async def test_a_node_that_is_away_is_offline_and_asked_once(site: Site) -> None:
     await site.stop()
-    assert await look(site, *TARGETS) == [Held.OFFLINE]
+    assert await look(site, *TARGETS) == [LeafOutcome.OFFLINE]
 
 
 async def test_a_node_in_trouble_or_talking_nonsense_is_unknown(site: Site) -> None:
@@ -179,12 +179,12 @@ async def test_a_node_in_trouble_or_talking_nonsense_is_unknown(site: Site) -> N
 
     for handler in (broken, nonsense, other_records):
         site.lies["GET", "/v1/segments/{segment}"] = handler
-        assert await look(site, TARGETS[0]) == [Held.UNKNOWN]
+        assert await look(site, TARGETS[0]) == [LeafOutcome.UNKNOWN]
 
 
 async def test_a_segment_that_the_ledger_describes_wrongly_is_not_lost(site: Site) -> None:
     runs = runs_of(ONE.encoding)
     for facts in (SegmentFacts(ONE.encoding.root(), runs[::-1], 2), SegmentFacts(bytes(32), runs, 2)):
-        assert await look(site, TARGETS[0], facts=facts) == [Held.UNKNOWN]
+        assert await look(site, TARGETS[0], facts=facts) == [LeafOutcome.UNKNOWN]
     wider = (changed(runs[0], slot_bytes=30_000), *runs[1:])
-    assert await look(site, TARGETS[0], facts=SegmentFacts(ONE.encoding.root(), wider, 2)) == [Held.UNKNOWN]
+    assert await look(site, TARGETS[0], facts=SegmentFacts(ONE.encoding.root(), wider, 2)) == [LeafOutcome.UNKNOWN]

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.client.find.network import open_network
-from dds.client.pay.care import troubles
+from dds.client.discovery.network import open_network
+from dds.client.objects.health import troubles
 from dds.client.results import PutOptions
 from dds.ledger.records import ACCOUNTS, contract_id
 from dds.node.home.renewing import Renewing

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.pay.care import troubles
+from dds.client.discovery.network import Network
+from dds.client.objects.health import troubles
 from dds.node.keep import manifest_exchange
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.manifest_sync import SLICES, STEP_S, ManifestSync, SyncParts, ledger_holders
@@ -25,7 +25,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.fragments.manifest_anchors import anchored, anchors_of, unsettled_after
 from dds.storage.homes.home import Home, NodeConfig, NodeHome, private_directory
 from dds.storage.homes.keyfile import create_key
-from dds.storage.node_state.lost_word import LostWord, say_lost
+from dds.storage.node_state.loss_decision import LostWord, say_lost
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.api import CommitReply, CommitRequest
 from dds.wire.discovery import parse_address

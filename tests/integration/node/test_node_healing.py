@@ -12,11 +12,13 @@ from typing import Any
 
 import pytest
 
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import SEGMENTS, Holding
-from dds.node.keep.let_go import LAST_ID
+from dds.ledger_client.client import TxDone, open_ledger
+from dds.ledger_client.watch import EpochClock
+from dds.node.keep.garbage_collector import LAST_ID
 from dds.node.node import open_node
 from dds.node.repair.own_client import RepairContext
 from dds.node.repair.service import NodeRepair
@@ -24,8 +26,6 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.repair.policy import Urgency
-from dds.runtime.ledger_client import TxDone, open_ledger
-from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.metrics import Registry
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import NodeConfig, NodeHome

@@ -16,6 +16,7 @@ import pytest
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import NODES, Holding, Node, NodeStatus, number_key
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.node.denylist import Denylist
 from dds.node.exit.handover import TOO_FEW
 from dds.node.exit.paid import NOT_COPIED, PaidExit
@@ -26,13 +27,12 @@ from dds.node.repair.own_losses import OwnLosses, is_sure
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.image import HEAD_BYTES, layout_of
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.homes.home import NodeConfig, NodeHome
 from dds.storage.node_state.leaving_notes import LeavingFiles
-from dds.storage.node_state.lost_word import LostWord, read_lost_word, say_lost
+from dds.storage.node_state.loss_decision import LostWord, read_lost_word, say_lost
 from dds.storage.node_state.refused import RefusedList
 from dds.transport.bandwidth import Bandwidth
 from dds.wire.ledger import RetireNode, Settle

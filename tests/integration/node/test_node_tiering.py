@@ -13,19 +13,19 @@ from typing import Any
 import pytest
 from msgspec.structs import replace as replace_fields
 
-from dds.client.move import leased
-from dds.client.move.consent import NO_WAIT, AutoTiering
-from dds.client.move.tiering import Move, Target
-from dds.client.pay import patronage
-from dds.client.pay.adopting import Adoption
-from dds.client.pay.contract_desk import open_desk
-from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.home_terms import HomeTerms, all_contents, look_at_terms
-from dds.client.pay.offers import accept
-from dds.client.pay.stored_share import Share, shares_owed
-from dds.client.repair.segment import open_stored
+from dds.client.maintenance.repair.segment import open_stored
+from dds.client.maintenance.tiering import leased
+from dds.client.maintenance.tiering.consent import NO_WAIT, AutoTiering
+from dds.client.maintenance.tiering.move import Move, Target
+from dds.client.objects import sponsoring as patronage
+from dds.client.objects.adoption import Adoption
+from dds.client.objects.home_terms import HomeTerms, all_contents, look_at_terms
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import accept
+from dds.client.payment.put_payment import open_desk
+from dds.client.payment.stored_share import Share, shares_owed
 from dds.client.results import PutOptions
-from dds.client.write.restripe import restripe
+from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes
 from dds.ledger import rent
@@ -41,7 +41,7 @@ from dds.primitives.errors import PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import MIB
-from dds.protocol.letting_go import Fate, Holder, fate_of
+from dds.protocol.garbage_collection import Fate, Holder, fate_of
 from dds.protocol.quote import MONTH_EPOCHS
 from dds.runtime.metrics import Registry
 from dds.storage.client_state.catalog import Catalog

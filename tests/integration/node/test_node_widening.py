@@ -9,9 +9,9 @@ from random import Random
 
 from msgspec.structs import replace
 
-from dds.client.client import Client, open_client
-from dds.client.pay.registry import count_established
+from dds.client.payment.registry import count_established
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import CHAIN, SEGMENTS
 from dds.node.tiering import NodeTiering
@@ -31,7 +31,7 @@ from tests.support.network.node_sites import Site, reader
 from tests.support.network.paid_network import WITNESS, PaidNetwork, paid_network
 
 
-async def put(client: Client, data: bytes, options: PutOptions | None = None) -> tuple[CID, SegmentID]:
+async def put(client: ClientSession, data: bytes, options: PutOptions | None = None) -> tuple[CID, SegmentID]:
     content = (await client.put(io.BytesIO(data), options or PutOptions())).content
     (row,) = (await client.stat(content)).segments
     return content, row.segment

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from dds.client.find.holders import referred_holders, search_holders
-from dds.client.find.network import Network
-from dds.client.find.resolver import Resolver
+from dds.client.discovery.holders import referred_holders, search_holders
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver
 from dds.client.results import PutOptions
 from dds.node.node import open_node
 from dds.node.peers import provider_lists
@@ -64,7 +64,7 @@ KEY = bytes(range(8))
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     for name in ("providers.TIMEOUT_S", "providers.HEDGE_S", "holders.REFERRAL_TIMEOUT_S", "holders.LEDGER_TIMEOUT_S"):
-        monkeypatch.setattr(f"dds.client.find.{name}", HANG_S)
+        monkeypatch.setattr(f"dds.client.discovery.{name}", HANG_S)
 
 
 async def add_index(site, nodes, stack, ledger=None):

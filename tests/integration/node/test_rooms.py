@@ -14,14 +14,15 @@ import pytest
 
 from dds.apps.cli.content.listing import describe as describe_list
 from dds.apps.cli.content.stat import describe as describe_stat
-from dds.client.check.room import RoomQuestions
-from dds.client.client import Client, open_client
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.audit.room import RoomQuestions
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.content.anchors import anchor_blocks, anchor_bytes
 from dds.ledger.facts import asked_of
 from dds.ledger.params import ROOMS
 from dds.ledger.records import Holding, room_of
+from dds.ledger_client.watch import look_up
 from dds.node.audit.rooms import RoomAudits
 from dds.node.exit.handover import HandingOver
 from dds.node.keep.conversion import Conversion
@@ -33,7 +34,6 @@ from dds.proofs.audit import Asked
 from dds.protocol.audit_round import FoundLost, Unproven
 from dds.protocol.log import NO_FENCE
 from dds.protocol.room_audit import Duty
-from dds.runtime.ledger_watch import look_up
 from dds.runtime.metrics import Registry
 from dds.storage.node_state.log_store import Offer
 from dds.transport.routes import Request, Response
@@ -54,7 +54,7 @@ LOST, UNPROVEN = {FoundLost, Unproven}, {Unproven}
 @dataclass
 class World:
     paid: PaidNetwork
-    client: Client
+    client: ClientSession
     witness: RoomAudits
 
     def holders(self, anchor: SegmentID) -> list[Site]:

@@ -19,6 +19,7 @@ from msgspec.structs import replace as changed
 
 from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, Seal, Upgrade
 from dds.ledger.scans import challenge_of
+from dds.ledger_client.watch import EpochClock
 from dds.node.audit.auditor import Auditor
 from dds.node.audit.scanning import Scan
 from dds.node.audit.sealer import Sealer
@@ -29,7 +30,6 @@ from dds.proofs.audit import Outcome
 from dds.proofs.scan import fragments_of, is_opened
 from dds.proofs.sealing import seal_key, seal_leaves
 from dds.protocol.audit_round import AuditRound, Close, Derived, MessageCame, Refuse, Vote
-from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.upkeep import Upkeep

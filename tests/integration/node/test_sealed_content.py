@@ -14,9 +14,9 @@ from random import Random
 
 import pytest
 
-from dds.client.client import Client, open_client
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.ledger.scans import challenge_of
 from dds.node.audit.sealer import Sealer
 from dds.node.exit.paid import PaidExit
@@ -53,7 +53,7 @@ def connect(paid: PaidNetwork, **changes: object) -> Path:
 
 
 @asynccontextmanager
-async def creator(directory: Path, count: int, **params: object) -> AsyncIterator[tuple[PaidNetwork, Client, Path]]:
+async def creator(directory: Path, count: int, **params: object) -> AsyncIterator[tuple[PaidNetwork, ClientSession, Path]]:
     async with paid_network(directory, count, seal_epochs=1, **params) as paid:
         source = connect(paid)
         async with open_client(paid.desk.home) as client:

@@ -13,10 +13,10 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from dds.client.find.network import Network
-from dds.client.log.choice import wants_anchor
+from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
+from dds.client.stores.posts.choice import wants_anchor
 from dds.client.write.placing import Placing
 from dds.node.home.session import HomeSession
 from dds.node.keep.service import own_manifest

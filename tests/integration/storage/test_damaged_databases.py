@@ -13,8 +13,8 @@ import pytest
 
 from dds.apps.cli.admin.doctor import check_contents
 from dds.apps.cli.main import run
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.node.node import open_node
 from dds.node.peers.announcements import QUEUE_FILE
 from dds.primitives.cid import cid_of

@@ -10,8 +10,8 @@ import pytest
 from zeroconf import IPVersion, ServiceInfo
 from zeroconf.asyncio import AsyncZeroconf
 
-from dds.client.find.lan import LanPeers
-from dds.client.find.network import open_network
+from dds.client.discovery.lan import LanPeers
+from dds.client.discovery.network import open_network
 from dds.primitives.errors import ConfigError
 from dds.primitives.ids import NodeID, id_text
 from dds.storage.homes.home import ClientConfig
@@ -173,7 +173,7 @@ async def test_who_does_not_prove_its_id_costs_a_dial_and_displaces_no_known_add
 
 
 async def test_client_without_bootstrap_says_that_nobody_is_on_the_lan(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.client.find.network.LAN_WAIT_S", 0.3)
+    monkeypatch.setattr("dds.client.discovery.network.LAN_WAIT_S", 0.3)
     config = ClientConfig("nobody-is-here", lan=True, lan_host=LOOPBACK)
     with pytest.raises(Exception, match="on the LAN"):
         async with open_network(signing_key(1), config):

@@ -30,13 +30,13 @@ from dds.ledger.genesis import (
 )
 from dds.ledger.params import Params
 from dds.ledger.records import CONTRACTS, RESERVATIONS, contract_id, reservation_id
+from dds.ledger_client.client import open_ledger
 from dds.ledger_host.host import LedgerHost
 from dds.ledger_host.keeping import Keeper
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from dds.storage.homes.keyfile import create_key
 from dds.storage.ledger_state.checkpoint_file import CheckpointShelf

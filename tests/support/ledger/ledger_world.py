@@ -1,7 +1,7 @@
 """A small living ledger: operators, nodes, publishers and readers with real keys, whose every transaction is watched.
 
 Decides who there is, how blocks are made and written down, and what must hold after every transaction and block
-(`ledger_watch.py` has the models). What is done in it is chosen in `ledger_moves.py`.
+(`watch.py` has the models). What is done in it is chosen in `ledger_moves.py`.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ from copy import copy
 from typing import Any
 
 from dds.client.buckets.store import Store, open_store
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.primitives.units import KIB
 from dds.storage.homes.home import Home
 from dds.wire.buckets import Object
@@ -24,7 +24,7 @@ OPTIONS = PutOptions(class_name="custom", k=2, m=1)
 
 
 @asynccontextmanager
-async def session(paid: PaidNetwork, name: str) -> AsyncIterator[Client]:
+async def session(paid: PaidNetwork, name: str) -> AsyncIterator[ClientSession]:
     """In the home of this name. A new one has nothing but the key."""
     path, ledger = paid.directory / name, paid.desk.home.client_config().ledger
     async with open_client(Home.open(path) if path.exists() else home_of(path, paid.nodes, CREATOR, ledger)) as client:
@@ -35,7 +35,7 @@ async def session(paid: PaidNetwork, name: str) -> AsyncIterator[Client]:
 @asynccontextmanager
 async def machine(
     paid: PaidNetwork, name: str, options: PutOptions = OPTIONS, **how: Any
-) -> AsyncIterator[tuple[Client, Store]]:
+) -> AsyncIterator[tuple[ClientSession, Store]]:
     async with session(paid, name) as client, open_store(client, options=options, room_bytes=ROOM_BYTES, **how) as store:
         yield client, store
 

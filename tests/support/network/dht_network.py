@@ -15,8 +15,8 @@ from tests.support.patience import HANG_S
 WAITS_FOR_DEAD_NODES = (
     "dht_guest.CONTACT_WAIT_S_MIN",
     "dht_guest.CONTACT_WAIT_S_MAX",
-    "hooks.HOOK_TIMEOUT_S",
-    "hooks.LOOKUP_TIMEOUT_S",
+    "fingerprints.HOOK_TIMEOUT_S",
+    "fingerprints.LOOKUP_TIMEOUT_S",
     "locate.QUIET_S",
     "network.ANNOUNCING_ENDS_S",
 )
@@ -28,7 +28,7 @@ async def dht_network(count: int, network: str) -> AsyncIterator[list[DHTNode]]:
     nodes = [DHTNode(network) for _ in range(count)]
     patch = pytest.MonkeyPatch()
     for name in WAITS_FOR_DEAD_NODES:
-        patch.setattr(f"dds.client.find.{name}", HANG_S)
+        patch.setattr(f"dds.client.discovery.{name}", HANG_S)
     try:
         await nodes[0].start("127.0.0.1")
         for node in nodes[1:]:

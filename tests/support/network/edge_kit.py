@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from dds.client.find.network import Network
-from dds.client.pay.purse import Purse
+from dds.client.discovery.network import Network
+from dds.client.payment.channels import Purse
 from dds.node.edge.cache import Edge, EdgeParts
 from dds.node.edge.part import EdgePart
 from dds.node.peers.announce import Announcer

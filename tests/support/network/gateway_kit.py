@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from dds.client.read.shelf import Shelf
+from dds.client.read.memory_cache import MemoryCache
 from dds.content.block import Ref
 from dds.gateway.server import DOMAINS, Gateway, serving
 from dds.primitives.cid import CID
@@ -19,7 +19,7 @@ from dds.primitives.foreign_cid import inline_block
 
 
 class HeldHere:
-    """A content whose blocks are in a dict, in the shape of client/read/held.py."""
+    """A content whose blocks are in a dict, in the shape of client/read/handles.py."""
 
     def __init__(self, contents: ContentsHere, content: CID) -> None:
         self.root, self.shelf, self._contents = Ref(content, 0), contents.shelf, contents
@@ -36,7 +36,7 @@ class ContentsHere:
     """`asked`: for which blocks the "network" was asked, in order."""
 
     blocks: Mapping[CID, bytes]
-    shelf: Shelf = field(default_factory=Shelf)
+    shelf: MemoryCache = field(default_factory=MemoryCache)
     asked: list[CID] = field(default_factory=list)
 
     @asynccontextmanager

@@ -30,7 +30,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.records import Node as LedgerNode
 from dds.ledger.records import Segment as LedgerSegment
-from dds.node.keep.let_go import LetGo
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.service import Receipted
 from dds.primitives.errors import PeerUnreachable
 from dds.primitives.ids import NodeID, SegmentID
@@ -139,7 +139,7 @@ class Node:
 
     def open(self) -> None:
         self.metrics = Registry()
-        self.job = LetGo(NODE, self.store, self.books, self.directory, self.said, self.metrics)
+        self.job = GarbageCollector(NODE, self.store, self.books, self.directory, self.said, self.metrics)
 
     def store_free(self) -> EncodingRecord:
         """Another segment, of 3000 bytes, as a node keeps it that knows no ledger."""

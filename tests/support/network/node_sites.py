@@ -16,11 +16,12 @@ from pathlib import Path
 
 import msgspec
 
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.repair.segment import repair_for_put
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.segment import repair_for_put
+from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Put, Source
+from dds.ledger_client.client import LedgerClient
 from dds.node.audit.committee import Committee
 from dds.node.heads import HeadKeeper
 from dds.node.keep.admission import Admission
@@ -38,7 +39,6 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import GIB
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.metrics import Registry
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
@@ -211,7 +211,7 @@ async def put(
     options: PutOptions,
     *,
     inline_bytes: int = 0,
-    desk: ContractDesk | None = None,
+    desk: PutPayment | None = None,
 ) -> PutResult:
     """Put `source` from a home in `directory`. `desk`: where it is paid for."""
     with Catalog(directory / "catalog.sqlite") as catalog:

@@ -18,21 +18,21 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import open_desk
-from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.offers import accept
+from dds.client.discovery.network import Network
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import accept
+from dds.client.payment.put_payment import open_desk
 from dds.client.results import PutOptions, PutResult
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, STANDINGS, Segment, number_key
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.keep.admission import Admission
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
-from dds.runtime.ledger_client import LedgerClient, open_ledger
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR, EPOCH_MS, NETWORK, NODES, LedgerDesk, ledger_desk
 from tests.support.network.node_sites import Site, put, reader, site_key, sites
 

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
-from dds.client.pay.purse import Purse, PurseTerms
+from dds.client.payment.channels import Purse, PurseTerms
+from dds.ledger_client.client import open_ledger
 from dds.node.keep.routes import NodeFaces, NodeRoutes
 from dds.node.keep.service import NodeService
 from dds.node.keep.staging import StagingQuota
@@ -25,7 +26,6 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, KIB
 from dds.protocol.reading_account import ReadingPolicy
-from dds.runtime.ledger_client import open_ledger
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.homes.home import parse_host_port
 from dds.transport.client import PeerClient

@@ -16,8 +16,8 @@ from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from dds.client.client import open_client
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.primitives.units import MIB
 from dds.s3.core.rights import AccessKey
 from dds.s3.hosting import Hosted, Settings, hosting

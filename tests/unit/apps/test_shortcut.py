@@ -62,7 +62,7 @@ def test_help_mistakes_and_rare_forms_are_left_to_typer(line: str) -> None:
 
 def test_a_get_loads_neither_typer_nor_the_ledger() -> None:
     program = (
-        "import sys, dds.client.client; from dds.apps.cli.main import declared; "
+        "import sys, dds.client.session; from dds.apps.cli.main import declared; "
         "from dds.apps.cli.common.shortcut import read; read(declared('get'), ['get', 'x']).values; "
         "print(*(name for name in sys.modules if name.startswith(('typer', 'pydantic', 'dds.ledger', 'aiohttp', 'numpy'))))"
     )

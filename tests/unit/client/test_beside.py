@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from dds.client.read import beside
-from dds.client.read.beside import Beside
+from dds.client.read import hedged as beside
+from dds.client.read.hedged import HedgedSource
 from dds.content.block import Ref
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import NotEnoughFragments, NotFoundError
@@ -42,11 +42,11 @@ class Source:
         return Blocks([self.name])
 
 
-def pair(first: Source, second: Source | None) -> Beside:
+def pair(first: Source, second: Source | None) -> HedgedSource:
     async def find() -> Source | None:
         return second
 
-    return Beside(first, find, lambda: 0)
+    return HedgedSource(first, find, lambda: 0)
 
 
 async def test_the_second_is_not_asked_while_the_first_gives() -> None:

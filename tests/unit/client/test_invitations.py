@@ -7,7 +7,7 @@ import textwrap
 import pytest
 from msgspec.structs import replace
 
-from dds.client.find.invitations import Survey, merged, require_same_network
+from dds.client.discovery.invitations import Survey, merged, require_same_network
 from dds.primitives.errors import ConfigError, InputError
 from dds.storage.homes.home import ClientConfig
 from dds.wire.invitation import VERSION, Contact, Invitation, invitation_text, parse_invitation

@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from dds.client.find.exchange import PEX_TIMEOUT_S
-from dds.client.find.network import Network
+from dds.client.discovery.exchange import PEX_TIMEOUT_S
+from dds.client.discovery.network import Network
 from dds.primitives.errors import PeerTimeout, PeerUnreachable, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from dds.client.heads.names import NameCache
 from dds.client.links import parse_link
 from dds.client.named_links import find_name
+from dds.client.replicated.heads.names import NameCache
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_key, key_text

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.pay import purse as purses
+from dds.client.payment import channels as purses
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB

@@ -6,7 +6,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dds.devnet.nursery import spawn_nodes
+from dds.devnet.fork_server import spawn_nodes
 from dds.runtime import processes
 from dds.storage.homes.home import NodeConfig, write_node_config
 from tests.support.patience import HANG_S

@@ -13,13 +13,13 @@ from dds.ledger import inventory
 from dds.ledger.facts import Entries, Key, NotLoaded, asked_of
 from dds.ledger.records import CHAIN, EPOCHS, NODES, SEGMENTS, Assignment, Holding, Segment, number_key
 from dds.ledger.state import State
+from dds.ledger_client.watch import look_up
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import audit_seed, drawn_leaves, extra_leaf, target_of
-from dds.runtime.ledger_watch import look_up
 from dds.wire.ledger import AnyBody, StripeRun
 from tests.support.ledger.ledger_committee import Ledger
 

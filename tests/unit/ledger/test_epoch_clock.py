@@ -13,7 +13,7 @@ from dds.ledger.facts import Key
 from dds.ledger.genesis import apply_genesis
 from dds.ledger.records import CHAIN, PARAMS
 from dds.ledger.state import State
-from dds.runtime.ledger_watch import EpochClock
+from dds.ledger_client.watch import EpochClock
 from tests.support.ledger.ledger_kit import START_MS, small_genesis
 
 EPOCH_MS = 100

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from dds.ledger.params import Params
 from dds.ledger.records import Holding, Reservation
-from dds.node.keep.let_go import keep_without_ledger
+from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.service import Receipted
 from dds.primitives.errors import ConfigError, PeerUnreachable, UnavailableError
-from dds.protocol.letting_go import grace_epochs
+from dds.protocol.garbage_collection import grace_epochs
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.head_file import HEAD_FILE
 from tests.support.network.let_go_kit import NUMBER, OTHER, RESERVATION, WINDOW_MS, Node, paid_node

@@ -11,7 +11,7 @@ import pytest
 
 from dds.ledger.facts import Key
 from dds.ledger.records import SEGMENTS, Holding, NodeStatus, receipt_contract
-from dds.node.keep.let_go import LetGo
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
@@ -44,7 +44,7 @@ class Holder:
         self.store.commit(UPLOAD, OWNER, WHAT, raw_of(WHAT), INDEX)
         node_id = NodeID(self.ledger.nodes[self.number].public)
         self.rollbacks = 0
-        self.job = LetGo(node_id, self.store, self, directory, Said(), Registry())
+        self.job = GarbageCollector(node_id, self.store, self, directory, Said(), Registry())
 
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
         return [self.ledger.state.find(table, identifier) for table, identifier in wanted]

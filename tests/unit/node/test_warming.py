@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.content.block import Ref
 from dds.node.edge import warming
 from dds.node.edge.warming import JOBS_AT_ONCE, Warmer

@@ -14,7 +14,7 @@ from dds.node.audit.witness import Witness, _Watch
 from dds.primitives.keys import SigningKey
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import Target
-from dds.protocol.audit_round import AuditRound, Effect, Event, Held, Keep, LookAgain, Reply
+from dds.protocol.audit_round import AuditRound, Effect, Event, Keep, LeafOutcome, LookAgain, Reply
 from dds.runtime.metrics import Registry
 from dds.storage.node_state.witness_log import WitnessLog
 from dds.wire.audit import AuditReply
@@ -36,7 +36,7 @@ class HeardOne(AuditRound):
         return Keep(0, 8, 255), Reply(1, AuditReply(8, 8, 0))
 
 
-async def looks_at_nothing(asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, Held], ...]:
+async def looks_at_nothing(asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, LeafOutcome], ...]:
     return ()
 
 

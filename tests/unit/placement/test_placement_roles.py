@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dds.client.client import on_network
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.results import PutOptions
+from dds.client.session import on_network
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_SMALL, class_geometry
 from dds.ledger.records import SEGMENTS, contract_id, reservation_id
 from dds.ledger.rules.weights import Wanted, screen

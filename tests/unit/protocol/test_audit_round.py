@@ -20,8 +20,8 @@ from dds.protocol.audit_round import (
     Derive,
     Derived,
     Effect,
-    Held,
     Keep,
+    LeafOutcome,
     LookAgain,
     LookedAgain,
     MessageCame,
@@ -64,7 +64,7 @@ def kinds(effects: tuple[Effect, ...]) -> list[type]:
     return [type(effect) for effect in effects]
 
 
-def looked(held: Held, *targets: Target) -> LookedAgain:
+def looked(held: LeafOutcome, *targets: Target) -> LookedAgain:
     return LookedAgain(HOLDER.public, tuple((target, held) for target in targets or TARGETS))
 
 
@@ -190,15 +190,16 @@ def test_a_node_of_which_nothing_was_heard_is_asked_as_soon_as_its_challenge_is_
 def test_a_loss_is_voted_for_when_the_node_was_asked_and_had_it_not() -> None:
     machine = a_round()
     machine.step(LookAgain())
-    machine.step(looked(Held.LOST, TARGETS[0], TARGETS[1]))
+    machine.step(looked(LeafOutcome.LOST, TARGETS[0], TARGETS[1]))
     assert machine.outcome(HOLDER.public) is Outcome.FAIL
     assert vote(machine) == Vote(b"", (LossFound(3, ONE.segment_id, 1),))  # two leaves, one assignment
 
 
 @pytest.mark.parametrize(
-    ("held", "outcome"), [(Held.HELD, Outcome.UNKNOWN), (Held.OFFLINE, Outcome.OFFLINE), (Held.UNKNOWN, Outcome.UNKNOWN)]
+    ("held", "outcome"),
+    [(LeafOutcome.HELD, Outcome.UNKNOWN), (LeafOutcome.OFFLINE, Outcome.OFFLINE), (LeafOutcome.UNKNOWN, Outcome.UNKNOWN)],
 )
-def test_anything_but_a_loss_seen_is_no_loss(held: Held, outcome: Outcome) -> None:
+def test_anything_but_a_loss_seen_is_no_loss(held: LeafOutcome, outcome: Outcome) -> None:
     machine = a_round()
     machine.step(LookAgain())
     machine.step(looked(held))
@@ -208,7 +209,7 @@ def test_anything_but_a_loss_seen_is_no_loss(held: Held, outcome: Outcome) -> No
 def test_an_answer_within_the_grace_voids_the_loss() -> None:
     machine = a_round()
     machine.step(LookAgain())
-    machine.step(looked(Held.LOST))
+    machine.step(looked(LeafOutcome.LOST))
     machine.step(came(WHOLE))
     assert vote(machine) == Vote(b"\x08", ())
 
@@ -233,7 +234,7 @@ def test_nothing_counts_after_the_close() -> None:
     machine.step(LookAgain())
     assert vote(machine) == Vote(b"", ())
     assert kinds(machine.step(came(WHOLE))) == [Refuse]
-    assert machine.step(looked(Held.LOST)) == () and machine.step(Close()) == ()
+    assert machine.step(looked(LeafOutcome.LOST)) == () and machine.step(Close()) == ()
 
 
 def test_who_still_waits_at_the_close_is_told() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from dds.client.heads.heads import NOTE_BYTES_MAX
+from dds.client.replicated.heads.heads import NOTE_BYTES_MAX
 from dds.primitives.errors import IntegrityError, UnsupportedVersion
 from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, unread_packs
 from dds.wire.catalog import Entry, Pack, Root, encode, open_pack, open_root, seal

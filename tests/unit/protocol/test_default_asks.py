@@ -1,6 +1,6 @@
 """What a member's gift buys on four nodes of 500 GiB, with fixed asks and with those that new nodes have."""
 
-from dds.client.pay.put_terms import PRICE_HEADROOM
+from dds.client.payment.put_terms import PRICE_HEADROOM
 from dds.ledger import rent
 from dds.ledger.params import Params
 from dds.ledger.rules import market

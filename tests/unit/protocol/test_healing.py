@@ -2,8 +2,8 @@
 
 import pytest
 
-from dds.client.repair.explain import _why
-from dds.client.repair.segment import SegmentReport
+from dds.client.maintenance.repair.explain import _why
+from dds.client.maintenance.repair.segment import SegmentReport
 from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.neighbours import NOBODY, Neighbours, Row

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dds.apps.cli.nodes.node_status import _kept
 from dds.ledger.params import Params, devnet_params
 from dds.ledger.records import Holding, number_key
-from dds.protocol.letting_go import GRACE_MS, TRIAL_GRACE_MS, grace_epochs
+from dds.protocol.garbage_collection import GRACE_MS, TRIAL_GRACE_MS, grace_epochs
 from dds.storage.fragments import upkeep
 from dds.storage.fragments.upkeep import Upkeep
 from tests.support.network.let_go_kit import NUMBER, OTHER, WINDOW_MS, Node, paid_node

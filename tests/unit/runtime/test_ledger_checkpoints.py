@@ -16,11 +16,11 @@ from dds.engines.checkpoints import begin_with, believed
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import FORGOTTEN, Replica
 from dds.ledger.records import ACCOUNTS
+from dds.ledger_client.checkpoints import fetch
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import ConfigError, FormatError, IntegrityError, NotFoundError, PeerProtocolError
 from dds.primitives.ids import id_text
-from dds.runtime.ledger_checkpoints import fetch
-from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.storage.ledger_state.checkpoint_file import CheckpointFile, CheckpointShelf, CheckpointWriter, scan
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.transport.routes import Route

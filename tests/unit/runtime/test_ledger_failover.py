@@ -17,13 +17,13 @@ from dds.engines.embedded import EmbeddedEngine
 from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.replica import Replica, outcomes
 from dds.ledger.records import ACCOUNTS, Account
+from dds.ledger_client.client import LedgerClient, open_ledger
+from dds.ledger_client.heads import LedgerFork
+from dds.ledger_client.outage import surviving_outages
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import PeerProtocolError, PeerUnreachable, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import LedgerClient, open_ledger
-from dds.runtime.ledger_heads import LedgerFork
-from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.homes.addresses import LedgerAccess
 from dds.transport.dialling import Dialler
 from dds.wire.ledger import Transfer
@@ -88,9 +88,9 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
-    monkeypatch.setattr("dds.runtime.ledger_failover.SEND_PAUSE_S", 0.001)
-    monkeypatch.setattr("dds.runtime.ledger_survey.CATCH_UP_S", 0)
-    monkeypatch.setattr("dds.runtime.ledger_reader.READ_HEDGE_S", 60)
+    monkeypatch.setattr("dds.ledger_client.failover.SEND_PAUSE_S", 0.001)
+    monkeypatch.setattr("dds.ledger_client.survey.CATCH_UP_S", 0)
+    monkeypatch.setattr("dds.ledger_client.reader.READ_HEDGE_S", 60)
     genesis = small_genesis()
     members = [Member(Replica.open(tmp_path / f"{at}.sqlite", genesis)) for at in range(3)]
     group = members.copy()
@@ -129,8 +129,8 @@ async def test_a_silent_first_host_is_not_waited_for(cluster: Cluster, monkeypat
         return await (asyncio.Future() if node == cluster.hosts[0].node_id else dial(self, node, *rest))
 
     monkeypatch.setattr(Dialler, "dial", dropped)
-    monkeypatch.setattr("dds.runtime.ledger_reader.READ_HEDGE_S", 0.01)
-    monkeypatch.setattr("dds.runtime.ledger_reader.READ_TIMEOUT_S", 86_400)
+    monkeypatch.setattr("dds.ledger_client.reader.READ_HEDGE_S", 0.01)
+    monkeypatch.setattr("dds.ledger_client.reader.READ_TIMEOUT_S", 86_400)
     client = await cluster.client()
     await client.submit(ANNA, PAY)
     assert client.host != cluster.hosts[0].node_id
@@ -139,7 +139,7 @@ async def test_a_silent_first_host_is_not_waited_for(cluster: Cluster, monkeypat
 async def test_a_host_that_hangs_after_applying_causes_no_second_payment(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dds.runtime.ledger_client.SUBMIT_HEDGE_S", 0.01)
+    monkeypatch.setattr("dds.ledger_client.client.SUBMIT_HEDGE_S", 0.01)
     cluster.members[0].hangs = hangs = asyncio.Event()
     client = await cluster.client()
     done = await client.submit(ANNA, PAY)

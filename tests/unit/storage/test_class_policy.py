@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.client.class_choice import choose_class, explain_put, loss_chances
 from dds.client.results import PutOptions
+from dds.client.write.class_choice import choose_class, explain_put, loss_chances
 from dds.erasure.geometry import HOT, STANDARD, Geometry, loss_probability
 from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts, Policy, decide, parse_policy, where_archive_fits

@@ -17,7 +17,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.store_identity import FILE_NAME
 from dds.storage.homes.home import Home, NodeConfig, NodeHome, write_node_config
 from dds.storage.homes.keyfile import load_or_create_key
-from dds.storage.node_state.lost_word import LostWord, say_lost
+from dds.storage.node_state.loss_decision import LostWord, say_lost
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.storage.store_kit import open_store
 

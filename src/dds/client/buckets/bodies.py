@@ -14,7 +14,7 @@ from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.client.buckets.packs import Draft, Packs
+from dds.client.buckets.packs import BucketPacks, Draft
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, MIB
 from dds.protocol.buckets.changes import Data, Transaction, cut
@@ -55,7 +55,7 @@ class Body:
 
 
 class Bodies:
-    def __init__(self, secret: bytes, index: BucketIndex, packs: Packs, logged_bytes_max: int) -> None:
+    def __init__(self, secret: bytes, index: BucketIndex, packs: BucketPacks, logged_bytes_max: int) -> None:
         self._secret, self._index, self._packs, self._logged_bytes_max = secret, index, packs, logged_bytes_max
         self._view = View(index)
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.journal import Journal, NoRoom
 from dds.client.buckets.layers import Layers
-from dds.client.buckets.packs import Packs
+from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.view import View
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 class Checkpoints:
     def __init__(
-        self, index: BucketIndex, journal: Journal, packs: Packs, bodies: Bodies, layers: Layers, terms: Terms
+        self, index: BucketIndex, journal: Journal, packs: BucketPacks, bodies: Bodies, layers: Layers, terms: Terms
     ) -> None:
         self._index, self._journal, self._packs, self._bodies, self._layers = index, journal, packs, bodies, layers
         self._terms = terms

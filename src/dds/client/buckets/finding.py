@@ -9,12 +9,12 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from dds.client.buckets.packs import Packs, paying
-from dds.client.client import Client
-from dds.client.log.holders import Holders
-from dds.client.log.keys import LogKey
-from dds.client.log.replay import Logged, Salvage, read_chain
-from dds.client.pay.after_end import RECOVER
+from dds.client.buckets.packs import BucketPacks, paying
+from dds.client.objects.expiry import RECOVER
+from dds.client.replicated.log.holders import Holders
+from dds.client.replicated.log.keys import LogKey
+from dds.client.replicated.log.replay import Logged, Salvage, read_chain
+from dds.client.session import ClientSession
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
     FormatError,
@@ -43,7 +43,7 @@ class Found:
 
 
 class Finder:
-    def __init__(self, client: Client, key: LogKey, packs: Packs) -> None:
+    def __init__(self, client: ClientSession, key: LogKey, packs: BucketPacks) -> None:
         self._client, self._key, self._packs = client, key, packs
         self.progress = ProgressFile(client.home.buckets_dir, key.signer.public)
         self.reached, self._has_packs = Progress(), False
@@ -134,7 +134,7 @@ class Finder:
         return holders if await holders.find() else None
 
 
-async def read_what_is_left(client: Client, key: LogKey) -> Salvage | None:
+async def read_what_is_left(client: ClientSession, key: LogKey) -> Salvage | None:
     """Waits for late holders only if something is missing without them. Raises as `Logs.salvage`."""
     try:
         seen = await client.logs.read(key)

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dds.client.buckets.finding import read_commits, read_what_is_left
-from dds.client.client import Client
-from dds.client.log.keys import LogKey
-from dds.client.log.writer import Log
+from dds.client.replicated.log.keys import LogKey
+from dds.client.replicated.log.writer import Log
+from dds.client.session import ClientSession
 from dds.primitives.errors import DDSError, LimitError, LogFenced, StorageError, UnavailableError
 from dds.primitives.units import KIB
 from dds.protocol.buckets.changes import Overlay, Transaction
@@ -68,7 +68,7 @@ class _Request:
 class Journal:
     """Call `follow` first, and for a writer `take` before that. A writer then keeps `run` running."""
 
-    def __init__(self, client: Client, key: LogKey, index: BucketIndex) -> None:
+    def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex) -> None:
         self._client, self.key, self._secret, self._index = client, key, key.signer.seed, index
         self._log: Log | None = None
         self._queue: deque[_Request] = deque()

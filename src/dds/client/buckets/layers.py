@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final
 
-from dds.client.buckets.packs import Draft, Packs
+from dds.client.buckets.packs import BucketPacks, Draft
 from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.protocol.catalog import packs_kept
 from dds.storage.client_state.bucket_index import BucketIndex
@@ -20,7 +20,7 @@ FRAME_ROWS_MAX: Final = 512  # the loop serves requests between frames
 
 
 class Layers:
-    def __init__(self, secret: bytes, index: BucketIndex, packs: Packs) -> None:
+    def __init__(self, secret: bytes, index: BucketIndex, packs: BucketPacks) -> None:
         self._secret, self._index, self._packs = secret, index, packs
         self._stamps: dict[bytes, int] = {}  # by layer: the local stamp up to which it and those below have every change
 

@@ -12,9 +12,9 @@ from dataclasses import replace
 from math import inf
 from typing import Any, Final
 
-from dds.client.find.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import NO_NODES
+from dds.client.discovery.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
+from dds.client.discovery.network import Network
+from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, Geometry, class_geometry
 from dds.placement.draw import SPARES

@@ -19,11 +19,11 @@ from typing import Final, Self
 from weakref import WeakSet
 
 from dds.client.buckets.outage import Outage
-from dds.client.client import Client
-from dds.client.pay.dependencies import INDEX_MARK
-from dds.client.pay.home_terms import look_at_terms
-from dds.client.pay.reviving import Reviver
+from dds.client.objects.dependencies import INDEX_MARK
+from dds.client.objects.home_terms import look_at_terms
+from dds.client.objects.revival import Reviver
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.content.block import Block, Ref
 from dds.content.builder import FileBuilder, PostOrder, Sink
 from dds.primitives.cid import CID, RAW, codec_of
@@ -60,7 +60,7 @@ class Health(Enum):
 class Draft:
     """A pack on its way: written to a file without a name, then stored. It is not released while this object is referenced."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: ClientSession) -> None:
         self._doing = f"writing to {client.home.spool_dir}"
         with disk_errors(self._doing):
             self._file = tempfile.TemporaryFile(dir=client.home.spool_dir)  # noqa: SIM115 - closed by __exit__
@@ -107,8 +107,8 @@ class Draft:
         return BuiltTree(root, 1, 0, 0, root.filesize)
 
 
-class Packs:
-    def __init__(self, client: Client, name: str, options: PutOptions) -> None:
+class BucketPacks:
+    def __init__(self, client: ClientSession, name: str, options: PutOptions) -> None:
         self._client, self._name = client, name
         self.options = replace(options, ack="all", dedup="off", private=False, key_of=None)
         self.writer = Root()  # its store and turn; set before the first pack is stored
@@ -265,3 +265,6 @@ def paying() -> Iterator[None]:
             raise
         hint = "add tokens to the account ('dds wallet show' prints its ID), or delete objects"
         raise OutOfMoney(f"the buckets cannot be paid for: {error.message}", hint=hint) from None
+
+
+Packs = BucketPacks  # released name

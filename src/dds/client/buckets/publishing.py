@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from dds.client.buckets.store import Store
-from dds.client.client import Client
-from dds.client.pay.offers import Confirm, accept
+from dds.client.payment.offers import Confirm, accept
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.sites.sites import Publication, publish
 from dds.primitives.errors import InputError
 from dds.primitives.units import GIB, MIB, human_bytes
@@ -29,7 +29,7 @@ DECODED_BYTES_MAX: Final = 5 * GIB  # of an object that is stored compressed
 
 
 async def publish_bucket(
-    client: Client,
+    client: ClientSession,
     store: Store,
     bucket: str,
     name: str,

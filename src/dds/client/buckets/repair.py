@@ -15,12 +15,12 @@ from typing import Final
 from dds.client.buckets.bodies import READS_AT_ONCE, Bodies
 from dds.client.buckets.finding import Finder, Found
 from dds.client.buckets.layers import Layers
-from dds.client.buckets.packs import Health, Packs, paying, writer_of
+from dds.client.buckets.packs import BucketPacks, Health, paying, writer_of
 from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
 from dds.client.buckets.terms import Terms
-from dds.client.client import Client
-from dds.client.log.keys import LogKey
+from dds.client.replicated.log.keys import LogKey
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NotEnoughFragments, NotFoundError, UnavailableError
 from dds.protocol.buckets.changes import Transaction
@@ -57,7 +57,7 @@ class RepairReport:
 
 
 async def repair_store(
-    client: Client,
+    client: ClientSession,
     name: str = "default",
     options: PutOptions | None = None,
     *,
@@ -73,7 +73,7 @@ async def repair_store(
     key = client.logs.key(name + LABEL_ENDING, room_bytes=room_bytes)
     await client.refresh_catalog()
     with closing(BucketIndex(private_directory(client.home.spool_dir))) as index:
-        async with aclosing(_Repair(client, key, index, Packs(client, name, options or PutOptions()))) as repair:
+        async with aclosing(_Repair(client, key, index, BucketPacks(client, name, options or PutOptions()))) as repair:
             report = await repair.examine()
             if not report.is_damaged or not confirm(report):
                 return report
@@ -82,7 +82,7 @@ async def repair_store(
 
 
 class _Repair:
-    def __init__(self, client: Client, key: LogKey, index: BucketIndex, packs: Packs) -> None:
+    def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex, packs: BucketPacks) -> None:
         self._client, self._key, self._index, self._packs, self._view = client, key, index, packs, View(index)
         self._finder, self._layers = Finder(client, key, packs), Layers(key.signer.seed, index, packs)
         self._bodies = Bodies(key.signer.seed, index, packs, 0)

@@ -27,13 +27,13 @@ from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.finding import Finder, Found
 from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import Layers
-from dds.client.buckets.packs import Packs
+from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
 from dds.client.buckets.upkeep import Upkeep
-from dds.client.client import Client
-from dds.client.log.keys import LogKey
-from dds.client.log.replay import Salvage
+from dds.client.replicated.log.keys import LogKey
+from dds.client.replicated.log.replay import Salvage
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.primitives.errors import DDSError, InputError, LimitError, LocalError
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
@@ -92,7 +92,7 @@ class _CurrentRows:
 class Store(View):
     """Use `open_store`."""
 
-    def __init__(self, client: Client, key: LogKey, index: BucketIndex, packs: Packs, room_bytes: int) -> None:
+    def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex, packs: BucketPacks, room_bytes: int) -> None:
         self._client, self._key, self._index, self._packs = client, key, index, packs
         self._journal, self._finder = Journal(client, key, index), Finder(client, key, packs)
         self.missing: list[str] = []  # of a partial snapshot: a phrase for each part that cannot be read
@@ -350,7 +350,7 @@ class Store(View):
 
 @asynccontextmanager
 async def open_store(
-    client: Client,
+    client: ClientSession,
     name: str = "default",
     options: PutOptions | None = None,
     *,
@@ -371,7 +371,7 @@ async def open_store(
     key = client.logs.key(name + LABEL_ENDING, room_bytes=room_bytes)
     async with AsyncExitStack() as stack:
         index = stack.enter_context(closing(BucketIndex(private_directory(client.home.spool_dir))))
-        store = Store(client, key, index, Packs(client, name, options or PutOptions()), room_bytes)
+        store = Store(client, key, index, BucketPacks(client, name, options or PutOptions()), room_bytes)
         stack.push_async_callback(store.close)
         await (store.load(ask_ledger=ask_ledger, partial=partial) if read_only else store.take_over())
         yield store

@@ -7,14 +7,14 @@ from collections.abc import Collection
 from typing import Final
 
 from dds.client.buckets.packs import paying
-from dds.client.client import Client
-from dds.client.log.keys import LogKey
-from dds.client.log.logs import ANCHOR_ENDING
-from dds.client.pay.keeping import Keeper, is_due
-from dds.client.pay.prepaying import anchor_ends_ms, match_endowment
-from dds.client.pay.put_terms import TERM
-from dds.client.pay.renewal_budget import Funded, budget_limit, ensure_budget, is_supported, provide_budget
+from dds.client.objects.prepaying import anchor_ends_ms, match_endowment
+from dds.client.objects.renewal_loop import Keeper, is_due
+from dds.client.payment.put_terms import TERM
+from dds.client.payment.renewal_budget import Funded, budget_limit, ensure_budget, is_supported, provide_budget
+from dds.client.replicated.log.keys import LogKey
+from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.protocol.buckets.errors import REPAIR_HINT
@@ -23,7 +23,7 @@ BUDGET_OFF: Final = "automatic renewal is off, so the buckets end with their ter
 
 
 class Terms:
-    def __init__(self, client: Client, key: LogKey, options: PutOptions) -> None:
+    def __init__(self, client: ClientSession, key: LogKey, options: PutOptions) -> None:
         self._client, self._key = client, key
         self._ledger, self._term = client.network.configured_ledger(), options.term or TERM
         self.funded: Funded | None = None  # None: the ledger has no budgets, or was not asked yet

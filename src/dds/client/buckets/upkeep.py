@@ -13,7 +13,7 @@ from typing import Final
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.journal import Journal
-from dds.client.buckets.packs import Packs
+from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
 from dds.primitives.errors import DDSError
 from dds.protocol.buckets.changes import Transaction
@@ -37,7 +37,7 @@ class Upkeep:
         view: View,
         journal: Journal,
         checkpoints: Checkpoints,
-        packs: Packs,
+        packs: BucketPacks,
         bodies: Bodies,
         terms: Terms,
         *,

@@ -11,8 +11,8 @@ import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
-from dds.client.find.network import Network
-from dds.client.find.resolver import Found, Resolver
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.dag_export import Wanted, all_links
 from dds.client.read.fetcher import Fetcher

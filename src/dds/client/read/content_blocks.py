@@ -13,9 +13,9 @@ from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
-from dds.client.find.patience import SilentAnswers
-from dds.client.find.resolver import Found, Resolver
-from dds.client.find.segments import Segment
+from dds.client.discovery.resolver import Found, Resolver
+from dds.client.discovery.retry import SilentAnswers
+from dds.client.discovery.segments import Segment
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.read_ahead import ReadAhead
 from dds.content.block import Ref
@@ -260,7 +260,7 @@ class ContentBlocks:
 
     async def _segment(self, row: SegmentRow) -> Segment:
         """Where nobody had its record and nodes were silent, they are asked again."""
-        return await self._fetcher.patience.bear(
+        return await self._fetcher.patience.run(
             lambda: self._known_segment(row), SilentAnswers(self._fetcher.network.count_silent)
         )
 

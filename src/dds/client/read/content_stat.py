@@ -19,11 +19,11 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
-from dds.client.find.holders import ASKED_AT_ONCE, NODES_ASKED_MAX, indices_held, search_holders
-from dds.client.find.manifest_search import ASK_TIMEOUT_S
-from dds.client.find.network import Network
-from dds.client.find.segments import Segment, stripes_of
-from dds.client.find.upkeep import marked
+from dds.client.discovery.holders import ASKED_AT_ONCE, NODES_ASKED_MAX, indices_held, search_holders
+from dds.client.discovery.manifest_search import ASK_TIMEOUT_S
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import Segment, stripes_of
+from dds.client.discovery.upkeep import marked
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.results import ContentStat, HolderStat, SegmentStat
 from dds.content.dagpb import decode_node

@@ -17,7 +17,7 @@ import logging
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from typing import Final, Protocol
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.results import Culprit
 from dds.content.block import Ref
 from dds.primitives.cid import CID, RAW, cid_text, codec_of, matches

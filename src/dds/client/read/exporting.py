@@ -15,7 +15,7 @@ from typing import BinaryIO
 
 from dds.client.read.completeness import StoredBlocks
 from dds.client.read.dag_export import Skip, Wanted, export_dag
-from dds.client.read.held import HeldContent
+from dds.client.read.handles import ContentHandle
 from dds.client.read.paths import find_path, split_path
 from dds.client.read.write_behind import WriteBehind, Writer
 from dds.client.results import Progress
@@ -37,7 +37,7 @@ class ExportResult:
 
 
 async def export_car(
-    held: HeldContent,
+    held: ContentHandle,
     out: Path | BinaryIO,
     path: str,
     spelled: bytes,
@@ -77,7 +77,7 @@ async def export_car(
 
 
 async def _write(
-    held: HeldContent, root: Ref, spelled: bytes, skip: Skip, writer: Writer, progress: Callable[[Progress], None]
+    held: ContentHandle, root: Ref, spelled: bytes, skip: Skip, writer: Writer, progress: Callable[[Progress], None]
 ) -> tuple[int, int]:
     """
     Returns:

@@ -14,12 +14,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
-from dds.client.find.holders import search_holders
-from dds.client.find.network import Network
-from dds.client.find.patience import NONE, Patience, may_pass
-from dds.client.find.questions import are_proven, leaves_of
-from dds.client.find.rooms import find_room
-from dds.client.find.segments import Segment
+from dds.client.discovery.holders import search_holders
+from dds.client.discovery.network import Network
+from dds.client.discovery.queries import are_proven, leaves_of
+from dds.client.discovery.retry import NONE, Retry, is_transient
+from dds.client.discovery.rooms import find_room
+from dds.client.discovery.segments import Segment
 from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks, unpack_all
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
@@ -90,7 +90,7 @@ class Fetcher:
     """Block reads over one network; keeps score of what happened."""
 
     network: Network
-    patience: Patience = NONE
+    patience: Retry = NONE
     decoded_stripes: int = 0
     pieces: PieceCache = field(default_factory=PieceCache)
     culprits: list[Culprit] = field(default_factory=list)
@@ -218,7 +218,7 @@ class Fetcher:
 
     async def _stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         """Columns of a stripe. Where k fragments would be there if silent nodes answered, these are waited for."""
-        return await self.patience.bear(lambda: self._any_stripe(segment, number, wanted, ahead), _silence)
+        return await self.patience.run(lambda: self._any_stripe(segment, number, wanted, ahead), _silence)
 
     async def _any_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         """From the holders we know of or, when those are too few, from whoever else has fragments."""
@@ -265,7 +265,7 @@ class Fetcher:
         outcome = await download.run()
         pieces, download.pieces = download.pieces, {}  # the traceback of a failure refers to the download: a reference cycle
         if isinstance(outcome, Stuck):
-            silent = {index for (index, _), error in download.failures.items() if may_pass(error)}
+            silent = {index for (index, _), error in download.failures.items() if is_transient(error)}
             raise self._stuck(segment, number, outcome, len(silent))
         return await self._decode(segment, number, outcome, pieces)
 

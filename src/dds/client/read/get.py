@@ -17,9 +17,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
-from dds.client.find.network import Network
-from dds.client.find.patience import SILENCE_BORNE_S, Patience
-from dds.client.find.resolver import Found, Resolver
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver
+from dds.client.discovery.retry import RETRY_DEADLINE_S, Retry
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.dag_host import READ_WINDOW, drive
 from dds.client.read.disk_cache import CachedSource, DiskCache
@@ -86,9 +86,7 @@ class Reading:
     def __post_init__(self) -> None:
         check_kept(self.content)
         report = self.progress  # not self: what was read must not wait for the collector of cycles
-        self.fetcher = Fetcher(
-            self.network, Patience(SILENCE_BORNE_S, lambda text: report(Progress("waiting", 0, detail=text)))
-        )
+        self.fetcher = Fetcher(self.network, Retry(RETRY_DEADLINE_S, lambda text: report(Progress("waiting", 0, detail=text))))
         self.resolver = Resolver(self.network)
         self._sources = Sources(self.network, self.content, self.hints, self.fetcher, self.resolver)
         self._moved_before = self.network.received_bytes()

@@ -1,4 +1,4 @@
-"""Reads a file, directory or chunk of indexed content by its own CID, through pointers (client/find/pointers.py).
+"""Reads a file, directory or chunk of indexed content by its own CID, through pointers (client/discovery/pointers.py).
 
 One pointer opens a segment, whose index has the neighbouring blocks. Anybody can sign a pointer, so one that does not yield
 verified blocks is passed over. Source: docs/spec/deduplication.md, "Indexed content".
@@ -10,10 +10,10 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, closing, suppress
 from typing import Final
 
-from dds.client.find.network import Network
-from dds.client.find.pointers import PointerSearch, pointed_segment
-from dds.client.find.resolver import Resolver
-from dds.client.find.segments import Segment
+from dds.client.discovery.network import Network
+from dds.client.discovery.pointers import PointerSearch, pointed_segment
+from dds.client.discovery.resolver import Resolver
+from dds.client.discovery.segments import Segment
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref
 from dds.content.dag_links import block_links

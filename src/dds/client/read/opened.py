@@ -18,8 +18,8 @@ from typing import Any, Final, Protocol
 
 from dds.client.read.dag_host import READ_WINDOW, drive, drive_in_turn
 from dds.client.read.listing import stream_entries
+from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.paths import check_readable, find_path, split_path
-from dds.client.read.shelf import Shelf
 from dds.client.results import Entry
 from dds.content.block import Ref
 from dds.content.events import Data, OpenDirectory, OpenFile, Symlink
@@ -38,11 +38,11 @@ BLOCK_BY_BLOCK: Final = Window(bytes_max=1, requests_max=1)
 LIST_WINDOW: Final = Window(bytes_max=4 * MIB, requests_max=64)
 
 
-class Held(Protocol):
+class ReadableContent(Protocol):
     """A content as the network has it (held.py), or decrypted (private.py)."""
 
     root: Ref
-    shelf: Shelf
+    shelf: MemoryCache
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]: ...
 
@@ -53,7 +53,7 @@ class OpenedContent:
     """Use `open_content`. `kind`: "file", "directory" or "symlink"; `size`: of a file, or of all blocks below a directory
     as its links say. Nothing needs to be closed; a range that is not read to its end is left by `aclose`, as any generator."""
 
-    def __init__(self, held: Held, ref: Ref, path: str, kind: str, size: int, target: bytes = b"") -> None:
+    def __init__(self, held: ReadableContent, ref: Ref, path: str, kind: str, size: int, target: bytes = b"") -> None:
         self.cid, self.path, self.kind, self.size = ref.cid, path, kind, size
         self.target = target  # of a symbolic link
         self.ref = ref
@@ -117,7 +117,7 @@ class OpenedContent:
 class _Ahead:
     """Fetches what one stream will want next, and forgets it: it lies on the shelf then."""
 
-    def __init__(self, held: Held, ref: Ref, window: tuple[int, int], sure: int) -> None:
+    def __init__(self, held: ReadableContent, ref: Ref, window: tuple[int, int], sure: int) -> None:
         self._held, self._ref = held, ref
         self._at, self._stop = window
         self._sure_until = self._at + sure
@@ -186,7 +186,7 @@ class _Ahead:
         await cancel_all(self._under_way)
 
 
-async def open_content(held: Held, path: str) -> OpenedContent:
+async def open_content(held: ReadableContent, path: str) -> OpenedContent:
     """What lies at `path` of a content.
 
     Raises:
@@ -197,7 +197,7 @@ async def open_content(held: Held, path: str) -> OpenedContent:
     return await open_ref(held, await find_path(held.root, split_path(path), held.fetch), path)
 
 
-async def open_ref(held: Held, ref: Ref, path: str) -> OpenedContent:
+async def open_ref(held: ReadableContent, ref: Ref, path: str) -> OpenedContent:
     """What a part of a content is, where it is known already what lies at `path`. Raises as `open_content`."""
     check_readable(ref.cid)
     async with contextlib.aclosing(drive(list_directory(ref, BLOCK_BY_BLOCK), held.fetch)) as events:
@@ -212,3 +212,6 @@ async def open_ref(held: Held, ref: Ref, path: str) -> OpenedContent:
                 case _:
                     break
     raise FormatError("the block cannot be interpreted")
+
+
+Held = ReadableContent  # released name

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.results import Culprit
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text, matches

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from dds.client.find.segments import Segment, open_segment
+from dds.client.discovery.segments import Segment, open_segment
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text

@@ -14,8 +14,8 @@ from typing import Any, Final
 from dds.client.links import is_plain_name
 from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
 from dds.client.read.edge_blocks import BlockSource
-from dds.client.read.opened import Held
-from dds.client.read.shelf import Shelf
+from dds.client.read.memory_cache import MemoryCache
+from dds.client.read.opened import ReadableContent
 from dds.content.block import Ref
 from dds.content.events import Data
 from dds.content.private import FOOTER_BYTES, Envelope, Table, envelope_of, table_bytes_in
@@ -122,7 +122,7 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     envelope = envelope_of(source.root.cid, block)
     if envelope is None:
         return _WithRoot(source, block)
-    shelf = Shelf(GET_SHELF_BYTES)
+    shelf = MemoryCache(GET_SHELF_BYTES)
 
     async def fetch(refs: Sequence[Ref]) -> list[bytes]:
         return await shelf.fetch(refs, source.fetch)
@@ -131,7 +131,7 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
 
 
 class _PlainHeld:
-    def __init__(self, held: Held, blocks: PlainBlocks, shelf: Shelf) -> None:
+    def __init__(self, held: ReadableContent, blocks: PlainBlocks, shelf: MemoryCache) -> None:
         self.root, self.shelf = blocks.root, shelf
         self._held, self._blocks = held, blocks
 
@@ -147,21 +147,21 @@ class PlainContents:
     lead to a plain block of another."""
 
     def __init__(self) -> None:
-        self._open: dict[tuple[CID, bytes], tuple[Table, Shelf]] = {}  # opened last at the end
+        self._open: dict[tuple[CID, bytes], tuple[Table, MemoryCache]] = {}  # opened last at the end
 
-    async def of(self, held: Held, key: Key) -> Held:
+    async def of(self, held: ReadableContent, key: Key) -> ReadableContent:
         """Raises as `plain_source`."""
         envelope = await find_envelope(held.root, held.fetch)
         if envelope is None:
             return held
         name = held.root.cid, _key_for(envelope, key)
-        known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), Shelf(PLAIN_SHELF_BYTES))
+        known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), MemoryCache(PLAIN_SHELF_BYTES))
         table, shelf = self._open[name] = known
         while len(self._open) > OPEN_MAX:
             del self._open[next(iter(self._open))]
         return _PlainHeld(held, PlainBlocks(table, envelope.file, held.fetch), shelf)
 
-    async def name_of(self, held: Held, key: bytes) -> str:
+    async def name_of(self, held: ReadableContent, key: bytes) -> str:
         if await self.of(held, key) is held:
             return ""
         name = self._open[held.root.cid, key][0].name.decode("utf-8", "surrogateescape")

@@ -11,9 +11,9 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from dds.client.find.segments import Segment
+from dds.client.discovery.segments import Segment
 from dds.client.read.fetcher import Fetcher
-from dds.client.read.shelf import Shelf
+from dds.client.read.memory_cache import MemoryCache
 from dds.content.block import Ref
 from dds.primitives.cid import RAW, codec_of
 from dds.primitives.errors import FormatError, UnavailableError
@@ -31,7 +31,7 @@ PAUSE_S: Final = 600.0  # after a timeout
 class ReadAhead:
     """Of one client. The blocks go to its cache."""
 
-    def __init__(self, shelf: Shelf) -> None:
+    def __init__(self, shelf: MemoryCache) -> None:
         self._shelf = shelf
         self._paused_until_s = -math.inf
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from dds.client.read.held import HeldContents
+from dds.client.read.handles import ContentHandles
 from dds.content.block import Ref, child_refs
 from dds.content.dagpb import decode_node
 from dds.primitives.cid import CID, DAG_PB, codec_of
@@ -21,7 +21,7 @@ PLACES_MAX: Final = 65_536  # some 300 bytes each
 
 
 class SingleBlocks:
-    def __init__(self, contents: HeldContents) -> None:
+    def __init__(self, contents: ContentHandles) -> None:
         self._contents = contents
         self._places: dict[CID, tuple[CID, Ref]] = {}  # by block: a content, and where in it
 

@@ -14,14 +14,14 @@ from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 from typing import Final
 
-from dds.client.find.manifest_search import HEAD_START_S
-from dds.client.find.network import Network
-from dds.client.find.patience import SilentAnswers
-from dds.client.find.resolver import Found, Resolver
-from dds.client.read.beside import Beside
+from dds.client.discovery.manifest_search import HEAD_START_S
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver
+from dds.client.discovery.retry import SilentAnswers
 from dds.client.read.content_blocks import ContentBlocks, Kept
 from dds.client.read.edge_blocks import BlockSource, EdgeFirst, Edges, Upcoming, open_edges
 from dds.client.read.fetcher import Fetcher
+from dds.client.read.hedged import HedgedSource
 from dds.client.read.origin_blocks import OriginBlocks
 from dds.client.read.own_parts import OwnPart, OwnParts
 from dds.primitives.cid import CID
@@ -90,7 +90,7 @@ class Sources:
             NotFoundError, UnavailableError: nobody has a manifest, or nobody could be asked, and the DHT names no origin.
         """
         silence = SilentAnswers(self._network.count_silent).unless_answered
-        manifests = self._fetcher.patience.bear_first(lambda: self._resolver.manifests(self._content, self._hints), silence)
+        manifests = self._fetcher.patience.run_stream(lambda: self._resolver.manifests(self._content, self._hints), silence)
         upcoming: asyncio.Task[Found | None] | None = None
         tried = 0
         try:
@@ -104,7 +104,7 @@ class Sources:
                 if found is None:
                     break
                 tried += 1
-                yield Beside(
+                yield HedgedSource(
                     ContentBlocks(found, self._resolver, self._fetcher, self._kept),
                     self._origin_if_any,
                     self._network.received_bytes,
@@ -113,7 +113,7 @@ class Sources:
             if upcoming is not None and not self._origin_tried and (await self._resolver.providers(self._content)).origins:
                 yield await self._origin_first(upcoming)
                 return
-            from dds.client.find.pointers import is_indexed  # most reads never get here
+            from dds.client.discovery.pointers import is_indexed  # most reads never get here
             from dds.client.read.indexed_part import IndexedPart
 
             if not isinstance(error, NotFoundError) or not await is_indexed(self._network, self._content):
@@ -135,10 +135,10 @@ class Sources:
         await asyncio.wait((manifest,), timeout=self._network.connections.wait_s(ORIGIN_PATIENCE_S))
         return not manifest.done()
 
-    async def _origin_first(self, upcoming: asyncio.Task[Found | None]) -> Beside:
+    async def _origin_first(self, upcoming: asyncio.Task[Found | None]) -> HedgedSource:
         self._origin_tried = True
         manifest, received = partial(self._blocks_by_now, upcoming), self._network.received_bytes
-        return Beside(
+        return HedgedSource(
             await self._origin_blocks(), manifest, received, patience_s=self._network.connections.wait_s(ORIGIN_PATIENCE_S)
         )
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
-from dds.client.read.opened import Held, OpenedContent, open_content, open_ref
+from dds.client.read.opened import OpenedContent, ReadableContent, open_content, open_ref
 from dds.client.read.paths import find_path, split_path
 from dds.content.block import Ref
 from dds.primitives.errors import NoEntryError
@@ -14,7 +14,7 @@ from dds.primitives.errors import NoEntryError
 SYMLINKS_FOLLOWED_MAX: Final = 40  # for one path, as on Linux
 
 
-async def open_following(held: Held, path: str) -> OpenedContent:
+async def open_following(held: ReadableContent, path: str) -> OpenedContent:
     """Like `open_content`, through symbolic links; the result's `path` has none. A dangling link is returned as itself.
 
     Raises:
@@ -30,7 +30,7 @@ async def open_following(held: Held, path: str) -> OpenedContent:
     return opened if opened.kind != "symlink" or not path else await _resolve(held, split_path(path)) or opened
 
 
-async def _resolve(held: Held, names: Sequence[bytes]) -> OpenedContent | None:
+async def _resolve(held: ReadableContent, names: Sequence[bytes]) -> OpenedContent | None:
     """None: the path does not exist, leaves the content, or has a loop."""
     todo, followed = list(reversed(names)), 0
     trail: list[tuple[bytes, Ref]] = [(b"", held.root)]  # from the root down, without links

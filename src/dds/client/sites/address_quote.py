@@ -6,10 +6,10 @@ import asyncio
 from dataclasses import replace
 from typing import Final
 
-from dds.client.client import Client
-from dds.client.pay.offers import Confirm, Offer, accept
-from dds.client.pay.put_terms import PRICE_SLACK_PPM
+from dds.client.payment.offers import Confirm, Offer, accept
+from dds.client.payment.put_terms import PRICE_SLACK_PPM
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, anchors_of
 from dds.erasure.geometry import CUSTOM_CLASS, SMALL_GEOMETRIES, STANDARD, WIDE_SHORT, class_geometry
 from dds.ledger.records import CHAIN, PARAMS
@@ -24,7 +24,7 @@ from dds.wire.heads import ANCHOR_BYTES
 DEFAULT_GEOMETRIES: Final = (STANDARD, *SMALL_GEOMETRIES)  # the size of the network decides, and the quote takes the dearest
 
 
-async def with_address(client: Client, head: SiteHead, options: PutOptions, confirm: Confirm) -> Confirm:
+async def with_address(client: ClientSession, head: SiteHead, options: PutOptions, confirm: Confirm) -> Confirm:
     """`confirm`, asked with a quote that includes every anchor which is not paid for as long as the new version will be.
 
     The returned function raises InsufficientBalance if the account cannot pay for both.

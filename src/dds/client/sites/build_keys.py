@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from dds.client.client import Client
-from dds.client.pay.renewal_budget import budget_limit, is_supported, set_budget
+from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.sites.site_head import (
     SiteHead,
     build_head_key,
@@ -42,7 +42,7 @@ from dds.wire.ledger import Transfer
 from dds.wire.site_history import SALT_BYTES, History
 
 if TYPE_CHECKING:
-    from dds.client.pay.renewal import RenewalOffer
+    from dds.client.objects.renewal import RenewalOffer
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class Revocation:
 
 
 async def create_build_key(
-    client: Client, name: str, budget: int, config: ClientConfig, directory: Path | None = None
+    client: ClientSession, name: str, budget: int, config: ClientConfig, directory: Path | None = None
 ) -> BuildKey:
     """Make a key for the network of `config` that can publish `name` and spend `budget`; in `directory`, a home with it.
 
@@ -95,7 +95,7 @@ async def create_build_key(
 
 
 async def revoke_build_key(
-    client: Client, name: str, *, discard: bool = False, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+    client: ClientSession, name: str, *, discard: bool = False, confirm: Callable[[RenewalOffer], bool] = lambda offer: True
 ) -> Revocation:
     """Point the site at its newest version directly, pay for that from now on, and take back what is left of the budget.
     With `discard` the site goes back to the versions from before the key; nothing that the key has done can prevent that.
@@ -132,19 +132,19 @@ async def revoke_build_key(
     return Revocation(site_of(name, after), returned)
 
 
-async def _seal(client: Client, head: SiteHead, salt: bytes) -> None:
+async def _seal(client: ClientSession, head: SiteHead, salt: bytes) -> None:
     """Refuse further versions in a build key's head. Raises as `Heads.update`."""
     if head.history.parent and head.history.versions:  # else it is the owner's, after another revocation; or it has expired
         await write_head(client, head, structs.replace(head.history, build_salt=salt))
 
 
-async def _balance(client: Client, key: SigningKey) -> int:
+async def _balance(client: ClientSession, key: SigningKey) -> int:
     ledger = client.network.configured_ledger()
     account = None if ledger is None else await ledger.find(ACCOUNTS, key.public)
     return 0 if account is None else account.balance
 
 
-def _like(client: Client, head: SiteHead) -> PutOptions:
+def _like(client: ClientSession, head: SiteHead) -> PutOptions:
     """The geometry of a site's anchor, if its publisher chose one."""
     anchor = head.key.anchor.content
     note, tier = client.catalog.content(anchor), client.catalog.tier(anchor)

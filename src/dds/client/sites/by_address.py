@@ -7,19 +7,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dds.client.client import Client
-from dds.client.heads.names import STEPS_MAX
-from dds.client.pay.dependencies import ADDRESS_PREFIX, HEAD_ENDING
+from dds.client.objects.dependencies import ADDRESS_PREFIX, HEAD_ENDING
+from dds.client.replicated.heads.names import STEPS_MAX
+from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import FormatError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.wire.heads import anchor_of
 
 if TYPE_CHECKING:
-    from dds.client.pay.renewal import RenewalOffer, RenewalResult
+    from dds.client.objects.renewal import RenewalOffer, RenewalResult
 
 
-async def contents_at(client: Client, address: str) -> list[CID]:
+async def contents_at(client: ClientSession, address: str) -> list[CID]:
     """The live version, and then the anchor of every name that leads to it.
 
     Raises:
@@ -39,7 +39,7 @@ async def contents_at(client: Client, address: str) -> list[CID]:
 
 
 async def renew_with_sites(
-    client: Client, contents: Sequence[CID], addresses: Sequence[str], term: str, confirm: Callable[[RenewalOffer], bool]
+    client: ClientSession, contents: Sequence[CID], addresses: Sequence[str], term: str, confirm: Callable[[RenewalOffer], bool]
 ) -> RenewalResult:
     """Renew anybody's objects and sites on one quote. What a site adds to this home is named after its address.
 

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from dds.client.client import Client
-from dds.client.heads.keys import HeadKey, derive_key
-from dds.client.heads.names import TTL_S
+from dds.client.replicated.heads.keys import HeadKey, derive_key
+from dds.client.replicated.heads.names import TTL_S
+from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import HeadConflict, InputError, NotFoundError
 from dds.primitives.hashing import tagged_hash
@@ -51,20 +51,20 @@ def label_of(name: str) -> str:
     return name + LABEL_ENDING
 
 
-def build_identity(client: Client, name: str, salt: bytes) -> SigningKey:
+def build_identity(client: ClientSession, name: str, salt: bytes) -> SigningKey:
     """The owner can always derive it again: to publish beside the build server, and to take the budget back."""
     return SigningKey(tagged_hash(b"dds/build-key/v1", client.network.key.seed, salt, name.encode()))
 
 
-def build_head_key(client: Client, name: str, salt: bytes) -> HeadKey:
+def build_head_key(client: ClientSession, name: str, salt: bytes) -> HeadKey:
     return derive_key(build_identity(client, name, salt), client.network.name, label_of(name))
 
 
-async def read_head(client: Client, key: HeadKey) -> SiteHead:
+async def read_head(client: ClientSession, key: HeadKey) -> SiteHead:
     return _head_of(key, await client.heads.resolve(key.name))
 
 
-async def recall_head(client: Client, key: HeadKey) -> SiteHead:
+async def recall_head(client: ClientSession, key: HeadKey) -> SiteHead:
     """As this home saw it last."""
     return _head_of(key, await client.heads.recall(key))
 
@@ -79,7 +79,9 @@ def anchors_of(head: SiteHead) -> list[CID]:
     return [head.key.anchor.content, *([anchor_of(parent).content] if parent else [])]
 
 
-async def find_site(client: Client, name: str, read: Callable[[Client, HeadKey], Awaitable[SiteHead]] = read_head) -> SiteHead:
+async def find_site(
+    client: ClientSession, name: str, read: Callable[[ClientSession, HeadKey], Awaitable[SiteHead]] = read_head
+) -> SiteHead:
     """The head that has the versions: this identity's own, or that of the build key which it points at.
 
     Raises:
@@ -117,7 +119,9 @@ def require_unrevoked(head: SiteHead, name: str) -> SiteHead:
     return head
 
 
-async def write_head(client: Client, head: SiteHead, history: History, ttl_s: int | None = None, path: str = "") -> SiteHead:
+async def write_head(
+    client: ClientSession, head: SiteHead, history: History, ttl_s: int | None = None, path: str = ""
+) -> SiteHead:
     """Point at the newest version, or at `path`. Raises as `Heads.update`."""
     path = path or f"/ipfs/{cid_text(CID(history.versions[0].content))}"
     record = await client.heads.update(head.key, head.record, path, note=encode(history), ttl_s=ttl_s or head.ttl_s)
@@ -125,7 +129,7 @@ async def write_head(client: Client, head: SiteHead, history: History, ttl_s: in
 
 
 async def change_site(
-    client: Client, name: str, head: SiteHead, change: Callable[[SiteHead], Awaitable[History]], ttl_s: int | None = None
+    client: ClientSession, name: str, head: SiteHead, change: Callable[[SiteHead], Awaitable[History]], ttl_s: int | None = None
 ) -> tuple[SiteHead, SiteHead]:
     """Apply `change` to the newest history, again after each conflict. The head before and after."""
     for _ in range(CONFLICTS_MAX - 1):

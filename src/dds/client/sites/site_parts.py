@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 
-from dds.client.client import Client
-from dds.client.log.logs import ANCHOR_ENDING
+from dds.client.replicated.log.logs import ANCHOR_ENDING
+from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, anchors_of, find_site, label_of, recall_head
 from dds.client.sites.sites import CATALOG_PREFIX, site_names
 from dds.primitives.cid import CID, cid_text
@@ -25,7 +25,7 @@ class SitePart:
     version: int | None = None
 
 
-async def site_parts(client: Client, *, ask: bool = True) -> list[SitePart]:
+async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePart]:
     """Of every site that this home knows. Without `ask`, or where a site's holders do not answer, its versions are as this
     home saw them last; in the second case none counts as old."""
     parts: list[SitePart] = []
@@ -46,7 +46,7 @@ async def site_parts(client: Client, *, ask: bool = True) -> list[SitePart]:
     return parts
 
 
-async def _head(client: Client, name: str, *, ask: bool) -> tuple[SiteHead | None, bool]:
+async def _head(client: ClientSession, name: str, *, ask: bool) -> tuple[SiteHead | None, bool]:
     """And whether it is certainly the newest."""
     if ask:
         with suppress(DDSError):
@@ -56,7 +56,7 @@ async def _head(client: Client, name: str, *, ask: bool) -> tuple[SiteHead | Non
     return None, False
 
 
-async def removal_harm(client: Client, contents: Sequence[CID]) -> list[str]:
+async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:
     """What removing these objects would do to sites and buckets, one sentence each; empty if nothing."""
     effects = {
         "address": "{content} is the address of the site {site}: without it the address stops working",
@@ -70,7 +70,7 @@ async def removal_harm(client: Client, contents: Sequence[CID]) -> list[str]:
     ]
 
 
-def harm_to_buckets(client: Client, contents: Sequence[CID]) -> list[str]:
+def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]:
     return [
         f"{cid_text(note.cid)} holds data of your buckets, which are damaged without it (delete objects through S3 instead)"
         for note in filter(None, map(client.catalog.content, contents))

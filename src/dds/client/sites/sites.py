@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
-from dds.client.client import Client
-from dds.client.heads.anchors import ANCHOR_ENDING
-from dds.client.heads.names import TTL_S_MAX
-from dds.client.pay.offers import Confirm, accept
-from dds.client.pay.put_terms import TERM
+from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.put_terms import TERM
 from dds.client.reader import silent
+from dds.client.replicated.heads.anchors import ANCHOR_ENDING
+from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.session import ClientSession
 from dds.client.sites.address_quote import with_address
 from dds.client.sites.site_head import (
     LABEL_ENDING,
@@ -33,12 +33,12 @@ from dds.client.sites.site_head import (
     require_unrevoked,
 )
 from dds.client.write.renaming import RENAMED
+from dds.ledger_client.spending import counting, quoted
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
 from dds.runtime.dates import date_text
-from dds.runtime.spending import counting, quoted
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import readable
@@ -47,7 +47,7 @@ from dds.wire.heads import anchor_of
 from dds.wire.site_history import KEEP_MAX, History, Version
 
 if TYPE_CHECKING:
-    from dds.client.pay.renewal import RenewalOffer
+    from dds.client.objects.renewal import RenewalOffer
 
 CATALOG_PREFIX: Final = "site/"  # of the versions that retention may remove; no file that is put has such a name
 TERM_SLACK_MS: Final = 3_600_000  # terms are whole epochs, so equal ones may end an epoch apart
@@ -86,14 +86,14 @@ def catalog_names(name: str) -> tuple[str, str]:
     return CATALOG_PREFIX + name, name + LABEL_ENDING + ANCHOR_ENDING
 
 
-async def site_names(client: Client) -> list[str]:
+async def site_names(client: ClientSession) -> list[str]:
     """The sites that this home's catalog knows."""
     await client.refresh_catalog(to_list=True)
     ending = LABEL_ENDING + ANCHOR_ENDING
     return sorted({note.name.removesuffix(ending) for note in await asyncio.to_thread(client.catalog.named, f"*{ending}")})
 
 
-async def show_site(client: Client, name: str) -> Site:
+async def show_site(client: ClientSession, name: str) -> Site:
     """
     Raises:
         NotFoundError: it was never published, or has expired. UnavailableError: too few of its holders answer.
@@ -101,14 +101,14 @@ async def show_site(client: Client, name: str) -> Site:
     return site_of(name, require_published(await find_site(client, name), name))
 
 
-async def site_contents(client: Client, name: str) -> list[CID]:
+async def site_contents(client: ClientSession, name: str) -> list[CID]:
     """What must be paid for to keep a site as it is now: its newest version and its anchors. Raises as `show_site`."""
     head = require_published(await find_site(client, name), name)
     return [CID(head.history.versions[0].content), *anchors_of(head)]
 
 
 async def publish(
-    client: Client,
+    client: ClientSession,
     source: Path,
     name: str,
     options: PutOptions | None = None,
@@ -156,7 +156,7 @@ async def publish(
     return replace(done, stored=stored)
 
 
-async def _use_build_catalog(client: Client, head: SiteHead) -> None:
+async def _use_build_catalog(client: ClientSession, head: SiteHead) -> None:
     """A build server may start clean each time, so only a catalog on the network tells it which versions it pays for."""
     is_builder = head.history.parent and head.key.name == client.heads.key(head.key.label).name
     if is_builder and catalog_mode(client.home) == CatalogMode.UNSET:
@@ -165,7 +165,13 @@ async def _use_build_catalog(client: Client, head: SiteHead) -> None:
 
 
 async def _show(
-    client: Client, name: str, head: SiteHead, stored: PutResult, options: PutOptions, keep: int | None, ttl_s: int | None
+    client: ClientSession,
+    name: str,
+    head: SiteHead,
+    stored: PutResult,
+    options: PutOptions,
+    keep: int | None,
+    ttl_s: int | None,
 ) -> Publication:
     """Pay for the address, and point it at what was stored."""
     replaced, paid = CID(head.history.versions[0].content) if head.history.versions else None, stored.payment
@@ -184,7 +190,7 @@ async def _show(
     return replace(done, notes=[*shorter, *done.notes])
 
 
-async def _shorter_term(client: Client, name: str, replaced: CID, until_ms: int) -> list[str]:
+async def _shorter_term(client: ClientSession, name: str, replaced: CID, until_ms: int) -> list[str]:
     """A note if the version that is replaced is paid for longer. What others paid is reported, but never matched unasked."""
     end = await asyncio.to_thread(client.catalog.terms.end, replaced)
     before_ms = None if end is None else end.ends_ms
@@ -200,7 +206,7 @@ async def _shorter_term(client: Client, name: str, replaced: CID, until_ms: int)
 
 
 async def rollback(
-    client: Client,
+    client: ClientSession,
     name: str,
     number: int | None = None,
     *,
@@ -244,7 +250,7 @@ def _version(history: History, name: str, number: int | None) -> Version:
 
 
 async def _store(
-    client: Client,
+    client: ClientSession,
     source: Path,
     name: str,
     options: PutOptions,
@@ -273,7 +279,9 @@ async def _store(
     return stored
 
 
-async def pay_for(client: Client, name: str, content: CID, until_ms: int, confirm: Callable[[RenewalOffer], bool]) -> int:
+async def pay_for(
+    client: ClientSession, name: str, content: CID, until_ms: int, confirm: Callable[[RenewalOffer], bool]
+) -> int:
     """Have this home pay for a version, until `until_ms` and by at least one more term if it ends earlier.
     Until when it is paid for.
 
@@ -294,7 +302,7 @@ async def pay_for(client: Client, name: str, content: CID, until_ms: int, confir
     return row.after_ms
 
 
-async def keep_anchors(client: Client, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
+async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
     """The name must last as long as the version. A build server keeps the owner's head alive too."""
     await client.heads.keep(head.key, like, until_ms)
     parent = ed25519_public(head.history.parent)
@@ -302,7 +310,7 @@ async def keep_anchors(client: Client, head: SiteHead, like: PutOptions, until_m
         await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
 
 
-async def _finish(client: Client, name: str, before: SiteHead, after: SiteHead) -> Publication:
+async def _finish(client: ClientSession, name: str, before: SiteHead, after: SiteHead) -> Publication:
     """Remove the versions that the site no longer keeps. The publication stands whatever becomes of that."""
     done = Publication(site_of(name, after), before.history.versions[:1] != after.history.versions[:1])
     kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))

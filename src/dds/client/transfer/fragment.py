@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.client.find.network import Network
-from dds.client.find.upkeep import marked
+from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import marked
 from dds.primitives.ids import FragmentRoot, NodeID
 from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import cancel_all, finished

@@ -12,8 +12,8 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from dds.client.find.patience import may_pass
-from dds.client.find.upkeep import marked
+from dds.client.discovery.retry import is_transient
+from dds.client.discovery.upkeep import marked
 from dds.client.transfer.fragment import FETCH_TIMEOUT_S, Downloader
 from dds.client.transfer.stripe import Piece
 from dds.primitives.errors import DDSError, FormatError, LinkDown, PeerRefused
@@ -121,7 +121,7 @@ class _Request:
             raise
         except DDSError as error:
             log.info("reading several fragments from %s failed: %s", id_text(self._node), error.message)
-            if may_pass(error):
+            if is_transient(error):
                 self._network.ranking.struck(self._node, self._now())
             else:
                 self._downloader.asked_singly.add(self._node)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.primitives.errors import IntegrityError, PeerProtocolError, PeerRefused
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentRoot, UploadID
 from dds.primitives.units import KIB

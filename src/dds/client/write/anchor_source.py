@@ -9,7 +9,7 @@ from dds.content.block import Built
 from dds.content.builder import Sink
 from dds.ledger.params import ROOMS
 from dds.ledger.records import UPGRADE
-from dds.runtime.ledger_client import LedgerClient
+from dds.ledger_client.client import LedgerClient
 from dds.storage.trees.source import BuiltTree
 from dds.wire.rooms import Room
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from dds.client.find.annotations import annotate
+from dds.client.discovery.annotations import annotate
 from dds.client.write.stored_segments import StoredSegments
 from dds.ledger.records import SEGMENTS, Course
 from dds.primitives.ids import NodeID, SegmentID

@@ -2,8 +2,8 @@
 
 Looks blocks up in batches ahead of the packer, first in the home's catalog and then through deduplication fingerprints (hooks).
 A segment is reused only if it is healthy and at least as redundant as requested (client/write/stored_segments.py). Blocks
-encoded by another publisher are first read back and checked against their CIDs. client/find/hooks.py queries the DHT,
-client/find/pointers.py the provider index, and client/write/lookahead.py buffers the blocks.
+encoded by another publisher are first read back and checked against their CIDs. client/discovery/fingerprints.py queries the
+DHT, client/discovery/pointers.py the provider index, and client/write/lookahead.py buffers the blocks.
 
 Fingerprints are untrusted, so their cost is bounded: fruitless waiting, fruitless segments, and the time to load and read back
 each segment. When a bound is reached, the blocks are simply uploaded.
@@ -20,13 +20,13 @@ from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dds.client.find.hooks import SEGMENTS_PER_BLOCK_MAX, Hooks
-from dds.client.find.network import Network
-from dds.client.find.pointers import Pointer, PointerSearch, pointed_segment
-from dds.client.find.resolver import Resolver, own_manifest
-from dds.client.find.segments import Segment, open_segment
-from dds.client.find.upkeep import upkeep
-from dds.client.pay.following import follow_move
+from dds.client.discovery.fingerprints import SEGMENTS_PER_BLOCK_MAX, Hooks
+from dds.client.discovery.network import Network
+from dds.client.discovery.pointers import Pointer, PointerSearch, pointed_segment
+from dds.client.discovery.resolver import Resolver, own_manifest
+from dds.client.discovery.segments import Segment, open_segment
+from dds.client.discovery.upkeep import upkeep
+from dds.client.objects.moved_segments import follow_move
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dds.client.find.holders import indices_held
-from dds.client.find.network import Network
+from dds.client.discovery.holders import indices_held
+from dds.client.discovery.network import Network
 from dds.erasure.stripes import EncodedStripe
 from dds.placement.draw import Draw
 from dds.primitives.ids import FragmentRoot, NodeID

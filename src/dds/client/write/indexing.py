@@ -10,13 +10,13 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import closing
 
-from dds.client.find.annotations import annotate, indexed_keys
-from dds.client.find.holders import held_anywhere, registered_holders
-from dds.client.find.network import Network
-from dds.client.find.resolver import Found, Resolver, own_manifest
-from dds.client.find.segments import Segment
-from dds.client.pay.home_terms import remembered_segment
-from dds.client.pay.segment_lock import using_segments
+from dds.client.discovery.annotations import annotate, indexed_keys
+from dds.client.discovery.holders import held_anywhere, registered_holders
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver, own_manifest
+from dds.client.discovery.segments import Segment
+from dds.client.objects.home_terms import remembered_segment
+from dds.client.objects.segment_lock import using_segments
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher

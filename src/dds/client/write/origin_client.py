@@ -18,7 +18,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from msgspec import structs
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.primitives.cid import CID
 from dds.primitives.errors import (

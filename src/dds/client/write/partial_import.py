@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import closing
 
-from dds.client.find.network import Network
-from dds.client.find.resolver import Resolver, own_manifest
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage, used_entries
 from dds.client.read.fetcher import Fetcher

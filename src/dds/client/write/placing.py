@@ -1,8 +1,8 @@
 """Places one segment: selects its nodes, creates its sender, and records it in the catalog.
 
 The ledger selects the nodes on a paid network, and the client does otherwise; both prefer the nodes of an interrupted run. Used
-for new segments (client/write/put_segments.py) and for moves (client/move/tiering.py). The caller decides what a segment
-contains and when it counts as stored.
+for new segments (client/write/put_segments.py) and for moves (client/maintenance/tiering/move.py). The caller decides what a
+segment contains and when it counts as stored.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from dds.client.find.network import Network
-from dds.client.find.newcomers import find_newcomers
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.offers import Reserved
+from dds.client.discovery.network import Network
+from dds.client.discovery.newcomers import find_newcomers
+from dds.client.payment.offers import Reserved
+from dds.client.payment.put_payment import PutPayment
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.segment_builder import ClosedSegment
@@ -48,7 +48,7 @@ class Placing:
     network: Network
     catalog: Catalog
     spool_dir: Path
-    desk: ContractDesk | None  # None where nobody pays
+    desk: PutPayment | None  # None where nobody pays
     notes: list[str]
     count: Callable[[int], None]
     is_fast: bool = False  # enough receipts are worth a word before all are there

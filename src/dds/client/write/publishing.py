@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.results import PutOptions
-from dds.client.write.committing import takes_manifest
+from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.manifest_bodies import body_of, split_runs
 from dds.client.write.packer import Outlet, Packer, PlacedRun
 from dds.client.write.put_segments import NewSegments, SentSegment

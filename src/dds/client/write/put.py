@@ -22,11 +22,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from dds.client.find.hooks import Hooks
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.home_terms import note_put
-from dds.client.pay.segment_lock import using_segments
+from dds.client.discovery.fingerprints import Hooks
+from dds.client.discovery.network import Network
+from dds.client.objects.home_terms import note_put
+from dds.client.objects.segment_lock import using_segments
+from dds.client.payment.put_payment import PutPayment
 from dds.client.results import Progress, PutOptions, PutResult, noted_geometry
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.dedup import NETWORK, Reuse
@@ -51,6 +51,7 @@ from dds.content.block import Block
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
+from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID
 from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
@@ -58,7 +59,6 @@ from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
 from dds.protocol.nines import stated_nines
 from dds.runtime.dates import date_text
-from dds.runtime.ledger_outage import surviving_outages
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees.source import BuiltTree, SourceOptions
@@ -88,7 +88,7 @@ class Put:
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
     serve: bool = True  # be the origin while it runs
     on_enough: Callable[[PutResult, list[NodeID]], None] | None = None
-    desk: ContractDesk | None = None  # where the network is paid
+    desk: PutPayment | None = None  # where the network is paid
     packed: Packed = field(default_factory=Packed)  # by `run_pack`, a moment ago: relied on without asking holders or ledger
     manifest_holders: list[NodeID] = field(default_factory=list)  # after `run`
     mend: Mend | None = None  # of earlier paid segments that lack holders; without it their blocks are sent anew

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-from dds.client.find.network import Network
-from dds.client.find.segments import Segment, open_segment
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import Segment, open_segment
 from dds.client.read.fetcher import Fetcher, unpack
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.layout import Layout

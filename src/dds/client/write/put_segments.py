@@ -12,17 +12,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from dds.client.find.hooks import NewHook
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.offers import Reserved
+from dds.client.discovery.fingerprints import NewHook
+from dds.client.discovery.network import Network
+from dds.client.payment.offers import Reserved
+from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
+from dds.client.transfer.restripe import StoredSegment
 from dds.client.write.claims import claim_if_borrowed
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.packer import Twin
 from dds.client.write.placing import Placing, Wanted
 from dds.client.write.put_origin import PutOrigin
-from dds.client.write.restripe import StoredSegment
 from dds.client.write.segment_sender import SegmentSender
 from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.widening import allow_widening
@@ -71,7 +71,7 @@ class NewSegments:
     options: PutOptions
     source_key: bytes
     start_of: Callable[[int], int]
-    desk: ContractDesk | None
+    desk: PutPayment | None
     notes: list[str]
     stored: StoredSegments
     block_bytes: int | None = None  # that all blocks take in segments at most (protocol/quote.py); None: not known

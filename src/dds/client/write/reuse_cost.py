@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from dds.client.find.segments import Segment, stripes_of
+from dds.client.discovery.segments import Segment, stripes_of
 from dds.erasure.layout import Layout
 from dds.primitives.ids import SegmentID
 from dds.wire.segment import INDEX_ROW_BYTES

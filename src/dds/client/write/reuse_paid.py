@@ -1,6 +1,6 @@
 """Finds the previously stored stripes that a put reuses and must therefore help pay for, unless a copy is cheaper.
 
-Uses the manifest's runs and the segment indexes in the catalog; reuse_cost.py chooses, and contract_desk.py pays.
+Uses the manifest's runs and the segment indexes in the catalog; reuse_cost.py chooses, and put_payment.py pays.
 """
 
 from __future__ import annotations
@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Sequence
 
-from dds.client.find.segments import Segment, open_segment, stripes_of
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.stored_share import Reused
+from dds.client.discovery.segments import Segment, open_segment, stripes_of
+from dds.client.payment.put_payment import PutPayment
+from dds.client.payment.stored_share import Reused
 from dds.client.write.packer import Packer, PlacedRun
 from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy
 from dds.client.write.stored_segments import StoredSegments
@@ -20,7 +20,7 @@ from dds.wire.ledger import BATCH_MAX
 from dds.wire.segment import INDEX_ROW_BYTES, decode_index
 
 
-async def pay_for_reused(desk: ContractDesk, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
+async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
     """Sponsor every stripe of earlier segments that `runs` lie in.
 
     Raises:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.client.transfer.share import ShareUpload, Source
 from dds.client.write.spool import Spool
 from dds.erasure.layout import SlotRange

@@ -4,7 +4,7 @@ A successful put guarantees that every fragment has a live holder, including reu
 confirm now that they hold its n fragments. On a paid network these must be the nodes whose receipts the ledger has, and this
 put must be able to sponsor the segment. A segment that falls short is repaired or stored again.
 
-dedup.py and put.py choose the candidate segments; contract_desk.py pays.
+dedup.py and put.py choose the candidate segments; put_payment.py pays.
 Source: docs/spec/deduplication.md, "What is relied on".
 """
 
@@ -16,10 +16,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.find.network import Network
-from dds.client.find.questions import held_by
-from dds.client.pay.contract_desk import ContractDesk
-from dds.client.pay.stored_share import term_cost
+from dds.client.discovery.network import Network
+from dds.client.discovery.queries import held_by
+from dds.client.payment.put_payment import PutPayment
+from dds.client.payment.stored_share import term_cost
 from dds.client.write.packer import Twin
 from dds.ledger.facts import Key
 from dds.ledger.records import (
@@ -36,10 +36,10 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.records import Segment as LedgerSegment
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord
 
@@ -48,7 +48,7 @@ MENDED_BYTES_FREE: Final = 16 * MIB  # that any put reads to repair a segment,
 MENDED_TIMES_MAX: Final = 2  # and so many times its own size: a small put does not wait for a large segment
 
 Holders = Mapping[SegmentID, Sequence[NodeID]]  # by fragment index
-Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/repair)
+Mend = Callable[[Network, LedgerClient, SegmentID], Awaitable[int]]  # how many fragments it rebuilt (client/maintenance/repair)
 
 log = logging.getLogger(__name__)
 
@@ -80,7 +80,7 @@ class StoredSegments:
     is a matter of repair, and must not have a hundred small contents stored anew one by one."""
 
     network: Network
-    desk: ContractDesk | None = None
+    desk: PutPayment | None = None
     fresh: Collection[SegmentID] = ()
     mend: Mend | None = None
     put_bytes: int = 0  # as far as that is known

@@ -6,11 +6,11 @@ The holders do the rest as in automatic tiering (node/tiering.py). Source: docs/
 
 from __future__ import annotations
 
-from dds.client.find.network import Network
-from dds.client.write.restripe import StoredSegment, restripe
+from dds.client.discovery.network import Network
+from dds.client.transfer.restripe import StoredSegment, restripe
+from dds.ledger_client.client import LedgerClient
 from dds.placement.sizing import widening_steps
 from dds.primitives.hashing import sha256
-from dds.runtime.ledger_client import LedgerClient
 from dds.wire.ledger import AllowWidening, Encoding, stripe_runs
 from dds.wire.segment import ENCODING_TAG, EncodingRecord
 

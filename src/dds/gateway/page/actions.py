@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dds.client.client import Client
-from dds.client.heads.anchors import ANCHOR_ENDING
+from dds.client.replicated.heads.anchors import ANCHOR_ENDING
+from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.site_head import LABEL_ENDING
 from dds.client.sites.site_parts import harm_to_buckets
@@ -25,11 +25,13 @@ from dds.primitives.text import counted
 from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
-    from dds.client.pay.content_removal import RemovalPlan
-    from dds.client.pay.renewal import RenewalOffer, Renewed
+    from dds.client.objects.removal import RemovalPlan
+    from dds.client.objects.renewal import RenewalOffer, Renewed
 
 
-async def renew(client: Client, contents: Sequence[CID], term: str, consent: Consent, *, adopt: bool = False) -> list[str]:
+async def renew(
+    client: ClientSession, contents: Sequence[CID], term: str, consent: Consent, *, adopt: bool = False
+) -> list[str]:
     def confirm(offer: RenewalOffer) -> bool:
         failing = [_term_line(row) for row in offer.contents if row.problem is not None]
         ends = [_term_line(row, "will be") for row in offer.contents if row.problem is None]
@@ -42,17 +44,17 @@ async def renew(client: Client, contents: Sequence[CID], term: str, consent: Con
     return [f"Renewed for {about_tokens(spent)}.", *lines]
 
 
-async def renew_site(client: Client, name: str, term: str, consent: Consent) -> list[str]:
+async def renew_site(client: ClientSession, name: str, term: str, consent: Consent) -> list[str]:
     return await renew(client, await sites.site_contents(client, name), term, consent, adopt=True)
 
 
-async def remove(client: Client, content: CID, consent: Consent) -> list[str]:
+async def remove(client: ClientSession, content: CID, consent: Consent) -> list[str]:
     if harm := await asyncio.to_thread(harm_to_buckets, client, [content]):
         raise InputError(harm[0], hint="to remove it anyway, run: dds rm --force")
     return await _remove(client, [content], await own_sites(client), [], consent)
 
 
-async def remove_site(client: Client, name: str, consent: Consent) -> list[str]:
+async def remove_site(client: ClientSession, name: str, consent: Consent) -> list[str]:
     """Its address, and the versions that were stored for it and that no other site keeps."""
     every = await own_sites(client)
     own = next((each for each in every if each.name == name), None)
@@ -68,7 +70,9 @@ async def remove_site(client: Client, name: str, consent: Consent) -> list[str]:
     return await _remove(client, [*going, *own.anchors], every, effects, consent)
 
 
-async def _remove(client: Client, going: list[CID], every: list[OwnSite], effects: list[str], consent: Consent) -> list[str]:
+async def _remove(
+    client: ClientSession, going: list[CID], every: list[OwnSite], effects: list[str], consent: Consent
+) -> list[str]:
     effects = [*effects, *(line for own in every for line in removal_effects(own, going))]
 
     def confirm(plan: RemovalPlan) -> bool:
@@ -80,7 +84,7 @@ async def _remove(client: Client, going: list[CID], every: list[OwnSite], effect
     return ["Removed.", *_refund_lines(plan), *(f"Not compacted: {each}. See: dds compact" for each in problems)]
 
 
-async def roll_back(client: Client, name: str, number: int, consent: Consent) -> list[str]:
+async def roll_back(client: ClientSession, name: str, number: int, consent: Consent) -> list[str]:
     site = await sites.show_site(client, name)
     effects = [f"Version {number} is published again and replaces version {site.versions[0].number}.", *retention_effects(site)]
     address = await address_cost(client, name, "")

@@ -9,12 +9,12 @@ import asyncio
 from dataclasses import asdict
 from typing import Final
 
-from dds.client.client import Client
+from dds.client.objects.listing import ContentRow
+from dds.client.objects.stored_until import until_text
 from dds.client.overview import NodeRow, Observer
-from dds.client.pay.home_list import ContentRow
-from dds.client.pay.stored_text import until_text
 from dds.client.results import SegmentStat
-from dds.client.write.held import held_here, notes_of
+from dds.client.session import ClientSession
+from dds.client.write.local_puts import held_here, notes_of
 from dds.gateway.refusal import Refusal
 from dds.ledger.events import Event
 from dds.ledger.explain import explain_node
@@ -33,7 +33,7 @@ Json = dict[str, object]
 
 
 class Figures:
-    def __init__(self, client: Client, home: Home, observer: Observer) -> None:
+    def __init__(self, client: ClientSession, home: Home, observer: Observer) -> None:
         self._client, self._home, self._observer = client, home, observer
         self._network: Json = {}
         self._dating = asyncio.Lock()  # anybody may ask about an object, and its date takes the terms of the whole home

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dds.client.client import Client
-from dds.client.heads.anchors import ANCHOR_ENDING, is_anchor
+from dds.client.replicated.heads.anchors import ANCHOR_ENDING, is_anchor
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession
 from dds.client.sites.site_head import label_of
 from dds.client.sites.sites import CATALOG_PREFIX, Site, show_site, site_names
 from dds.primitives.cid import CID, cid_text
@@ -39,7 +39,7 @@ class OwnSite:
         return [CID(each.content) for each in self.found.versions] if isinstance(self.found, Site) else []
 
 
-async def own_site(client: Client, name: str) -> OwnSite:
+async def own_site(client: ClientSession, name: str) -> OwnSite:
     """
     Raises:
         InputError: not a name for a site.
@@ -54,7 +54,7 @@ async def own_site(client: Client, name: str) -> OwnSite:
     return OwnSite(name, [note.cid for note in anchors if is_anchor(note)], [note.cid for note in stored], found)
 
 
-async def own_sites(client: Client, limit: int | None = None) -> list[OwnSite]:
+async def own_sites(client: ClientSession, limit: int | None = None) -> list[OwnSite]:
     lookups = asyncio.Semaphore(LOOKUPS_AT_ONCE)
 
     async def look_up(name: str) -> OwnSite | None:
@@ -99,7 +99,7 @@ def retention_effects(site: Site) -> list[str]:
     return [f"Version {each.number} leaves the history and may be deleted: {site.name} keeps {site.keep}." for each in dropped]
 
 
-async def publication_effects(client: Client, name: str) -> list[str]:
+async def publication_effects(client: ClientSession, name: str) -> list[str]:
     """
     Raises:
         InputError: not a name for a site. UnavailableError: its history cannot be read now.
@@ -111,7 +111,7 @@ async def publication_effects(client: Client, name: str) -> list[str]:
     return [f"This replaces version {site.versions[0].number} of {name}, at the same address.", *retention_effects(site)]
 
 
-async def address_cost(client: Client, name: str, term: str) -> list[str]:
+async def address_cost(client: ClientSession, name: str, term: str) -> list[str]:
     """A rollback's quote leaves the anchor out, so it is quoted here as a put of its own. Nothing on an unpaid network."""
     if client.network.configured_ledger() is None:
         return []

@@ -18,9 +18,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from dds.client.client import Client
-from dds.client.pay.offers import Confirm, Offer
+from dds.client.payment.offers import Confirm, Offer
 from dds.client.results import Progress, PutOptions, PutResult
+from dds.client.session import ClientSession
 from dds.client.sites.address_quote import with_address
 from dds.client.sites.site_head import find_site
 from dds.client.sites.sites import publish
@@ -44,7 +44,7 @@ FREE_BYTES_MIN: Final = 256 * MIB  # of the home's disk are left to the put itse
 class Upload:
     """One file or directory. `told`: how it stands, for the page."""
 
-    def __init__(self, client: Client, directory: Path) -> None:
+    def __init__(self, client: ClientSession, directory: Path) -> None:
         self.told: dict[str, object] = {"state": "receiving"}
         self._client, self._directory = client, directory
         self._top = b""
@@ -181,7 +181,7 @@ class Upload:
 
 
 class Uploads:
-    def __init__(self, client: Client, spool: Path, idle_s: float = IDLE_S) -> None:
+    def __init__(self, client: ClientSession, spool: Path, idle_s: float = IDLE_S) -> None:
         self._client, self._spool, self._idle_s = client, spool, idle_s
         self._open: dict[str, Upload] = {}
         self._touched: set[str] = set()

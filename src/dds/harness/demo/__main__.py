@@ -28,9 +28,9 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.session import show_log
-from dds.client.client import Client
-from dds.client.find.resolver import Resolver
+from dds.client.discovery.resolver import Resolver
 from dds.client.results import ContentStat, PutOptions
+from dds.client.session import ClientSession
 from dds.devnet.devnet import HOSTILE_DAEMON, Devnet, Shape
 from dds.devnet.guard import guard
 from dds.harness.demo.files import checked, compare, copy_standard_library, largest_file
@@ -176,7 +176,7 @@ def catch_liar(scene: Scene, stat: ContentStat) -> str:
     deadline = time.monotonic() + PATIENCE_S
     for number in itertools.count():  # a reader does without a node that answers late, such as one that has just started
         target = scene.new_folder()
-        got = with_client(scene.stranger(number), partial(Client.get, content=stat.content, out=target))
+        got = with_client(scene.stranger(number), partial(ClientSession.get, content=stat.content, out=target))
         count = compare(scene.source, target)
         if got.culprits or is_copied or time.monotonic() > deadline:
             break
@@ -217,7 +217,7 @@ def busiest_data_holder(scene: Scene, stat: ContentStat) -> str:
     return names[max(load, key=lambda node: load[node])]
 
 
-async def named_holders(client: Client, content: CID) -> dict[tuple[SegmentID, int], NodeID]:
+async def named_holders(client: ClientSession, content: CID) -> dict[tuple[SegmentID, int], NodeID]:
     """By segment and fragment index, as the root of the content's manifest lists them."""
     with contextlib.closing(Resolver(client.network)) as resolver:
         async with contextlib.aclosing(resolver.manifests(content)) as manifests:

@@ -20,18 +20,18 @@ from typing import Final
 
 from dds.apps.cli.content.put import quote_lines
 from dds.apps.cli.ledgers.ledger_replay import replay
-from dds.client.client import Client
 from dds.client.overview import PAGE_BYTES_MAX
-from dds.client.pay.offers import Offer
+from dds.client.payment.offers import Offer
+from dds.client.session import ClientSession
 from dds.harness.demo.stage import PATIENCE_S, Scene, claim, with_client
 from dds.ledger.explain import explain_account
 from dds.ledger.records import ACCOUNTS, CONTRACTS, STANDINGS, Standing, number_key
 from dds.ledger.rules.standing import passes_in
+from dds.ledger_client.client import LedgerClient, open_ledger
+from dds.ledger_client.watch import EpochClock
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
-from dds.runtime.ledger_client import LedgerClient, open_ledger
-from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.metrics import read_page
 from dds.storage.fragments.store_identity import accept_next_store
 from dds.wire.ledger_api import BlockReply
@@ -115,7 +115,7 @@ def _size_of(directory: Path) -> int:
     return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
 
 
-async def _holds_shares(client: Client, node: NodeID) -> bool:
+async def _holds_shares(client: ClientSession, node: NodeID) -> bool:
     """Of any segment, also of a room, which has no fragments: a node is paid for whatever it proves."""
     page = await client.network.client.get(node, "/metrics", max_bytes=PAGE_BYTES_MAX, timeout_s=PATIENCE_S)
     return bool(read_page(page.decode())["dds_store_holds"])

@@ -12,16 +12,16 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from dds.client.client import Client, open_client
 from dds.client.results import ContentStat
+from dds.client.session import ClientSession, open_client
 from dds.harness.demo.files import compare
 from dds.harness.demo.stage import PATIENCE_S, Scene, claim, with_client
 from dds.ledger.records import SEGMENTS, Holding
+from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.units import human_bytes
-from dds.runtime.ledger_client import open_ledger
 from dds.runtime.tasks import gather_all
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, ContentReply
 
@@ -108,7 +108,7 @@ async def _wait_for_manifests(scene: Scene, stat: ContentStat, lost: Sequence[st
             await asyncio.sleep(LOOK_EVERY_S)
 
 
-async def _keeps_manifest(client: Client, node: NodeID, content: CID) -> bool:
+async def _keeps_manifest(client: ClientSession, node: NodeID, content: CID) -> bool:
     path = f"/v1/content/{cid_text(content)}"
     try:
         reply = await client.network.fetch(node, path, ContentReply, max_bytes=CONTENT_REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
@@ -117,7 +117,7 @@ async def _keeps_manifest(client: Client, node: NodeID, content: CID) -> bool:
     return bool(reply.manifests)
 
 
-async def fragments(client: Client, segments: Sequence[SegmentID]) -> tuple[int, int]:
+async def fragments(client: ClientSession, segments: Sequence[SegmentID]) -> tuple[int, int]:
     """How many of the segments' fragments are with holders that are counted on for them, of how many."""
     rows = await client.explain_repair([], segments)
     wanted = sum(row.fragments or 0 for row in rows)

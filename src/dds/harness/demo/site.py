@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from dds.client.client import Client
 from dds.client.links import parse_link
 from dds.client.named_links import find_name
+from dds.client.session import ClientSession
 from dds.client.sites.sites import publish
 from dds.harness.demo.stage import Scene, claim, with_client
 
@@ -32,7 +32,7 @@ def read_site(scene: Scene, address: str) -> None:
     named = find_name(address)
     assert named is not None
 
-    async def front_page(client: Client) -> bytes:
+    async def front_page(client: ClientSession) -> bytes:
         link = parse_link(await client.heads.names.follow(named))
         return await (await client.open(link.cid, "index.html")).read(0, None)
 

@@ -14,7 +14,7 @@ import uvloop
 from rich.console import Console
 from rich.markup import escape
 
-from dds.client.client import Client, open_client
+from dds.client.session import ClientSession, open_client
 from dds.devnet.devnet import Devnet
 from dds.primitives.text import printable
 from dds.storage.homes.home import Home, write_client_config
@@ -113,7 +113,7 @@ def claim(held: bool, otherwise: str) -> None:
         raise ClaimFailed(otherwise)
 
 
-def with_client(home: Home, use: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+def with_client(home: Home, use: Callable[[ClientSession], Coroutine[Any, Any, T]]) -> T:
     """One operation in a session of its own."""
 
     async def work() -> T:

@@ -11,8 +11,8 @@ from dds.devnet.ledger import register
 from dds.devnet.shape import Member
 from dds.harness.soak import commands
 from dds.harness.soak.mutable import Mutable
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import UnavailableError
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import finished, within
 
 FIRST_WRITES_S: Final = 180.0

@@ -14,7 +14,7 @@ from dds.storage.node_state.repair_notes import Outcome
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class SegmentHolders:
     """A segment. `holders`: names by index; None: nobody who is paid for it now."""
 
     k: int  # fragments that rebuild it
@@ -39,11 +39,11 @@ class Health:
 
     record: Record
     policy: Policy = field(default_factory=lambda: Policy(after_losses=1))  # the nodes'
-    segments: Mapping[bytes, Held] = field(default_factory=dict)
+    segments: Mapping[bytes, SegmentHolders] = field(default_factory=dict)
     _hurt: dict[bytes, _Hurt] = field(default_factory=dict)
     _seen: set[tuple[str, int, bytes]] = field(default_factory=set)
 
-    def see(self, segments: Mapping[bytes, Held], at_fault: Mapping[str, float], now_s: float) -> None:
+    def see(self, segments: Mapping[bytes, SegmentHolders], at_fault: Mapping[str, float], now_s: float) -> None:
         """`at_fault`: nodes that do not serve all that they hold, and since when."""
         self.segments = segments
         for segment, held in segments.items():
@@ -101,3 +101,6 @@ class Health:
         """Whether every segment can be read when this node is at fault, too."""
         gone = {*at_fault, node}
         return all(held.left(gone) >= held.k for held in self.segments.values() if node in held.holders)
+
+
+Held = SegmentHolders  # released name

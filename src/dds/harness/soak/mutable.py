@@ -16,8 +16,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish, show_site
 from dds.harness.soak.record import Record
 from dds.harness.soak.s3_client import Bucket, served
@@ -141,7 +141,7 @@ class Mutable:
 
     # -- posts and the site -----------------------------------------------------------------------------------------------
 
-    async def _post(self, client: Client, number: int) -> None:
+    async def _post(self, client: ClientSession, number: int) -> None:
         async with self._writing("post"):
             data = self._bytes("post", number, POST_BYTES_MAX)
             done = await client.put(BytesIO(data), PutOptions(log=True))
@@ -152,7 +152,7 @@ class Mutable:
                 del self._posts[oldest := next(iter(self._posts))]
                 await client.remove([oldest])
 
-    async def _publish(self, client: Client, number: int) -> None:
+    async def _publish(self, client: ClientSession, number: int) -> None:
         source = self.scratch / "site"
         source.mkdir(exist_ok=True)
         (source / "index.html").write_text(str(number))

@@ -21,22 +21,22 @@ from math import isinf
 from random import Random
 from typing import Final
 
-from dds.client.client import Client, open_client
+from dds.client.session import ClientSession, open_client
 from dds.devnet.cable import Cable, cables
 from dds.devnet.devnet import STOPPED, Devnet
 from dds.devnet.faults import Flip, Kind, begin, end, flip_bit
 from dds.devnet.shape import Member
 from dds.harness.soak.growth import grow
-from dds.harness.soak.health import Health, Held
+from dds.harness.soak.health import Health, SegmentHolders
 from dds.harness.soak.mutable import Mutable
 from dds.harness.soak.plan import Fault, ever_cut, leaver
 from dds.harness.soak.record import Record
 from dds.harness.soak.work import Work
 from dds.ledger.records import SEGMENTS, Assignment, Holding
+from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
 from dds.protocol.repair.policy import Policy
-from dds.runtime.ledger_client import LedgerClient, open_ledger
 from dds.runtime.processes import last_line
 from dds.runtime.tasks import cancel_all, finished, gather_all
 from dds.storage.client_state.catalog import Catalog
@@ -199,7 +199,7 @@ class Soak:
                 ended[row.name] = last_line(home.root / "console.log") or "no output"
         return ended
 
-    async def _holders(self, ledger: LedgerClient) -> dict[bytes, Held]:
+    async def _holders(self, ledger: LedgerClient) -> dict[bytes, SegmentHolders]:
         members = self.devnet.members()  # registered in this order
         segments = await asyncio.to_thread(self._needed_segments)
         found = await ledger.find_many([(SEGMENTS, segment) for segment in segments]) if segments else []
@@ -208,7 +208,7 @@ class Soak:
             return members[held.node].name if held.state == Holding.ACTIVE else None
 
         return {
-            segment: Held(entry.stripes[0].k, tuple(map(name, entry.assignments)))
+            segment: SegmentHolders(entry.stripes[0].k, tuple(map(name, entry.assignments)))
             for segment, entry in zip(segments, found, strict=True)
             if entry is not None
         }
@@ -237,7 +237,7 @@ class Soak:
                 await self.work.read(client, stored)
         await self.mutable.read_back()
 
-    async def _unhealthy(self, client: Client) -> list[str]:
+    async def _unhealthy(self, client: ClientSession) -> list[str]:
         """In words, what is not as it should be. Holders are asked when the ledger has enough of them, and not before:
         asking all of them again and again would keep a small machine from repairing."""
         found = [f"a flipped bit on {flip.node} was not repaired" for flip in self._flips if self._is_to_mend(flip)]

@@ -15,8 +15,8 @@ from io import BytesIO
 from random import Random
 from typing import Final
 
-from dds.client.client import Client, open_client
 from dds.client.results import PutOptions
+from dds.client.session import ClientSession, open_client
 from dds.harness.soak.record import Record
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
@@ -77,7 +77,7 @@ class Work:
 
     # -- putting ----------------------------------------------------------------------------------------------------------
 
-    async def _put(self, client: Client, number: int) -> None:
+    async def _put(self, client: ClientSession, number: int) -> None:
         data, began = self.bytes_of(number), time.monotonic()
         try:
             done = await client.put(BytesIO(data), PutOptions(class_name="standard"))
@@ -94,7 +94,7 @@ class Work:
         if len(self.stored) > KEPT_MAX:
             await self._remove(client)
 
-    async def _remove(self, client: Client) -> None:
+    async def _remove(self, client: ClientSession) -> None:
         oldest = next((each for each in list(self.stored.values())[LASTING:] if not each.readers), None)
         if oldest is None:
             return
@@ -106,7 +106,7 @@ class Work:
         else:
             self.record.removed += 1
 
-    async def _renew(self, client: Client) -> None:
+    async def _renew(self, client: ClientSession) -> None:
         if not self.stored:
             return
         content = next(iter(self.stored))
@@ -130,7 +130,7 @@ class Work:
             except DDSError as error:
                 self.record.problems.append(f"a reader cannot reach the network: {error.message}")
 
-    async def _read_on(self, client: Client, chance: Random) -> None:
+    async def _read_on(self, client: ClientSession, chance: Random) -> None:
         """One session's reads."""
         while not self.over.is_set():
             began = time.monotonic()
@@ -140,7 +140,7 @@ class Work:
             if chance.random() < FRESH_PART:
                 return
 
-    async def read(self, client: Client, stored: Stored) -> bool:
+    async def read(self, client: ClientSession, stored: Stored) -> bool:
         """Whether it came back byte for byte."""
         began, out = time.monotonic(), BytesIO()
         stored.readers += 1

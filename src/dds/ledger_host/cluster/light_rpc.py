@@ -15,10 +15,10 @@ import msgspec
 from aiohttp import web
 
 from dds.engines.comet_rpc import CometRpc
+from dds.ledger_client.failover import READ_TIMEOUT_S
 from dds.primitives.errors import FormatError, RemoteError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
-from dds.runtime.ledger_failover import READ_TIMEOUT_S
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response, Route, refusal
 

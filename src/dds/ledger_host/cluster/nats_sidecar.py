@@ -19,15 +19,15 @@ from dds.engines.checkpoints import begin_with
 from dds.engines.nats import NatsEngine
 from dds.engines.port import Engine, LeftBehind
 from dds.ledger.genesis import hash_of
+from dds.ledger_client.checkpoints import fetch
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.failover import READ_TIMEOUT_S
 from dds.ledger_host.cluster.membership import Member
 from dds.ledger_host.cluster.route_tls import route_pems
 from dds.ledger_host.cluster.sidecar import Sidecar, supervised
 from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB
-from dds.runtime.ledger_checkpoints import fetch
-from dds.runtime.ledger_client import LedgerClient
-from dds.runtime.ledger_failover import READ_TIMEOUT_S
 from dds.runtime.ports import free_ports
 from dds.runtime.tasks import finished
 from dds.storage.disk.fileops import write_atomic

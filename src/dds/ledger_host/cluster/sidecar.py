@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.engines.port import Engine
+from dds.ledger_client.failover import READ_TIMEOUT_S
 from dds.ledger_host.cluster.membership import Member, checked_members
 from dds.ledger_host.cluster.setup import program_of
 from dds.primitives.errors import ConfigError, FormatError, RemoteError, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.runtime import processes
-from dds.runtime.ledger_failover import READ_TIMEOUT_S
 from dds.runtime.supervisor import supervise
 from dds.runtime.tasks import cancel_all, finished, gather_all, within
 from dds.storage.disk.fileops import disk_errors

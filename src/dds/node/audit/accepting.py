@@ -12,9 +12,9 @@ from typing import Final
 
 from dds.ledger.records import KNOWN_RULES, NODES, NUMBERS, PARAMS, UPGRADE, Upgrade, number_key
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.wire.ledger import AcceptRules
 

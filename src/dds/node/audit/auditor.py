@@ -23,6 +23,7 @@ from typing import Final
 from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, number_key
 from dds.ledger.scans import challenge_of
+from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.audit.committee import Committee
 from dds.node.audit.scanning import Scan
 from dds.primitives.errors import CorruptError, DDSError, NotFoundError
@@ -32,7 +33,6 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import RECORD_BYTES_MAX
 from dds.proofs.audit import Asked, statement_holds, statement_of
 from dds.proofs.challenge import SegmentFacts, Target
-from dds.runtime.ledger_watch import EpochClock, LedgerPort, look_up
 from dds.runtime.logs import event
 from dds.runtime.metrics import Counter, Registry
 from dds.storage.fragments.fragment_store import FragmentStore

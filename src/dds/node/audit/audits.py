@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from dds.ledger_client.client import LedgerClient
 from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
 from dds.node.audit.heartbeat import HeartbeatSender
@@ -23,13 +24,12 @@ from dds.node.audit.sealer import Sealer
 from dds.node.audit.settler import Settler
 from dds.node.audit.witness import Witness
 from dds.node.keep.admission import Admission
-from dds.node.keep.let_go import Announcements, LetGo
+from dds.node.keep.garbage_collector import Announcements, GarbageCollector
 from dds.node.part import Job, Part
 from dds.primitives.errors import FormatError, PeerProtocolError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.metrics import Registry
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
@@ -81,13 +81,13 @@ class NodeAudits(Part):
         rooms, log = RoomAudits(p.client, p.learn, p.network, p.ledger, p.metrics), WitnessLog(directory / p.network)
         return Witness(p.key, p.network, p.ledger, log, p.pool, look_at, p.metrics, possession, rooms)
 
-    def letting_go(self, store: FragmentStore, directory: Path, said: Announcements) -> LetGo | None:
+    def letting_go(self, store: FragmentStore, directory: Path, said: Announcements) -> GarbageCollector | None:
         """None for a node that keeps nothing for others."""
         p = self._parts
         node_id = NodeID(p.key.public)
-        return None if self.auditor is None else LetGo(node_id, store, p.ledger, directory, said, p.metrics)
+        return None if self.auditor is None else GarbageCollector(node_id, store, p.ledger, directory, said, p.metrics)
 
-    def sealing(self, store: FragmentStore, let_go: LetGo, others_wait: Callable[[], bool]) -> Sealer:
+    def sealing(self, store: FragmentStore, let_go: GarbageCollector, others_wait: Callable[[], bool]) -> Sealer:
         p = self._parts
         sealer = Sealer(p.key.public, store, p.ledger, p.metrics, others_wait)
         sealer.follow(let_go)

@@ -12,9 +12,9 @@ from typing import Final
 
 from dds.ledger.facts import Reader, each
 from dds.ledger.scans import challenge_of
+from dds.ledger_client.watch import LedgerPort, look_up
 from dds.node.audit.auditor import spread
 from dds.proofs.audit import Asked
-from dds.runtime.ledger_watch import LedgerPort, look_up
 
 GROUP_NODES: Final = 32
 

@@ -12,9 +12,9 @@ from typing import Final
 from dds.ledger.facts import was_audited
 from dds.ledger.records import EPOCHS, NUMBERS, PARAMS, SEATS, STANDINGS, number_key
 from dds.ledger.rules.presence import is_heartbeat_due
+from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.wire.ledger import Heartbeat
 

@@ -20,13 +20,13 @@ from typing import Final
 from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, UPGRADE, number_key
 from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.seals import ON_REQUEST
+from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.audit.recheck import Rechecker
 from dds.primitives.errors import DDSError, PeerUnreachable
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.proofs.challenge import Target
-from dds.protocol.audit_round import FoundLost, Held, Unproven
+from dds.protocol.audit_round import FoundLost, LeafOutcome, Unproven
 from dds.protocol.fold_round import Folding, doubted, drawn_segments, folding_of, has_folds, owes_leaves
-from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import gather_all
@@ -133,21 +133,21 @@ class Possession:
     async def _settle(self, asking: _Asking, index: int, tell: Tell, wait: Callable[[], Awaitable[None]]) -> None:
         folding, node = asking.folding, asking.holders[index]
         seek = partial(self._rechecker.seek, node, folding.segment_id, index, folding.stripes, folding.facts)
-        found = await seek() if index in asking.folds else Held.OFFLINE
-        if found is Held.HELD or not (asking.is_strict or isinstance(found, Target)):
+        found = await seek() if index in asking.folds else LeafOutcome.OFFLINE
+        if found is LeafOutcome.HELD or not (asking.is_strict or isinstance(found, Target)):
             return
         await wait()
         if isinstance(found, Target):
             held = await self._rechecker.look(node, found, folding.facts)
-            if held is Held.LOST:
+            if held is LeafOutcome.LOST:
                 self._shares.add(1, "lost")
                 leaf = f"{id_text(found.segment_id)} #{index}, stripe {found.stripe}, leaf {found.leaf}"
                 event(_log, logging.WARNING, "a fold has led to a lost leaf", node=id_text(node), leaf=leaf)
                 await tell(FoundLost(node, found))
-            if held is Held.LOST or not asking.is_strict:
+            if held is LeafOutcome.LOST or not asking.is_strict:
                 return
         await self._fold(asking, index)
-        if owes_leaves(folding, asking.folds, index) and await seek() is not Held.HELD:
+        if owes_leaves(folding, asking.folds, index) and await seek() is not LeafOutcome.HELD:
             self._shares.add(1, "unproven")
             event(_log, logging.WARNING, "a holder showed no share", node=id_text(node), segment=id_text(folding.segment_id))
             await tell(Unproven(node))

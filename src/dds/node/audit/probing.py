@@ -15,11 +15,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
-from dds.client.find.questions import are_proven, leaves_of
-from dds.client.find.segments import open_segment
+from dds.client.discovery.queries import are_proven, leaves_of
+from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, UPGRADE, number_key
 from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Job, Part
 from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerUnreachable, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -27,7 +28,6 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import LEAF_BYTES
 from dds.proofs.challenge import SegmentFacts, Target
 from dds.protocol.probing import READS_MAX, Outcome, Read, Suspects, is_refusing
-from dds.runtime.ledger_watch import EpochClock, LedgerPort, look_up
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all

@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from dds.client.find.questions import are_proven, leaves_of
+from dds.client.discovery.queries import are_proven, leaves_of
 from dds.primitives.errors import DDSError, FormatError, PeerRefused, PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import RECORD_BYTES_MAX
 from dds.proofs.audit import Asked, statement_holds, statement_of
 from dds.proofs.challenge import SegmentFacts, Target, spot_of
-from dds.protocol.audit_round import Held
+from dds.protocol.audit_round import LeafOutcome
 from dds.transport.client import PeerClient
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, LeavesReply, SegmentReply
 from dds.wire.codec import decode
@@ -34,19 +34,19 @@ class Rechecker:
     def __init__(self, client: PeerClient, learn: Callable[[NodeID], None]) -> None:
         self._client, self._learn = client, learn
 
-    async def look_at(self, asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, Held], ...]:
+    async def look_at(self, asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, LeafOutcome], ...]:
         """Each target once; the rest is not asked when the node turns out to be away."""
-        found: list[tuple[Target, Held]] = []
+        found: list[tuple[Target, LeafOutcome]] = []
         for target in targets:
             held = await self.look(NodeID(asked.node_id), target, asked.segments[target.segment_id])
             found.append((target, held))
-            if held is Held.OFFLINE:
+            if held is LeafOutcome.OFFLINE:
                 break
         return tuple(found)
 
     async def seek(
         self, node: NodeID, segment_id: bytes, index: int, stripes: Sequence[int], facts: SegmentFacts
-    ) -> Target | Held:
+    ) -> Target | LeafOutcome:
         """Read these stripes of a share: the first leaf that the node does not give. That is no loss yet: `look` says.
 
         HELD: it gave all that can be asked of it. UNKNOWN: it did not answer, or not with the share's encoding record.
@@ -55,15 +55,15 @@ class Rechecker:
         try:
             encoding = await self._encoding(node, first, facts)
             if encoding is None:
-                return Held.UNKNOWN
+                return LeafOutcome.UNKNOWN
             for stripe in stripes:
                 if _agree(encoding, Target(segment_id, index, stripe, 0), facts):
                     leaf = await self._first_lacking(node, encoding.records[stripe][index])
                     if leaf is not None:
                         return Target(segment_id, index, stripe, leaf)
         except DDSError as error:
-            return first if _says_lost(error) else Held.UNKNOWN
-        return Held.HELD
+            return first if _says_lost(error) else LeafOutcome.UNKNOWN
+        return LeafOutcome.HELD
 
     async def _first_lacking(self, node: NodeID, record: FragmentRecord) -> int | None:
         """By halving: a node refuses a whole range for one damaged leaf."""
@@ -84,22 +84,22 @@ class Rechecker:
             raise
         return are_proven(reply, record, first, count)
 
-    async def look(self, node: NodeID, target: Target, facts: SegmentFacts) -> Held:
+    async def look(self, node: NodeID, target: Target, facts: SegmentFacts) -> LeafOutcome:
         """Never raises."""
         try:
             self._learn(node)
             encoding = await self._encoding(node, target, facts)
             if encoding is None or not _agree(encoding, target, facts):
-                return Held.UNKNOWN
+                return LeafOutcome.UNKNOWN
             root = encoding.records[target.stripe][target.index].root
             reply = await leaves_of(self._client, node, root, target.leaf, 1, timeout_s=TIMEOUT_S)
         except PeerRefused as error:
-            return Held.LOST if _says_lost(error) else Held.UNKNOWN
+            return LeafOutcome.LOST if _says_lost(error) else LeafOutcome.UNKNOWN
         except (PeerUnreachable, PeerTimeout):
-            return Held.OFFLINE
+            return LeafOutcome.OFFLINE
         except DDSError:
-            return Held.UNKNOWN
-        return Held.HELD if _gives(reply, encoding, target, facts) else Held.LOST
+            return LeafOutcome.UNKNOWN
+        return LeafOutcome.HELD if _gives(reply, encoding, target, facts) else LeafOutcome.LOST
 
     async def _encoding(self, node: NodeID, target: Target, facts: SegmentFacts) -> EncodingRecord | None:
         """The one that the ledger's root is of. Its root is checked, so that whoever signed it does not matter."""

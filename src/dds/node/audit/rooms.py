@@ -18,8 +18,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from dds.client.check.room import RoomQuestions
+from dds.client.maintenance.audit.room import RoomQuestions
 from dds.ledger.records import NODES, SEGMENTS, Holding, Segment, number_key, room_of
+from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError, FormatError, PeerRefused, PeerUnreachable
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, id_text
@@ -27,7 +28,6 @@ from dds.proofs.audit import Asked
 from dds.proofs.challenge import Target
 from dds.protocol.audit_round import FoundLost, Unproven
 from dds.protocol.room_audit import Duty, Shown, duty_of, is_met, offered, owed_bytes
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.transport.client import PeerClient

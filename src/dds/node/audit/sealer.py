@@ -17,12 +17,12 @@ from typing import Final
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
 from dds.ledger.scans import SEALED
 from dds.ledger.seals import seals_of
-from dds.node.keep.let_go import LetGo
+from dds.ledger_client.watch import LedgerPort
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.service import own_encoding
 from dds.node.part import Job, Part
 from dds.primitives.errors import CorruptError, DDSError, NotFoundError
 from dds.primitives.ids import FragmentRoot, SegmentID
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
@@ -51,7 +51,7 @@ class Sealer(Part):
     async def stop(self) -> None:
         await asyncio.to_thread(self._thread.shutdown)
 
-    def follow(self, let_go: LetGo) -> None:
+    def follow(self, let_go: GarbageCollector) -> None:
         """Hear, beside whoever does already, what the ledger has of each segment here."""
         others = let_go.heard
 

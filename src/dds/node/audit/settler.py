@@ -16,11 +16,11 @@ from typing import Final
 
 from dds.ledger.records import EARNINGS, NUMBERS, SEGMENTS, Assignment, Holding, Segment, number_key
 from dds.ledger.rules.rates import is_rated
+from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore

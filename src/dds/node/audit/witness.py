@@ -25,6 +25,7 @@ from typing import Any, Final, assert_never
 from dds.ledger.facts import Reader, each, was_audited
 from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
+from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.audit.auditor import spread
 from dds.node.audit.challenges import Challenges
 from dds.node.audit.possession import REBUILD_PART, Possession
@@ -44,8 +45,8 @@ from dds.protocol.audit_round import (
     Derived,
     Effect,
     Event,
-    Held,
     Keep,
+    LeafOutcome,
     LookAgain,
     LookedAgain,
     MessageCame,
@@ -54,7 +55,6 @@ from dds.protocol.audit_round import (
     Reply,
     Vote,
 )
-from dds.runtime.ledger_watch import EpochClock, LedgerPort, look_up
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
@@ -72,7 +72,7 @@ REPORT_UNTIL_PART: Final = 0.8  # of the epoch after: no attempt begins later
 REPORT_PAUSE_PART: Final = 0.02  # before the second attempt; doubled each time
 QUESTIONS_AT_ONCE: Final = 8
 
-LookAt = Callable[[Asked, tuple[Target, ...]], Awaitable[tuple[tuple[Target, Held], ...]]]  # recheck.py; never raises
+LookAt = Callable[[Asked, tuple[Target, ...]], Awaitable[tuple[tuple[Target, LeafOutcome], ...]]]  # recheck.py; never raises
 
 _log: Final = logging.getLogger("dds.witness")
 

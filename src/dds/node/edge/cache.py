@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.node.edge.members import Members
 from dds.node.edge.warming import Warmer
 from dds.node.peers.announce import Announcer

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from dds.client.find.network import Network
-from dds.client.find.resolver import Resolver
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref, child_refs

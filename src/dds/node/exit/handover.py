@@ -4,7 +4,7 @@
 
 Until the successor's receipt arrives, this node holds the index, proves it and is paid. No state is kept here: the ledger knows
 the successor, and the successor knows what it has received, so an interrupted handover resumes when given the same segments.
-Fragments missing from this disk are rebuilt from other holders (client/repair). graceful.py chooses the shares.
+Fragments missing from this disk are rebuilt from other holders (client/maintenance/repair). graceful.py chooses the shares.
 Source: docs/spec/repair.md, "Graceful exit".
 """
 
@@ -16,17 +16,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from dds.client.find.network import Network
-from dds.client.find.segments import open_segment
-from dds.client.repair.new_share import NewShare
-from dds.client.repair.places import Assigned, Place, assigned
-from dds.client.repair.segment import AtHand, repair_segment
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import open_segment
+from dds.client.maintenance.repair.new_share import NewShare
+from dds.client.maintenance.repair.places import Assigned, Place, assigned
+from dds.client.maintenance.repair.segment import AtHand, repair_segment
 from dds.ledger.awaited import awaited
 from dds.ledger.records import CHAIN, SEGMENTS, Holding, Segment
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.tasks import gather_all
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply

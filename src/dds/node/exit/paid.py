@@ -19,6 +19,7 @@ from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Node, NodeStatus, Upgrade
 from dds.ledger.requirements import capacity_least
 from dds.ledger.rules.losses import MENDED
+from dds.ledger_client.client import LedgerClient
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
 from dds.node.exit.handover import HandingOver
 from dds.node.part import Job
@@ -27,7 +28,6 @@ from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.storage.node_state.leaving_notes import LeavingFiles
 from dds.wire.ledger import SetAsk, SetRoles

@@ -11,10 +11,10 @@ import asyncio
 from collections import Counter
 from typing import Final
 
-from dds.client.find.segments import Segment, open_segment
-from dds.client.repair.holdings import look_at
-from dds.client.repair.new_share import NewShare
-from dds.client.repair.places import Place, draw_places
+from dds.client.discovery.segments import Segment, open_segment
+from dds.client.maintenance.repair.holdings import look_at
+from dds.client.maintenance.repair.new_share import NewShare
+from dds.client.maintenance.repair.places import Place, draw_places
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
 from dds.node.exit.handover import TOO_FEW, copy_share
 from dds.node.repair.manifests import hand_on

@@ -7,8 +7,8 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.move.compaction import DAEMON_BYTES_MAX, Compaction
-from dds.client.pay.offers import Offer, accept
+from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
+from dds.client.payment.offers import Offer, accept
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.home.syncing import releasing

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.client import open_client
+from dds.client.session import open_client
 from dds.gateway.hosting import Settings, hosting
 from dds.node.part import Job, Part
 from dds.runtime.logs import event

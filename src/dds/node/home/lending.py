@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
 from dds.node.part import Job, Part
 from dds.primitives.errors import UnavailableError
 from dds.runtime.tasks import cancel_all

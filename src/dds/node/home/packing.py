@@ -33,7 +33,7 @@ class Packing(Part):
         """When the log is half full of many posts, or a post has waited for AGE_MS_MAX."""
         if not (posts := await asyncio.to_thread((await self._session.catalog()).posts.unpacked)):
             return
-        from dds.client.log.choice import ROOM_BYTES
+        from dds.client.stores.posts.choice import ROOM_BYTES
 
         used_bytes = sum(post.size_bytes + POST_OVERHEAD_BYTES for post in posts)
         is_worthwhile = 2 * used_bytes >= ROOM_BYTES and len(posts) >= POSTS_MIN

@@ -1,7 +1,7 @@
 """The daemon's renewal round: revives what has ended, and moves the settings of older releases to the renewal budget.
 
 Before ledger rules 8 it refills the escrow, and pays for marked objects that the ledger will not renew.
-A health check older than a day is repeated before anything is paid. client/pay/keeping.py does the rest.
+A health check older than a day is repeated before anything is paid. client/objects/renewal_loop.py does the rest.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from dds.client.pay.auto_renewal import fund_renewals
-from dds.client.pay.keeping import Keeper, is_due
-from dds.client.pay.renewal_budget import is_supported, provide_budget
+from dds.client.objects.renewal_loop import Keeper, is_due
+from dds.client.payment.auto_renewal import fund_renewals
+from dds.client.payment.renewal_budget import is_supported, provide_budget
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept
 from dds.node.home.rounds import Rounds

@@ -6,16 +6,16 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from dds.client.pay.renewal import RenewalOffer
-from dds.client.pay.renewal_budget import is_supported
-from dds.client.pay.reviving import Reviver
+from dds.client.objects.renewal import RenewalOffer
+from dds.client.objects.revival import Reviver
+from dds.client.payment.renewal_budget import is_supported
 from dds.ledger.months import recent
 from dds.ledger.records import CHAIN, PARAMS, RENEWAL_BUDGETS
+from dds.ledger_client.client import LedgerClient
 from dds.node.home.session import HomeSession
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.terms import MONTH_MS
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.storage.client_state.catalog import Catalog
 

@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
-from dds.client.find.network import Network
+from dds.client.discovery.network import Network
+from dds.ledger_client.client import LedgerClient
 from dds.node.part import Part
 from dds.protocol.addresses import all_loopback
-from dds.runtime.ledger_client import LedgerClient
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
@@ -22,7 +22,7 @@ from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
+    from dds.client.session import ClientSession
 
 
 class HomeSession(Part):
@@ -74,9 +74,9 @@ class HomeSession(Part):
         return network
 
     @asynccontextmanager
-    async def client(self) -> AsyncIterator[Client]:
+    async def client(self) -> AsyncIterator[ClientSession]:
         """For one job that needs logs or heads, and so a session that knows the ledger. The node's bandwidth limits apply."""
-        from dds.client.client import open_client
+        from dds.client.session import open_client
 
         async with open_client(self.home) as client:
             client.network.client.share_limits(self._bandwidth)

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.move.upgrade import Upgrader, upgradable_contents
+from dds.client.maintenance.tiering.upgrade import Upgrader, upgradable_contents
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part

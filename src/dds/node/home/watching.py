@@ -1,7 +1,7 @@
 """Periodic health checks: every few hours a home's daemon checks the holders and terms of its content.
 
-Logs once when an object's health worsens and once when its term nears its end. client/pay/care.py performs the check and words
-the warnings.
+Logs once when an object's health worsens and once when its term nears its end. client/objects/health.py performs the check and
+words the warnings.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import logging
 from collections.abc import Mapping
 from typing import Final, Protocol
 
-from dds.client.pay.care import Seen, has_worsened, look
-from dds.client.pay.dependencies import stored_until
-from dds.client.pay.home_terms import MANIFESTS_PATIENCE_S, noted_terms
+from dds.client.objects.dependencies import stored_until
+from dds.client.objects.health import Seen, has_worsened, look
+from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, noted_terms
 from dds.node.home.rounds import Rounds
 from dds.node.home.session import HomeSession
 from dds.node.part import Job, Part

@@ -46,11 +46,11 @@ from dds.ledger.records import (
 )
 from dds.ledger.tiering import open_lease
 from dds.ledger.tree import verify_proof
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, FormatError, PaymentRequired, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.primitives.units import KIB, RECORD_BYTES_MAX
-from dds.runtime.ledger_client import LedgerClient
 from dds.wire.api import CommitRequest
 from dds.wire.codec import decode
 from dds.wire.ledger_api import EntriesReply, Head, ProvenEntry, open_head

@@ -1,8 +1,8 @@
 """Turns the anchors that a node holds into rooms: it tells the ledger their keys, and then frees their filler.
 
-It hears of every held segment once an epoch (let_go.py), so it asks the ledger only while an anchor has filler. The writer of a
-head or log takes no part: holders, addresses and the encoding record stay as they are.
-Source: docs/spec/rooms.md, "Conversion".
+It hears of every held segment once an epoch (garbage_collector.py), so it asks the ledger only while an anchor has filler. The
+writer of a head or log takes no part: holders, addresses and the encoding record stay as they are. Source: docs/spec/rooms.md,
+"Conversion".
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from dds.content.anchors import is_anchor_of
 from dds.ledger import rent
 from dds.ledger.params import ROOMS
 from dds.ledger.records import CHAIN, NUMBERS, UPGRADE, Holding, Segment, room_of
-from dds.node.keep.let_go import LetGo
+from dds.ledger_client.watch import LedgerPort
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Job, Part
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.protocol.log_anchor import may_be_anchor
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.ledger import ConvertAnchor
@@ -46,7 +46,7 @@ class Conversion(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"anchors": self._run}
 
-    def follow(self, let_go: LetGo) -> None:
+    def follow(self, let_go: GarbageCollector) -> None:
         """Hear, beside whoever does already, what the ledger has of each segment here."""
         others = let_go.heard
 

@@ -13,10 +13,10 @@ from typing import Final, Literal, Protocol
 
 from dds.ledger.params import Params
 from dds.ledger.records import Chain
+from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.protocol.rollback import Protection, Rollback
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.head_file import HeadFile, Remembered

@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Segment
+from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.service import has_encoded, named_segments, own_manifest
 from dds.node.part import Job, Part
@@ -26,7 +27,6 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, DDSError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import PublisherID, SegmentID
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
 from dds.storage.fragments import strangers

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final
 
 from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
+from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.service import NodeService
 from dds.node.part import Job, Part
@@ -35,7 +36,6 @@ from dds.primitives.errors import (
 )
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.supervisor import every
 from dds.runtime.tasks import gather_all

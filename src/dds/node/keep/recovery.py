@@ -15,16 +15,16 @@ from typing import Final, NamedTuple
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, NODES, NUMBERS, ROLLBACKS, UPGRADE, number_key, recovery_id
 from dds.ledger.rules.upgrade import UNATTENDED
-from dds.node.keep.let_go import LetGo
-from dds.node.keep.share_fates import Verdicts
+from dds.ledger_client.watch import LedgerPort
+from dds.node.keep.assignment_tracker import Verdicts
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Job, Part
 from dds.primitives.errors import ConfigError, CorruptError, DDSError, InputError, LedgerRefused
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.letting_go import is_revivable
+from dds.protocol.garbage_collection import is_revivable
 from dds.protocol.rollback import Rollback
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import within
@@ -69,7 +69,7 @@ class Recovery(Part):
         key: SigningKey,
         store: FragmentStore,
         ledger: LedgerPort,
-        let_go: LetGo,
+        let_go: GarbageCollector,
         metrics: Registry,
         denied: Callable[[], frozenset[SegmentID]] = frozenset,
     ) -> None:

@@ -42,7 +42,7 @@ class Pack:
 
 
 @dataclass(slots=True)
-class Packs:
+class OriginPacks:
     """Use: `start`, then `through` for each job that may wait; `stop` leaves everything as a restart can take it up.
 
     `done` notes that a job's content is on the network. `window_ms`: how long the first of a pack waits for others.
@@ -236,3 +236,6 @@ class Packs:
 def _small(job: Job) -> Small:
     assert job.blocks is not None, "copied before it waits"
     return Small(job.id, terms_of(job.saved.put), job.blocks.size_bytes, job.blocks.count, job.saved.created_ms, job.is_urgent)
+
+
+Packs = OriginPacks  # released name

@@ -21,15 +21,15 @@ from typing import Any, Final
 
 import msgspec
 
-from dds.client.find.announcing import put_origin_record
-from dds.client.find.network import Network
+from dds.client.discovery.announcing import put_origin_record
+from dds.client.discovery.network import Network
 from dds.client.write.put_origin import RENEW_S
 from dds.content.block import Block
 from dds.erasure.geometry import class_geometry
 from dds.node.home.session import HomeSession
 from dds.node.origin.gathering import send_by_ms
 from dds.node.origin.jobs import Job, source_of
-from dds.node.origin.packs import RETRY_S_MAX, RETRY_S_MIN, Packs
+from dds.node.origin.packs import RETRY_S_MAX, RETRY_S_MIN, OriginPacks
 from dds.node.origin.sending import Sending, result_here
 from dds.node.origin.small_copies import SmallCopies
 from dds.primitives.cid import CID, cid_text
@@ -95,7 +95,7 @@ class Origin:
         self._senders = asyncio.Semaphore(SENT_AT_ONCE_MAX)
         self._sending, self._clock_ms = Sending(session), clock_ms
         self._copies = SmallCopies()
-        self._packs = Packs(
+        self._packs = OriginPacks(
             self._directory, session, self._sending, self._senders, self._done, 1000 * config.origin_gather_s, clock_ms
         )
         self._stopping = False

@@ -9,22 +9,22 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import fields, replace
 
-from dds.client.find.network import Network
-from dds.client.pay.contract_desk import ContractDesk, open_desk
-from dds.client.pay.escrow_claims import EscrowClaims
-from dds.client.pay.offers import accept
-from dds.client.repair.segment import repair_for_put
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.segment import repair_for_put
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import accept
+from dds.client.payment.put_payment import PutPayment, open_desk
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.dedup import HOME
 from dds.client.write.put import KeptPack, KeptSource, Packed, Put
 from dds.erasure.geometry import class_geometry
+from dds.ledger_client.spending import spending_limit
 from dds.node.home.session import HomeSession
 from dds.node.origin.jobs import Job, source_of
 from dds.primitives.errors import OverLimit
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 from dds.protocol.quote import packed_bytes_max
-from dds.runtime.spending import spending_limit
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.trees.source import BuiltTree
 from dds.wire.origin import NOTES_MAX, TEXT_CHARS_MAX, OriginPut, OriginResult
@@ -66,7 +66,7 @@ class Sending:
         geometry = class_geometry(options.class_name, options.k, options.m)
         return result_message(await put.run_packed(replace(self._source(job), packed_bytes=job.copy_bytes), packed), geometry.m)
 
-    async def _new(self, network: Network, options: PutOptions, desk: ContractDesk | None, job: Job | None = None) -> Put:
+    async def _new(self, network: Network, options: PutOptions, desk: PutPayment | None, job: Job | None = None) -> Put:
         def on_progress(progress: Progress) -> None:
             if job is not None:
                 job.done_bytes = progress.done_bytes
@@ -74,7 +74,7 @@ class Sending:
         catalog, spool_dir = await self._session.catalog(), self._session.home.spool_dir
         return Put(network, catalog, spool_dir, options, on_progress, serve=False, desk=desk, mend=repair_for_put)
 
-    def _desk(self, network: Network, options: PutOptions) -> ContractDesk | None:
+    def _desk(self, network: Network, options: PutOptions) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
         return None if ledger is None else open_desk(ledger, self._session.identity, options, accept, self._claims, standing)
 

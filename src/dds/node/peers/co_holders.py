@@ -6,11 +6,11 @@ import asyncio
 import time
 from typing import Final
 
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.registered_nodes import assigned_holders
 from dds.primitives.errors import LimitError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.announce import Pacer
-from dds.runtime.ledger_client import LedgerClient
-from dds.runtime.registered_nodes import assigned_holders
 from dds.storage.fragments.reader import FragmentReader
 
 QUERIES_PER_S: Final = 5.0  # anybody may ask, and each question costs the ledger a query

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from dds.client.find.lan import LanPeers
+from dds.client.discovery.lan import LanPeers
 from dds.node.part import Part
 from dds.node.peers.host import PeerHost
 from dds.primitives.ids import NodeID

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from dds.client.find.questions import peers_of
+from dds.client.discovery.queries import peers_of
 from dds.node.peers.host import PeerHost
 from dds.primitives.errors import PeerRefused, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text

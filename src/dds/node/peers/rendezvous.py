@@ -10,13 +10,13 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.find.questions import peers_of
+from dds.client.discovery.queries import peers_of
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.registered_nodes import registered_nodes
 from dds.node.part import Job, Part
 from dds.node.peers.host import PeerHost
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, id_text
-from dds.runtime.ledger_client import LedgerClient
-from dds.runtime.registered_nodes import registered_nodes
 from dds.runtime.tasks import wait_for_event
 from dds.storage.homes.home import NodeConfig, parse_node_address
 from dds.transport.client import PeerClient

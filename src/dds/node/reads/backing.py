@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from dds.ledger.records import CHAIN, DEPOSITS, PAID, UPGRADE, DepositEntry, Paid, signed_networks
 from dds.ledger.rules.retrieval import direct_key, grant_key
+from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
-from dds.runtime.ledger_watch import LedgerPort
 from dds.wire.vouchers import Grant
 
 CHECK_TIMEOUT_S: Final = 5.0  # for the ledger, while a reader waits

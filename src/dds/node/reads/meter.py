@@ -19,6 +19,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
+from dds.ledger_client.watch import LedgerPort
 from dds.node.part import Job, Part
 from dds.node.reads.backing import Backings
 from dds.node.reads.port import Charge, OwedRead, Wanted
@@ -30,7 +31,6 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.supervisor import next_beat
 from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route

@@ -1,13 +1,13 @@
-"""A node pays other nodes for what it reads from them, as any reader does (client/pay/purse.py)."""
+"""A node pays other nodes for what it reads from them, as any reader does (client/payment/channels.py)."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
 
-from dds.client.pay.purse import Purse
+from dds.client.payment.channels import Purse
+from dds.ledger_client.watch import LedgerPort
 from dds.node.part import Job, Part
-from dds.runtime.ledger_watch import LedgerPort
 from dds.runtime.supervisor import every
 from dds.transport.client import PeerClient
 

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor
 from typing import Final
 
+from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.reads.backing import Backing, Backings
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
-from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.storage.node_state.reading_book import HeldVoucher, ReadingBook
 from dds.wire.ledger import BATCH_MAX, RedeemVouchers

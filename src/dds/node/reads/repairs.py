@@ -24,6 +24,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from dds.ledger.records import NODES, SEGMENTS, STANDINGS, number_key
+from dds.ledger_client.watch import LedgerPort
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.reads.port import OwedRead
 from dds.primitives.errors import DDSError, FormatError
@@ -31,7 +32,6 @@ from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID
 from dds.primitives.units import MIB
 from dds.protocol.neighbours import NOBODY, Neighbours, Row, row_of
 from dds.protocol.reading_account import DAY_MS
-from dds.runtime.ledger_watch import LedgerPort
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.bandwidth import Gate, GateBehind
 from dds.transport.payload import Parts

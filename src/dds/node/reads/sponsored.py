@@ -19,11 +19,11 @@ from typing import Final
 from dds.ledger import rent
 from dds.ledger.read_records import RUNNING, ReadOffer, edge_subject
 from dds.ledger.records import CHAIN, NUMBERS, READ_OFFERS, SEGMENTS, Holding, Segment
+from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.reads.port import Blocks, Charge, Fragments
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
-from dds.runtime.ledger_watch import EpochClock, LedgerPort
 from dds.runtime.logs import event
 from dds.runtime.tasks import cancel_all
 from dds.storage.fragments.fragment_store import FragmentStore

@@ -6,10 +6,10 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
 from dds.ledger.records import CHAIN, EPOCHS, PARAMS, UPGRADE, Upgrade, number_key
+from dds.ledger_client.node_entries import node_entries
+from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import UnavailableError
 from dds.protocol.repair.absence import Absences
-from dds.runtime.ledger_watch import LedgerPort
-from dds.runtime.node_entries import node_entries
 
 
 @dataclass(slots=True)

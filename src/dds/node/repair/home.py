@@ -14,9 +14,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from dds.client.pay.care import Seen
-from dds.client.repair.contents import Repair
-from dds.client.repair.results import RepairResult
+from dds.client.maintenance.repair.contents import Repair
+from dds.client.maintenance.repair.results import RepairResult
+from dds.client.objects.health import Seen
 from dds.node.home.session import HomeSession
 from dds.node.home.watching import WATCH
 from dds.node.part import Job, Part

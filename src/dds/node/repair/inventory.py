@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
-from dds.ledger.inventory import Held, page_id, read_page
+from dds.ledger.inventory import InventoryItem, page_id, read_page
 from dds.ledger.records import NODES, NUMBERS, PAGES, Node, number_key
+from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import UnavailableError
-from dds.runtime.ledger_watch import LedgerPort
 
 PAGES_AT_ONCE: Final = 64  # of at most 128 assignments each
 
@@ -30,7 +30,7 @@ async def own_entry(ledger: LedgerPort, node_id: bytes) -> Node:
     return node
 
 
-async def assigned_here(ledger: LedgerPort, number: int) -> AsyncIterator[list[Held]]:
+async def assigned_here(ledger: LedgerPort, number: int) -> AsyncIterator[list[InventoryItem]]:
     """A page after the other. Raises DDSError where the ledger cannot be asked."""
     paths = [b""]
     while paths:

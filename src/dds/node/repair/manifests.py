@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from dds.client.find.network import Network
-from dds.client.write.committing import takes_manifest
+from dds.client.discovery.network import Network
+from dds.client.transfer.manifest import takes_manifest
 from dds.node.keep.manifest_exchange import file_all
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID

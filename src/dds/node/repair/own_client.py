@@ -12,8 +12,8 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from dds.client.find.network import Network
-from dds.client.repair.segment import STRIPES_AT_ONCE
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.segment import STRIPES_AT_ONCE
 from dds.primitives.errors import NotFoundError, StorageError
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry

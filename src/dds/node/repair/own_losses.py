@@ -5,7 +5,7 @@
          and is still not to be had an epoch later                                   -> ReportLoss: cheaper than being caught
 
 An unmounted disk looks like total loss. So if all shares, or more than a few, are missing, nothing is done until the operator
-confirms (storage/node_state/lost_word.py).
+confirms (storage/node_state/loss_decision.py).
 Source: docs/spec/repair.md, "Recovering own shares".
 """
 
@@ -17,18 +17,18 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from dds.client.repair.segment import repair_segment
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, Holding, Node, NodeStatus, Segment
+from dds.ledger_client.client import LedgerClient
 from dds.node.part import Job, Part
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
 from dds.primitives.ids import SegmentID, id_text
-from dds.runtime.ledger_client import LedgerClient
 from dds.runtime.logs import event
 from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import gather_all
-from dds.storage.node_state.lost_word import LostWord, forget_lost_word, read_lost_word
+from dds.storage.node_state.loss_decision import LostWord, forget_lost_word, read_lost_word
 from dds.wire.ledger import BATCH_MAX, Loss, ReportLoss, SetAsk, Settle, TakeUp
 
 FEW: Final = 16  # shares that may be missing without anybody's word, also where they are more than a tenth

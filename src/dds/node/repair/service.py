@@ -2,7 +2,7 @@
 
     the ledger's entries of its segments -> the index of holders, on disk (holders.py)
     each epoch: who is gone (absence.py) -> the checker (protocol/repair/checker.py) -> the queue
-    the queue -> several workers (workers.py) -> each repairs one segment (client/repair)
+    the queue -> several workers (workers.py) -> each repairs one segment (client/maintenance/repair)
 
 This is the host: it reads the ledger, keeps time and reports. After a restart the first check finds the same work again, and
 what was begun is found where it was staged. Two nodes that repair one segment use the same new holders.
@@ -17,9 +17,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from dds.client.find.network import Network
-from dds.client.repair.segment import SegmentReport, repair_segment
+from dds.client.discovery.network import Network
+from dds.client.maintenance.repair.segment import SegmentReport, repair_segment
 from dds.ledger.records import SEGMENTS, Segment
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.watch import EpochClock
 from dds.node.part import Job, Part
 from dds.node.repair.absence import AbsenceWatcher
 from dds.node.repair.holders import HolderIndex
@@ -34,8 +36,6 @@ from dds.protocol.repair.absence import Absences
 from dds.protocol.repair.checker import Checker
 from dds.protocol.repair.policy import Policy, Urgency
 from dds.protocol.repair.queue import Entry
-from dds.runtime.ledger_client import LedgerClient
-from dds.runtime.ledger_watch import EpochClock
 from dds.runtime.logs import event
 from dds.runtime.tasks import wait_for_event
 from dds.storage.disk.clock import wall_clock_ms

@@ -12,7 +12,7 @@
     lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
 
 These tables are part of the catalog (storage/client_state/catalog.py); older releases ignore them. node/home schedules checks
-and payments, and client/pay/care.py interprets the records.
+and payments, and client/objects/health.py interprets the records.
 """
 
 from __future__ import annotations

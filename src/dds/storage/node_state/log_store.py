@@ -78,7 +78,7 @@ _LAYOUT: Final = Layout(
 )
 
 
-class Held(NamedTuple):
+class LogState(NamedTuple):
     """One log, without its batches."""
 
     key: bytes = b""  # empty until somebody has told a new holder
@@ -102,17 +102,17 @@ class LogStore(AnchoredStore):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / FILE_NAME, _LAYOUT, "using append logs")
 
-    def held(self, anchor: SegmentID) -> Held:
-        return self._read(lambda db: _held(db, anchor)[1], Held())
+    def held(self, anchor: SegmentID) -> LogState:
+        return self._read(lambda db: _held(db, anchor)[1], LogState())
 
-    def merge(self, anchor: SegmentID, offer: Offer, capacity_bytes: int, due_ms: int) -> Held:
+    def merge(self, anchor: SegmentID, offer: Offer, capacity_bytes: int, due_ms: int) -> LogState:
         """What is held afterwards, durably; unchanged if the offer's fence is outdated. A new log is due at `due_ms`.
 
         Raises:
             LimitError: the batches do not fit. LogSealed, LogBehind: the write is refused. Nothing has changed then.
         """
 
-        def write(db: Database) -> Held:
+        def write(db: Database) -> LogState:
             log, old = _held(db, anchor)
             if offer.fence.value.epoch < old.fence.value.epoch:
                 return old
@@ -126,7 +126,7 @@ class LogStore(AnchoredStore):
             added = sum(_insert(db, log, each, offer) for each in batches)
             if added > 0 and used + added > capacity_bytes:
                 raise LimitError(f"the anchor of this log pays this node for {capacity_bytes:,} bytes, and they are used")
-            new = Held(offer.key, offer.fence, marks, old.joined, used + added, old.sealed)
+            new = LogState(offer.key, offer.fence, marks, old.joined, used + added, old.sealed)
             if new != old:
                 db.execute(
                     "UPDATE logs SET key = ?, epoch = ?, fence = ?, newest = ?, truncation = ?, used = ? WHERE id = ?",
@@ -221,14 +221,14 @@ class LogStore(AnchoredStore):
         self._write(write)
 
 
-def _held(db: Database, anchor: SegmentID) -> tuple[int, Held]:
+def _held(db: Database, anchor: SegmentID) -> tuple[int, LogState]:
     """With the id of its row; 0 without one."""
     query = "SELECT id, key, epoch, fence, newest, truncation, joined, used FROM logs WHERE anchor = ?"
     (sealed,) = db.execute("SELECT epoch FROM seals WHERE anchor = ?", (anchor,)).fetchone() or (0,)
     if (row := db.execute(query, (anchor,)).fetchone()) is None:
-        return 0, Held(sealed=sealed)
+        return 0, LogState(sealed=sealed)
     log, key, epoch, fence, newest, truncation, joined, used = row
-    return log, Held(key, Verified(Fence(epoch), fence), Marks(_mark(newest), _mark(truncation)), joined, used, sealed)
+    return log, LogState(key, Verified(Fence(epoch), fence), Marks(_mark(newest), _mark(truncation)), joined, used, sealed)
 
 
 def _tail(db: Database, anchor: SegmentID) -> bytes:
@@ -238,7 +238,7 @@ def _tail(db: Database, anchor: SegmentID) -> bytes:
     return next((header for (header,) in db.execute(query, (anchor,)).fetchall()), b"")
 
 
-def _check_write(db: Database, anchor: SegmentID, held: Held, writer: Progress) -> None:
+def _check_write(db: Database, anchor: SegmentID, held: LogState, writer: Progress) -> None:
     if writer.epoch <= held.sealed:
         raise LogSealed("this log has new holders", hint="open it again")
     tail = None
@@ -294,3 +294,6 @@ def _delete(db: Database, where: str, *values: int) -> int:
     rows = db.execute(statement, values).fetchall()
     db.executemany("DELETE FROM posts WHERE batch = ?", [(row,) for row, _ in rows])
     return sum(charged for _, charged in rows)
+
+
+Held = LogState  # released name

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.primitives.ids import SegmentID, SegmentRoot
-from dds.protocol.letting_go import Noted
+from dds.protocol.garbage_collection import Noted
 from dds.protocol.rollback import Paid
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability

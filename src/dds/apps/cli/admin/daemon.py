@@ -21,8 +21,8 @@ from dds.primitives.errors import InputError
 if TYPE_CHECKING:
     from psutil import Process
 
-    from dds.client.client import Client
-    from dds.client.pay.home_list import ContentRow
+    from dds.client.objects.listing import ContentRow
+    from dds.client.session import ClientSession
     from dds.primitives.cid import CID
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home, NodeConfig
@@ -79,8 +79,8 @@ def status(session: Session) -> None:
 
     Does not use the network. Exits with status 4 if the daemon is not running.
     """
-    from dds.client.pay.care import troubles
-    from dds.client.pay.stored_text import earliest_text
+    from dds.client.objects.health import troubles
+    from dds.client.objects.stored_until import earliest_text
     from dds.runtime import processes
     from dds.runtime.dates import date_text
     from dds.storage.client_state.catalog import Catalog
@@ -128,7 +128,7 @@ def status(session: Session) -> None:
 
 def _renewing(catalog: Catalog, now_ms: int) -> list[ContentRow]:
     """The objects that the ledger renews, the first to end first."""
-    from dds.client.log.listing import noted_list
+    from dds.client.stores.posts.listing import noted_list
 
     rows = noted_list(catalog, now_ms, is_paid=True).contents
     return [row for row in rows if row.renews and (row.stored_until_ms or 0) > now_ms]
@@ -140,7 +140,7 @@ def send(session: Session) -> None:
     Content is queued by 'dds put --ack local'.
     """
 
-    async def work(client: Client) -> list[CID]:
+    async def work(client: ClientSession) -> list[CID]:
         with progress_on(session) as report:
             return await client.send_held(report)
 

@@ -22,7 +22,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.pay.home_list import ContentRow
+    from dds.client.objects.listing import ContentRow
     from dds.primitives.ids import NodeID
     from dds.protocol.terms import Books
     from dds.storage.client_state.catalog import Catalog
@@ -150,9 +150,9 @@ def check_disk(home: Home) -> Check:
 
 def check_contents(home: Home) -> Iterator[Check]:
     """What this home has noted of what it has stored. Asks only the ledger, for the terms."""
-    from dds.client.log.listing import noted_list
-    from dds.client.pay.care import troubles
-    from dds.client.pay.stored_text import earliest_text, first_to_end, until_fields
+    from dds.client.objects.health import troubles
+    from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
+    from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.disk.database import damaged_copies
@@ -189,7 +189,7 @@ def check_contents(home: Home) -> Iterator[Check]:
 
 def _renewal_problem(paid: list[ContentRow], books: Books | None) -> tuple[str, str] | None:
     """Why renewal will not keep these objects, and what to do."""
-    from dds.client.pay.renewal_budget import budget_problem
+    from dds.client.payment.renewal_budget import budget_problem
 
     if books is None:
         return None
@@ -211,8 +211,8 @@ async def note_lost_contents(home: Home, catalog: Catalog) -> Books | None:
     import asyncio
     from contextlib import suppress
 
-    from dds.client.pay.home_terms import HomeTerms, noted_terms, terms_of
-    from dds.runtime.ledger_client import open_ledger
+    from dds.client.objects.home_terms import HomeTerms, noted_terms, terms_of
+    from dds.ledger_client.client import open_ledger
     from dds.storage.disk.clock import wall_clock_ms
 
     config, found = home.client_config(), noted_terms(catalog)
@@ -285,8 +285,8 @@ async def _departed(config: ClientConfig, nodes: list[NodeID]) -> set[NodeID]:
     import asyncio
     from contextlib import suppress
 
-    from dds.runtime.ledger_client import open_ledger
-    from dds.runtime.registered_nodes import departed_nodes
+    from dds.ledger_client.client import open_ledger
+    from dds.ledger_client.registered_nodes import departed_nodes
 
     if config.ledger:
         with suppress(DDSError, TimeoutError):
@@ -311,7 +311,7 @@ async def _look_on_lan(config: ClientConfig) -> tuple[list[str], list[str]]:
     """Everybody found, and who answered, as NODEID@host:port."""
     import asyncio
 
-    from dds.client.find.lan import LanPeers
+    from dds.client.discovery.lan import LanPeers
     from dds.primitives.ids import id_text
     from dds.transport.client import PeerClient
     from dds.wire.discovery import format_address

@@ -11,14 +11,14 @@ from typing import Final
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
 from dds.apps.cli.common.witness_health import read_witness_health
-from dds.client.find.network import Network, open_network
+from dds.client.discovery.network import Network, open_network
 from dds.ledger.records import CHAIN, PARAMS
+from dds.ledger_client.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.protocol.connectivity import knows_too_few
-from dds.runtime.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.storage.homes.home import ClientConfig, Home
 from dds.storage.homes.known_nodes import load_known_nodes
 from dds.transport.dht import KEY_BYTES, ValueType

@@ -189,7 +189,7 @@ def _ledger_checks(patient: Patient) -> tuple[Params | None, list[Check]]:
 
 
 async def _read_ledger(patient: Patient) -> NodeStanding:
-    from dds.runtime.ledger_client import open_ledger
+    from dds.ledger_client.client import open_ledger
 
     async with open_ledger(patient.config.ledger_access, network=patient.config.network) as ledger:
         return await read_standing(ledger, patient.config, patient.key.public)

@@ -11,7 +11,7 @@ from dds.apps.cli.common.session import Session, command, group, with_client
 from dds.apps.cli.nodes.node_refuse import refuse
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
+    from dds.client.session import ClientSession
 
 PORT: Final = 8080
 HostOption = Annotated[str, typer.Option("--host", metavar="ADDRESS", help="The address to listen on.")]
@@ -58,7 +58,7 @@ def run(
     The gateway is read-only unless 'dds gateway token' has created a token for its web page.
     """
 
-    async def work(client: Client) -> None:
+    async def work(client: ClientSession) -> None:
         import asyncio
 
         from dds.gateway.hosting import Settings, hosting

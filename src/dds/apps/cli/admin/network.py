@@ -16,7 +16,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
 
 if TYPE_CHECKING:
-    from dds.client.find.invitations import Survey
+    from dds.client.discovery.invitations import Survey
     from dds.storage.homes.home import Home
     from dds.wire.invitation import Invitation
 
@@ -135,7 +135,7 @@ def join(
     newer invitation to update the home's addresses.
     """
     from dds.apps.cli.admin.network_node import NodeOptions, existing_node, label, node_key, plan_node, run_node, update_node
-    from dds.client.find.invitations import merged, require_same_network, survey
+    from dds.client.discovery.invitations import merged, require_same_network, survey
     from dds.storage.homes.home import ClientConfig, write_client_config
 
     if not node and (stray := session.given & {"advertise", "port", "capacity", "operator"}):
@@ -193,7 +193,7 @@ def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> 
 
 
 def _invitation(session: Session, home: Home) -> Invitation:
-    from dds.client.find.invitations import is_local, write_invitation
+    from dds.client.discovery.invitations import is_local, write_invitation
     from dds.storage.homes.known_nodes import load_known_nodes
 
     made = run_async(write_invitation(home.client_config(), load_known_nodes(home.known_nodes_file)), verbose=session.verbose)

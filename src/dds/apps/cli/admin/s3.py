@@ -29,9 +29,9 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     from dds.client.buckets.repair import RepairReport
     from dds.client.buckets.usage import Usage
-    from dds.client.client import Client
-    from dds.client.pay.home_list import ContentRow
+    from dds.client.objects.listing import ContentRow
     from dds.client.results import PutOptions
+    from dds.client.session import ClientSession
     from dds.client.sites.sites import Publication
     from dds.s3.core.rights import AccessKey
     from dds.s3.keys import Keys
@@ -148,7 +148,7 @@ def run(
         else:
             print(printable(f"warning: {warning}"), file=sys.stderr, flush=True)
 
-    async def work(client: Client) -> None:
+    async def work(client: ClientSession) -> None:
         from dds.runtime.http_server import DRAIN_S
         from dds.runtime.proxies import LOOPBACK
         from dds.s3.hosting import Settings, hosting
@@ -197,9 +197,9 @@ def run(
         warn(error.message)  # status 0: after a restart by systemd the two servers would take over from each other for ever
 
 
-async def _first_to_end(client: Client) -> ContentRow | None:
+async def _first_to_end(client: ClientSession) -> ContentRow | None:
     """Of the packs and the log, which all buckets share. None if this home lists none, or cannot tell."""
-    from dds.client.pay.stored_text import first_to_end
+    from dds.client.objects.stored_until import first_to_end
     from dds.client.sites.site_parts import is_of_buckets
 
     try:
@@ -209,7 +209,7 @@ async def _first_to_end(client: Client) -> ContentRow | None:
 
 
 def _stored_until(row: ContentRow) -> str:
-    from dds.client.pay.stored_text import until_text
+    from dds.client.objects.stored_until import until_text
     from dds.storage.disk.clock import wall_clock_ms
 
     return f"the buckets are stored until {until_text(row, wall_clock_ms())}"
@@ -229,10 +229,10 @@ def list_buckets(
 
     A running server is not disturbed.
     """
-    from dds.client.pay.stored_text import until_fields
+    from dds.client.objects.stored_until import until_fields
     from dds.runtime.dates import date_text
 
-    async def work(client: Client) -> tuple[list[Usage], ContentRow | None]:
+    async def work(client: ClientSession) -> tuple[list[Usage], ContentRow | None]:
         from dds.client.buckets.store import open_store
         from dds.client.buckets.usage import usage_of
 
@@ -284,7 +284,7 @@ def publish(
     options = _options(class_name, k, m, term, max_price)
     confirm = quote_prompt(session, accept=yes, question="Publish it for anyone to read?")
 
-    async def work(client: Client) -> Publication:
+    async def work(client: ClientSession) -> Publication:
         from dds.client.buckets.publishing import files_of, publish_bucket
         from dds.client.buckets.store import open_store
         from dds.s3.calls.call import is_public
@@ -345,7 +345,7 @@ def repair(
             raise InputError("a repair gives up what is missing, for good", hint="pass --yes to repair, or --dry-run")
         return yes or ask_yes("Give up what is missing, even if its nodes come back?", abort=True)
 
-    async def work(client: Client) -> RepairReport:
+    async def work(client: ClientSession) -> RepairReport:
         from dds.client.buckets.repair import repair_store
 
         return await repair_store(client, options=options, confirm=confirm)
@@ -413,7 +413,7 @@ def add(
 def _missing_buckets(session: Session, names: Sequence[str]) -> list[str] | None:
     """None if the network does not tell in time. Keys can be added without it."""
 
-    async def work(client: Client) -> list[str]:
+    async def work(client: ClientSession) -> list[str]:
         import asyncio
 
         from dds.client.buckets.store import open_store

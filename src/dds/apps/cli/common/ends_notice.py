@@ -46,7 +46,7 @@ def ends_text(soon: Soon, renew: str) -> str:
     if soon.ending or soon.grace or not (soon.ended or soon.unsure):
         todo = renew
     else:
-        from dds.client.pay.after_end import RESCUE
+        from dds.client.objects.expiry import RESCUE
 
         todo = "check the current state with 'dds list'" if soon.unsure else RESCUE
     return f"warning: {'; '.join(parts)}: {todo}" if parts else ""

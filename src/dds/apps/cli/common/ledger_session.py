@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from dds.ledger.events import Event
     from dds.ledger.params import Params
     from dds.ledger.records import Chain, Contract, Node, Table, V
+    from dds.ledger_client.client import LedgerClient, TxDone
     from dds.primitives.keys import SigningKey
-    from dds.runtime.ledger_client import LedgerClient, TxDone
     from dds.storage.homes.home import Home, NodeConfig
     from dds.wire.ledger import AnyBody
 
@@ -310,7 +310,7 @@ def with_ledger(
     home = ledger_home(session) if node is None else session.open_home()
     if wallet is not None:
         wallet_key(home, wallet)  # fails with its hint before anything heavy is imported
-    from dds.runtime.ledger_client import open_ledger
+    from dds.ledger_client.client import open_ledger
 
     config = home.client_config() if node is None else node
 

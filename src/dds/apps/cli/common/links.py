@@ -14,7 +14,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
+    from dds.client.session import ClientSession
 
 
 def find_link(session: Session, text: str, below: str = "") -> Link:
@@ -42,7 +42,7 @@ def find_link(session: Session, text: str, below: str = "") -> Link:
 
 def objects_named(session: Session, text: str) -> list[CID]:
     """Those that have this name in the home's catalog, the newest first. Asks nobody."""
-    from dds.client.log.listing import notes_of_posts
+    from dds.client.stores.posts.listing import notes_of_posts
     from dds.storage.client_state.catalog import Catalog
 
     name = text.rstrip("/")
@@ -67,9 +67,9 @@ def resolved(session: Session, text: str) -> str:
 async def _first_path(session: Session, link: Link, paths: list[str]) -> str:
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
-    from dds.client.client import open_client
+    from dds.client.session import open_client
 
-    client: Client
+    client: ClientSession
     async with open_client(home) as client:
         return await client.first_path(link.cid, paths, link.key or client.keys.key_of)
 

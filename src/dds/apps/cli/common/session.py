@@ -35,8 +35,8 @@ from dds.runtime.loading import loading_modules
 if TYPE_CHECKING:
     import typer
 
-    from dds.client.client import Client
     from dds.client.results import Progress
+    from dds.client.session import ClientSession
     from dds.storage.homes.home import Home
 
 T = TypeVar("T")
@@ -265,13 +265,13 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
 
 
 def with_client(
-    session: Session, use: Callable[[Client], Coroutine[Any, Any, T]], *, region: str | None = None, grant: bytes = b""
+    session: Session, use: Callable[[ClientSession], Coroutine[Any, Any, T]], *, region: str | None = None, grant: bytes = b""
 ) -> T:
     """Open the home's client for one command, in `region` instead of the configured one; `grant`: a sponsor's, for reading."""
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
-    with nullcontext() if "dds.client.client" in sys.modules else loading_modules():
-        from dds.client.client import open_client
+    with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
+        from dds.client.session import open_client
 
     async def work() -> T:
         async with open_client(home, region=region, grant=grant, via_daemon=Session.is_warm) as client:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from dds.ledger.params import Params
     from dds.ledger.records import Standing
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
 
 STALLED_EPOCHS: Final = 3  # closed without a quorum, in a row: a restart of all witnesses costs fewer
 

@@ -15,8 +15,8 @@ from dds.primitives.money import short_tokens
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.check.content import AuditResult, Problem
-    from dds.client.client import Client
+    from dds.client.maintenance.audit.content import AuditResult, Problem
+    from dds.client.session import ClientSession
 
 
 def register(app: typer.Typer) -> None:
@@ -38,7 +38,7 @@ def audit(
     """
     chosen = any_contents(session, [content])
 
-    async def work(client: Client) -> list[AuditResult]:
+    async def work(client: ClientSession) -> list[AuditResult]:
         with progress_on(session) as report:
             return [await client.audit(cid, read=read, progress=report) for cid in chosen]
 

@@ -12,8 +12,8 @@ from dds.primitives.errors import DDSError, InputError, RemoteError, Unavailable
 from dds.primitives.money import TOKEN, format_tokens, parse_tokens, short_tokens
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.pay.auto_renewal import Funded
+    from dds.client.payment.auto_renewal import Funded
+    from dds.client.session import ClientSession
 
 OFF: Final = "off"
 OFFERED_LIMIT_MIN: Final = TOKEN  # a month: about a TiB of fragments at the starting price
@@ -38,19 +38,19 @@ def set_auto_renewal(session: Session, amount: str) -> None:
     session.result({"renew_limit": limit, **fields(funded)}, "\n".join(_lines(session, limit, funded)))
 
 
-async def _set_on_ledger(client: Client, limit: int) -> None:
-    from dds.client.pay.renewal_budget import is_supported, set_budget
+async def _set_on_ledger(client: ClientSession, limit: int) -> None:
+    from dds.client.payment.renewal_budget import is_supported, set_budget
 
     if await is_supported(client.ledger()):
         await set_budget(client.ledger(), client.network.key, limit)
 
 
-async def _turn_on(client: Client, limit: int) -> Funded:
+async def _turn_on(client: ClientSession, limit: int) -> Funded:
     await _set_on_ledger(client, limit)
     return await client.fund_renewals(limit)
 
 
-async def set_limit(session: Session, client: Client, limit: int) -> None:
+async def set_limit(session: Session, client: ClientSession, limit: int) -> None:
     """For a command that has a client open, and reports the limit itself."""
     if client.network.configured_ledger() is not None:
         _write_limit(session, limit)
@@ -59,9 +59,9 @@ async def set_limit(session: Session, client: Client, limit: int) -> None:
 
 def keep_by_budget(session: Session, *, keep: bool) -> bool:
     """For `renew --keep` and `--no-keep`: set or report the budget. Whether it renews all of this home's objects."""
-    from dds.client.pay.renewal_budget import budget_state, is_supported, provide_budget, read_budget_books
+    from dds.client.payment.renewal_budget import budget_state, is_supported, provide_budget, read_budget_books
 
-    async def work(client: Client) -> Funded | None:
+    async def work(client: ClientSession) -> Funded | None:
         ledger, key = client.ledger(), client.network.key
         if not await is_supported(ledger):
             return None

@@ -22,9 +22,9 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dds.client.client import Client
     from dds.client.read.exporting import ExportResult
     from dds.client.results import Progress
+    from dds.client.session import ClientSession
 
 
 class Reporter:
@@ -68,7 +68,7 @@ def import_(
     paths = check_paths(paths)
     confirm = quote_prompt(session, accept=yes)
 
-    async def work(client: Client) -> None:
+    async def work(client: ClientSession) -> None:
         sources, report = [sys.stdin.buffer if path == STDIN else Path(path) for path in paths], Reporter()
         async with aclosing(client.import_car(sources, options, report, confirm=confirm, partial=partial)) as roots:
             while True:
@@ -106,7 +106,7 @@ def export(
         check_output(target, overwrite=force)
         target = None if is_standard_output(target) else target
 
-    async def work(client: Client) -> ExportResult:
+    async def work(client: ClientSession) -> ExportResult:
         with progress_on(session) as report:
             to = target or sys.stdout.buffer
             return await client.export(

@@ -13,7 +13,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from dds.client.catalog.sync import SyncResult
+    from dds.client.stores.catalog.sync import SyncResult
 
 
 def app() -> typer.Typer:

@@ -16,7 +16,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
+    from dds.client.session import ClientSession
     from dds.protocol.compaction import CompactionResult
 
 
@@ -47,7 +47,7 @@ def compact(
         session.say(_money(plan))
         return accept or (not session.json and sys.stdin.isatty() and ask_yes("Compact?"))
 
-    async def work(client: Client) -> CompactionResult:
+    async def work(client: ClientSession) -> CompactionResult:
         from dds.wire.buckets import CATALOG_PREFIX
 
         if client.catalog.named(f"{CATALOG_PREFIX}*"):

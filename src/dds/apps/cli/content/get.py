@@ -22,8 +22,8 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     import typer  # loaded only for help and mistakes: it takes a tenth of the time of reading a post
 
-    from dds.client.client import Client
     from dds.client.results import GetResult
+    from dds.client.session import ClientSession
 
 STDOUT: Final = "-"
 GRANT_FILE_BYTES_MAX: Final = 1024
@@ -102,7 +102,7 @@ def get(
         target = None if is_standard_output(target) else target
     is_into = is_directory or (target is not None and target.is_dir())
 
-    async def work(client: Client) -> GetResult:
+    async def work(client: ClientSession) -> GetResult:
         with progress_on(session) as report:
             to = target or sys.stdout.buffer
             return await client.get(

@@ -14,7 +14,7 @@ SHOWN_MAX = 20  # lines for people; --json has all
 
 def held_rows(session: Session) -> list[dict[str, Any]]:
     """Oldest first, as JSON has them. Asks nobody."""
-    from dds.client.write.held import held_here
+    from dds.client.write.local_puts import held_here
     from dds.storage.client_state.catalog import Catalog
 
     home = session.open_home()

@@ -11,7 +11,7 @@ from dds.apps.cli.content.own_contents import own_contents
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
+    from dds.client.session import ClientSession
 
 
 def register(app: typer.Typer) -> None:
@@ -29,7 +29,7 @@ def index(
     """
     (cid,) = own_contents(session, [content])
 
-    async def work(client: Client) -> int:
+    async def work(client: ClientSession) -> int:
         return await client.index(cid, again=True)
 
     blocks = with_client(session, work)

@@ -17,8 +17,8 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dds.client.client import Client
-    from dds.client.pay.home_list import ContentRow, HomeList
+    from dds.client.objects.listing import ContentRow, HomeList
+    from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
 
 HEALTH: Final = {
@@ -49,7 +49,7 @@ def list_contents(
     from dds.storage.client_state.catalog import LOSS_ADVICE
     from dds.storage.disk.database import damaged_copies
 
-    async def work(client: Client) -> tuple[HomeList, list[SitePart]]:
+    async def work(client: ClientSession) -> tuple[HomeList, list[SitePart]]:
         from dds.client.sites.site_parts import site_parts
 
         return await client.contents(health=health), await site_parts(client, ask=health)
@@ -91,7 +91,7 @@ def _as_noted(session: Session, error: UnavailableError) -> HomeList:
     """What the home itself knows, where the network does not answer."""
     from dataclasses import replace
 
-    from dds.client.log.listing import noted_list
+    from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
@@ -201,7 +201,7 @@ def _size(row: ContentRow) -> str:
 
 
 def _until(row: ContentRow, count: int = 1) -> str:
-    from dds.client.pay.stored_text import earliest_text
+    from dds.client.objects.stored_until import earliest_text
     from dds.storage.disk.clock import wall_clock_ms
 
     return earliest_text(row, wall_clock_ms(), count)
@@ -209,8 +209,8 @@ def _until(row: ContentRow, count: int = 1) -> str:
 
 def totals(found: HomeList) -> str:
     """One line for people."""
-    from dds.client.pay.after_end import RECOVER
-    from dds.client.pay.stored_text import first_to_end
+    from dds.client.objects.expiry import RECOVER
+    from dds.client.objects.stored_until import first_to_end
 
     parts = [f"{contents_text(len(found.contents))}, {human_bytes(found.size_bytes)}"]
     if found.live_bytes is not None and found.paid_bytes:
@@ -234,7 +234,7 @@ def totals(found: HomeList) -> str:
 
 def _ended(rows: Sequence[ContentRow]) -> str:
     """Nodes keep expired content for a while; an owner without another copy needs to know how long."""
-    from dds.client.pay.after_end import RESCUE, REVIVE
+    from dds.client.objects.expiry import RESCUE, REVIVE
     from dds.protocol.terms import PUT_AGAIN
     from dds.runtime.dates import date_text
     from dds.storage.disk.clock import wall_clock_ms

@@ -16,8 +16,8 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
     from dds.client.results import Entry
+    from dds.client.session import ClientSession
 
 _LINE_BREAKS: Final = re.compile("[\n\r\v\f\x1c-\x1e\x85\u2028\u2029]")
 
@@ -38,7 +38,7 @@ def ls(
     link = find_link(session, content)
     root, path = link.cid, link.path
 
-    async def work(client: Client) -> list[Entry]:
+    async def work(client: ClientSession) -> list[Entry]:
         return await client.ls(root, path, link.key or client.keys.key_of)
 
     entries = with_client(session, work)

@@ -77,7 +77,7 @@ def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str)
 
 def _site_at(notes: Sequence[ContentNote], text: str) -> str:
     """The name of this home's site whose address that is; empty if there is none."""
-    from dds.client.heads.anchors import ANCHOR_ENDING
+    from dds.client.replicated.heads.anchors import ANCHOR_ENDING
     from dds.client.sites.site_head import LABEL_ENDING
     from dds.primitives.ipns_names import ed25519_public
     from dds.wire.heads import anchor_of
@@ -99,9 +99,9 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
 
 def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
     """`with_held`: also what only the home's daemon has so far."""
-    from dds.client.log.listing import notes_of_posts
-    from dds.client.pay.home_terms import all_contents
-    from dds.client.write.held import held_here, notes_of
+    from dds.client.objects.home_terms import all_contents
+    from dds.client.stores.posts.listing import notes_of_posts
+    from dds.client.write.local_puts import held_here, notes_of
     from dds.storage.client_state.catalog import Catalog
 
     home = session.open_home()

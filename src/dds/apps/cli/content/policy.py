@@ -16,9 +16,9 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dds.client.class_choice import Explanation
-    from dds.client.client import Client
     from dds.client.results import PutOptions
+    from dds.client.session import ClientSession
+    from dds.client.write.class_choice import Explanation
     from dds.placement.policy import Decision, Facts, PassedOver, Policy, Rule
 
 
@@ -89,7 +89,7 @@ def explain_puts(session: Session, paths: list[str], options: PutOptions) -> Non
     if STDIN in paths:
         raise InputError("--explain cannot read standard input, because its size is unknown", hint="write it to a file first")
 
-    async def work(client: Client) -> None:
+    async def work(client: ClientSession) -> None:
         for path in paths:
             found = await client.explain(Path(path), options)
             session.result({"path": path, **_data(found)}, "\n".join(describe(found)))

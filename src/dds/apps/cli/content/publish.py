@@ -19,7 +19,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
+    from dds.client.session import ClientSession
     from dds.client.sites.sites import Publication, Site
 
 
@@ -73,8 +73,8 @@ def publish(
     session = with_build_key(replace(session, quiet=quiet))
     confirm = quote_prompt(session, accept=yes, question="Publish it?")
 
-    async def work(client: Client) -> Publication:
-        from dds.client.pay.patronage import sponsorship_notes
+    async def work(client: ClientSession) -> Publication:
+        from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.sites import sites
 
         with progress_on(session) as report:

@@ -33,9 +33,9 @@ from dds.primitives.units import K_MAX, N_MAX, human_bytes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dds.client.client import Client
-    from dds.client.pay.offers import Offer
+    from dds.client.payment.offers import Offer
     from dds.client.results import PutOptions, PutResult
+    from dds.client.session import ClientSession
     from dds.wire.origin import Payment
 
 ClassName = Literal["auto", "standard", "hot", "archive", "custom"]
@@ -165,7 +165,7 @@ def put(
 
     is_first = is_first_put(session)
 
-    async def work(client: Client) -> int:
+    async def work(client: ClientSession) -> int:
         spent = 0
         for path in paths:
             source = sys.stdin.buffer if path == STDIN else Path(path)
@@ -197,7 +197,7 @@ def _with_log(options: PutOptions, paths: list[str], segment: bool | None) -> Pu
     Raises:
         InputError: --append-log with something that the log cannot take.
     """
-    from dds.client.log.choice import may_share
+    from dds.client.stores.posts.choice import may_share
     from dds.client.write.preview import is_small_file
     from dds.wire.log import POST_BYTES_MAX
 

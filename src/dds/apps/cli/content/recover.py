@@ -13,8 +13,8 @@ from dds.apps.cli.content.renew import quote_prompt, result_line
 from dds.primitives.money import short_tokens
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.pay.recovering import RecoveryResult
+    from dds.client.objects.recovery import RecoveryResult
+    from dds.client.session import ClientSession
 
 
 def register(app: typer.Typer) -> None:
@@ -40,7 +40,7 @@ def recover(
     own = own_contents(session, [text for text in contents or [] if text not in others])
     confirm = quote_prompt(session, "Register it again?", accept=yes)
 
-    async def work(client: Client) -> RecoveryResult:
+    async def work(client: ClientSession) -> RecoveryResult:
         return await client.recover([*own, *others.values()], term, confirm=confirm)
 
     result = with_client(session, work)

@@ -18,8 +18,8 @@ from dds.primitives.money import short_tokens
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from dds.client.client import Client
-    from dds.client.pay.renewal import RenewalOffer, RenewalResult, Renewed
+    from dds.client.objects.renewal import RenewalOffer, RenewalResult, Renewed
+    from dds.client.session import ClientSession
     from dds.primitives.cid import CID
 
 SHARED: Final = "others also pay for some of it: you prepay the full rent, and their part is refunded to you"
@@ -84,7 +84,7 @@ def renew(
         return
     confirm = quote_prompt(session, "Renew?", accept=yes)
 
-    async def work(client: Client) -> RenewalResult:
+    async def work(client: ClientSession) -> RenewalResult:
         from dds.client.sites.by_address import renew_with_sites
 
         return await renew_with_sites(client, chosen, addresses, term, confirm)
@@ -100,9 +100,9 @@ def renew(
 
 
 def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> None:
-    """Mark the objects for client/pay/keeping.py, and see to the budget; `term` as it was written, or the usual one."""
-    from dds.client.pay.dependencies import Dependencies
-    from dds.client.pay.renewal import TERM
+    """Mark the objects for renewal and set the budget. `term` is the text that the user typed, or the default."""
+    from dds.client.objects.dependencies import Dependencies
+    from dds.client.objects.renewal import TERM
     from dds.primitives.amounts import parse_epochs
     from dds.runtime import processes
     from dds.storage.client_state.catalog import Catalog

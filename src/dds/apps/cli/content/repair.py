@@ -18,8 +18,8 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.repair.results import RepairedContent, RepairResult
+    from dds.client.maintenance.repair.results import RepairedContent, RepairResult
+    from dds.client.session import ClientSession
 
 
 def register(app: typer.Typer) -> None:
@@ -62,7 +62,7 @@ def repair(
         session.result({"contents": []}, "nothing has been stored from this home")
         return
 
-    async def work(client: Client) -> RepairResult:
+    async def work(client: ClientSession) -> RepairResult:
         with progress_on(session) as report:
             return await client.repair(chosen, progress=report)
 

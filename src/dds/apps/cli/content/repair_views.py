@@ -14,8 +14,8 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dds.client.client import Client
-    from dds.client.repair.results import ExplainedSegment
+    from dds.client.maintenance.repair.results import ExplainedSegment
+    from dds.client.session import ClientSession
     from dds.primitives.cid import CID
     from dds.storage.node_state.repair_notes import Outcome, RepairNotes, Waiting
 
@@ -69,7 +69,7 @@ def show_reasons(session: Session, named: Sequence[str], *, everything: bool) ->
     if everything:
         contents = own_contents(session, [], everything=True)
 
-    async def work(client: Client) -> list[ExplainedSegment]:
+    async def work(client: ClientSession) -> list[ExplainedSegment]:
         return await client.explain_repair(contents, segments)
 
     found = with_client(session, work)

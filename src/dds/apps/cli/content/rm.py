@@ -17,8 +17,8 @@ from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.pay.content_removal import RemovalPlan
+    from dds.client.objects.removal import RemovalPlan
+    from dds.client.session import ClientSession
 
 
 def register(app: typer.Typer) -> None:
@@ -49,8 +49,8 @@ def rm(
             session.say(line)
         return yes or (not session.json and sys.stdin.isatty() and ask_yes("Remove it?"))
 
-    async def work(client: Client) -> RemovalPlan:
-        from dds.client.pay.patronage import sponsorship_notes
+    async def work(client: ClientSession) -> RemovalPlan:
+        from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.sites.site_parts import removal_harm
 
         harm = await removal_harm(client, chosen)

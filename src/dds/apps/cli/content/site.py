@@ -19,8 +19,8 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.pay.home_list import ContentRow
+    from dds.client.objects.listing import ContentRow
+    from dds.client.session import ClientSession
     from dds.client.sites.sites import Site
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The site, as given to 'dds publish --name'.")]
@@ -37,9 +37,9 @@ def app() -> typer.Typer:
 
 def list_sites(session: Session) -> None:
     """List this home's sites with their addresses, and until when they are stored."""
-    from dds.client.pay.stored_text import first_to_end, until_fields
+    from dds.client.objects.stored_until import first_to_end, until_fields
 
-    async def work(client: Client) -> list[tuple[str, str, ContentRow | None]]:
+    async def work(client: ClientSession) -> list[tuple[str, str, ContentRow | None]]:
         from dds.client.sites.site_head import label_of
         from dds.client.sites.site_parts import site_parts
         from dds.client.sites.sites import site_names
@@ -65,7 +65,7 @@ def list_sites(session: Session) -> None:
 
 
 def _stored(row: ContentRow | None) -> str:
-    from dds.client.pay.stored_text import until_text
+    from dds.client.objects.stored_until import until_text
     from dds.storage.disk.clock import wall_clock_ms
 
     return "" if row is None else f"  stored until {until_text(row, wall_clock_ms())}"
@@ -76,7 +76,7 @@ def history(session: Session, name: NameArgument) -> None:
     from dds.client.sites.sites import show_site
     from dds.runtime.dates import date_text
 
-    async def work(client: Client) -> tuple[Site, list[int], dict[CID, ContentRow]]:
+    async def work(client: ClientSession) -> tuple[Site, list[int], dict[CID, ContentRow]]:
         site = await show_site(client, name)
         elsewhere = [each.number for each in site.versions if client.catalog.content(CID(each.content)) is None]
         return site, elsewhere, await client.dates()

@@ -18,7 +18,7 @@ from dds.primitives.money import format_tokens, short_tokens
 from dds.primitives.units import KIB, human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.pay.patronage import ReadSponsorship
+    from dds.client.objects.sponsoring import ReadSponsorship
 
 
 def register(app: typer.Typer) -> None:
@@ -56,7 +56,7 @@ def sponsor(
     (cid,) = any_contents(session, [named])
     if named != content:
         session.say(f"using the site's current version, {cid_text(cid)}; a sponsorship does not cover other versions")
-    from dds.client.pay import patronage
+    from dds.client.objects import sponsoring as patronage
 
     found = None if units is None else with_client(session, lambda client: client.parts_of(cid))
 

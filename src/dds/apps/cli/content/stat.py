@@ -17,8 +17,8 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
     from dds.client.results import ContentStat, HomeStat, SegmentStat
+    from dds.client.session import ClientSession
 
 
 def register(app: typer.Typer) -> None:
@@ -43,7 +43,7 @@ def stat(
     if path:
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
 
-    async def work(client: Client) -> ContentStat:
+    async def work(client: ClientSession) -> ContentStat:
         return await client.stat(root, as_listed=True)
 
     result = with_client(session, work)
@@ -63,7 +63,7 @@ def _content_and_path(session: Session, text: str) -> tuple[CID, str]:
 
 
 def _home(session: Session) -> None:
-    async def work(client: Client) -> HomeStat:
+    async def work(client: ClientSession) -> HomeStat:
         with progress_on(session) as report:
             return await client.home_stat(report)
 
@@ -91,7 +91,7 @@ def _again(count: int) -> list[str]:
 
 def describe(result: ContentStat, *, verbose: bool) -> list[str]:
     """The report, a line a fact; with `verbose` every segment's holders too."""
-    from dds.client.pay.content_term import term_text
+    from dds.client.objects.term import term_text
     from dds.protocol.nines import nines_text
     from dds.storage.disk.clock import wall_clock_ms
 

@@ -20,11 +20,11 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    from dds.client.client import Client
-    from dds.client.move.tier_status import TierStatus
-    from dds.client.move.tiering import MovePlan, MoveResult, SegmentStanding
-    from dds.client.move.upgrade import UpgradeResult
-    from dds.client.move.upgrade_plan import Step, UpgradePlan
+    from dds.client.maintenance.tiering.move import MovePlan, MoveResult, SegmentStanding
+    from dds.client.maintenance.tiering.status import TierStatus
+    from dds.client.maintenance.tiering.upgrade import UpgradeResult
+    from dds.client.maintenance.tiering.upgrade_plan import Step, UpgradePlan
+    from dds.client.session import ClientSession
 
 ToClass = Literal["standard", "hot", "archive", "custom"]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")]
@@ -41,7 +41,7 @@ def app() -> typer.Typer:
 def status(session: Session) -> None:
     """Show each object's class, reads and recommended class."""
 
-    async def work(client: Client) -> list[TierStatus]:
+    async def work(client: ClientSession) -> list[TierStatus]:
         return await client.tier_status()
 
     rows = with_client(session, work)
@@ -80,7 +80,7 @@ def move(
         )
     confirm = quote_prompt(session, accept=yes, question="Move it?")
 
-    async def work(client: Client) -> MoveResult:
+    async def work(client: ClientSession) -> MoveResult:
         with progress_on(session) as report:
             return await client.move(
                 root,
@@ -136,7 +136,7 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
     """
     confirm = quote_prompt(session, accept=yes, question="Move it?")
 
-    async def work(client: Client) -> tuple[list[MoveResult], list[dict[str, object]]]:
+    async def work(client: ClientSession) -> tuple[list[MoveResult], list[dict[str, object]]]:
         moved: list[MoveResult] = []
         failed: list[dict[str, object]] = []
         for row in await client.tier_status():
@@ -175,14 +175,14 @@ def upgrade(session: Session, yes: YesOption = False) -> None:
     Re-encodes what was put with no class named, towards today's default. Its end date does not change. With a renewal budget,
     it also allows the nodes to do so later, while this machine is off.
     """
-    from dds.client.move.upgrade import Upgrader
-    from dds.client.move.upgrade_plan import UpgradePlan
+    from dds.client.maintenance.tiering.upgrade import Upgrader
+    from dds.client.maintenance.tiering.upgrade_plan import UpgradePlan
     from dds.storage.client_state.catalog import Catalog
 
     home = ledger_session.ledger_home(session)
     config = home.client_config()
 
-    async def work(client: Client) -> UpgradeResult:
+    async def work(client: ClientSession) -> UpgradeResult:
         with Catalog(home.catalog_file) as catalog, progress_on(session) as report:
             upgrader = Upgrader(client.network, catalog, home, client.network.ledger(config.ledger_access), report)
             return await upgrader.run(lambda plan: _approve(session, plan, yes=yes or config.accept_quotes))

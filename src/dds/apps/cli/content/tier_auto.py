@@ -19,12 +19,12 @@ from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, human_bytes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dds.client.client import Client
-    from dds.client.move.consent import AutoTiering, Consents
+    from dds.client.maintenance.tiering.consent import AutoTiering, Consents
     from dds.client.results import Progress
+    from dds.client.session import ClientSession
     from dds.ledger.records import MoveBudget
+    from dds.ledger_client.client import LedgerEvent
     from dds.primitives.cid import CID
-    from dds.runtime.ledger_client import LedgerEvent
 
 RENT_LIMIT_PERCENT_MAX: Final = 10_000
 MOVES_SHOWN: Final = 40
@@ -80,7 +80,7 @@ def auto(
         return
     amount = parse_tokens(budget) if budget else None
 
-    async def work(client: Client) -> tuple[Consents, MoveBudget | None]:
+    async def work(client: ClientSession) -> tuple[Consents, MoveBudget | None]:
         before, after_epochs = await _tiering(session, client).budget(), await _epochs(session, client, after)
         pool = 0 if before is None else before.pool
         if amount is None and not pool:
@@ -116,7 +116,7 @@ def auto(
 
 
 def _withdraw(session: Session, chosen: list[CID]) -> None:
-    async def work(client: Client) -> tuple[int, int]:
+    async def work(client: ClientSession) -> tuple[int, int]:
         tiering = _tiering(session, client)
         before = await tiering.budget()
         returned = 0 if chosen or before is None else before.pool
@@ -130,12 +130,12 @@ def _withdraw(session: Session, chosen: list[CID]) -> None:
     session.result({"segments": segments, "returned": returned}, text)
 
 
-async def allow_after_put(session: Session, client: Client, content: CID) -> None:
+async def allow_after_put(session: Session, client: ClientSession, content: CID) -> None:
     """Give a new object the consent that its policy rule or config.toml asks for, if the identity has a tiering budget."""
     config = session.open_home().client_config()
     if not config.ledger or not (config.archive_after_days or client.catalog.tier(content).archive_after_days):
         return
-    from dds.client.move.consent import NO_WAIT
+    from dds.client.maintenance.tiering.consent import NO_WAIT
     from dds.ledger.records import MOVE_BUDGETS
 
     tiering = _tiering(session, client)
@@ -154,8 +154,10 @@ async def allow_after_put(session: Session, client: Client, content: CID) -> Non
         session.say(f"note: not under automatic tiering: {why}" if why else "it moves to the archive and back automatically")
 
 
-def _tiering(session: Session, client: Client, progress: Callable[[Progress], None] = lambda progress: None) -> AutoTiering:
-    from dds.client.move.consent import AutoTiering
+def _tiering(
+    session: Session, client: ClientSession, progress: Callable[[Progress], None] = lambda progress: None
+) -> AutoTiering:
+    from dds.client.maintenance.tiering.consent import AutoTiering
     from dds.erasure.geometry import ARCHIVES
 
     config = session.open_home().client_config()
@@ -163,7 +165,7 @@ def _tiering(session: Session, client: Client, progress: Callable[[Progress], No
     return AutoTiering(client.network, client.catalog, ledger, ARCHIVES[config.archive], config.archive_after_days, progress)
 
 
-async def _epochs(session: Session, client: Client, text: str) -> int | None:
+async def _epochs(session: Session, client: ClientSession, text: str) -> int | None:
     from dds.ledger.records import PARAMS
     from dds.primitives.amounts import parse_epochs
     from dds.protocol.popularity import DAY_MS

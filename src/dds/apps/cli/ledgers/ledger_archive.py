@@ -25,8 +25,8 @@ from dds.engines.checkpoints import buckets_of
 from dds.ledger.checkpoint import open_index
 from dds.ledger.events import Event
 from dds.ledger.genesis import Genesis, hash_of
+from dds.ledger_client.client import LedgerEvent
 from dds.primitives.errors import ConfigError, FormatError, InputError
-from dds.runtime.ledger_client import LedgerEvent
 from dds.storage.disk.fileops import FILE_MODE, disk_errors
 from dds.storage.ledger_state.checkpoint_file import CheckpointFile
 from dds.wire.codec import decode, encode, in_words

@@ -26,7 +26,7 @@ async def copy_before(desk: Desk, height: int | None, watch: Watch | None = None
         NotFoundError: the host has pruned the blocks after it.
     """
     from dds.apps.cli.ledgers.ledger_replay import Copy
-    from dds.runtime.ledger_checkpoints import offered
+    from dds.ledger_client.checkpoints import offered
 
     genesis, kept = await desk.client.genesis(), await desk.client.kept()
     usable = [offer.height for offer in kept.checkpoints if offer.height >= kept.first_height - 1]

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from dds.apps.cli.common.ledger_session import Desk
 from dds.apps.cli.ledgers.ledger_blocks import block_progress, blocks_to, copy_before
 from dds.ledger.case import cut_case, cut_challenges, loss_votes
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import IntegrityError, NotFoundError
-from dds.runtime.ledger_client import LedgerClient
 from dds.wire.case import Excerpt, encode_case
 from dds.wire.ledger_api import BlockReply
 from dds.wire.seal import seal

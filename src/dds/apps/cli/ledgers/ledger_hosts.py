@@ -13,7 +13,7 @@ from dds.apps.cli.common.session import printable, run_async
 from dds.primitives.errors import DDSError
 
 if TYPE_CHECKING:
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
     from dds.storage.homes.addresses import LedgerAccess
     from dds.storage.homes.home import ClientConfig, NodeConfig
 
@@ -46,14 +46,14 @@ def _state(row: HostRow) -> str:
 
 
 def require_no_fork(rows: Sequence[HostRow]) -> None:
-    from dds.runtime.ledger_heads import LedgerFork
+    from dds.ledger_client.heads import LedgerFork
 
     if forked := [row for row in rows if row.state == "forked"]:
         raise LedgerFork(forked[0].problem, hint=f"tell the operator of {forked[0].address}")
 
 
 def check_ledger_hosts(config: ClientConfig | NodeConfig) -> Check:
-    from dds.runtime.ledger_client import open_ledger
+    from dds.ledger_client.client import open_ledger
 
     async def survey() -> list[HostRow]:
         async with open_ledger(config.ledger_access, network=config.network) as client:

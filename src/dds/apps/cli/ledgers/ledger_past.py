@@ -22,7 +22,7 @@ from dds.primitives.ids import parse_id
 
 if TYPE_CHECKING:
     from dds.apps.cli.ledgers.ledger_archive import Archive, End
-    from dds.runtime.ledger_client import LedgerClient, LedgerEvent
+    from dds.ledger_client.client import LedgerClient, LedgerEvent
     from dds.storage.homes.home import Home
     from dds.storage.ledger_state.ledger_home import LedgerHome
     from dds.wire.ledger_api import Head
@@ -43,7 +43,7 @@ def checkpoint(
         raise InputError(f"{file} already exists", hint="choose another path, or replace it with --force")
 
     async def work(desk: Desk) -> tuple[Head, Head]:
-        from dds.runtime.ledger_checkpoints import fetch
+        from dds.ledger_client.checkpoints import fetch
 
         newest = await desk.client.head()
         with part_progress(session) as report:
@@ -171,8 +171,8 @@ def _known_hosts(home: Home, made: LedgerHome) -> set[bytes]:
 
 
 async def _fetch(home: Home, made: LedgerHome, address: str, path: Path, report: Callable[[int, int], None]) -> None:
-    from dds.runtime.ledger_checkpoints import fetch
-    from dds.runtime.ledger_client import open_ledger
+    from dds.ledger_client.checkpoints import fetch
+    from dds.ledger_client.client import open_ledger
 
     network = made.genesis().network if made.genesis_file.exists() else ""
     if not network and home.config_file.exists():
@@ -242,7 +242,7 @@ async def _extend(desk: Desk, target: Archive) -> tuple[int, int]:
 
 async def _beginning(client: LedgerClient, target: Archive, first_height: int) -> int:
     """The first block of a new archive; where that is not the ledger's first, the state before it lies beside the file."""
-    from dds.runtime.ledger_checkpoints import fetch
+    from dds.ledger_client.checkpoints import fetch
     from dds.storage.ledger_state.checkpoint_file import CheckpointFile
     from dds.wire.ledger_checkpoint import HEAD_PART
 

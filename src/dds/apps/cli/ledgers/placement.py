@@ -24,8 +24,8 @@ from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
 if TYPE_CHECKING:
     from dds.apps.cli.ledgers.ledger_replay import Copy
     from dds.apps.cli.ledgers.placement_replay import Derived, Drawn, Seat
-    from dds.client.client import Client
     from dds.client.results import SegmentStat
+    from dds.client.session import ClientSession
     from dds.placement.explain import Explanation, NodePlace
 
 SHORT_CHARS: Final = 12
@@ -86,7 +86,7 @@ def _segments(session: Session, what: str) -> list[bytes]:
 
 
 def _stats(session: Session, content: CID) -> list[SegmentStat]:
-    async def work(client: Client) -> list[SegmentStat]:
+    async def work(client: ClientSession) -> list[SegmentStat]:
         return (await client.stat(content)).segments
 
     return with_client(session, work)

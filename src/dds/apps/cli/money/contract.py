@@ -257,7 +257,7 @@ def withdraw(session: Session, contract: ContractArgument, amount: AmountArgumen
 
     AMOUNT may be 'all'.
     """
-    from dds.client.pay.left_reservations import left_reservations
+    from dds.client.payment.unused_reservations import left_reservations
     from dds.wire.ledger import CancelReservations, WithdrawEscrow
 
     asked = None if amount == "all" else positive_tokens(amount)
@@ -314,7 +314,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
 
 def _pays_for_buckets(desk: Desk, standing: ContractStanding) -> bool:
     """As far as this home knows them."""
-    from dds.client.pay.home_terms import all_contents
+    from dds.client.objects.home_terms import all_contents
     from dds.client.sites.site_parts import is_of_buckets
     from dds.storage.client_state.catalog import Catalog
 

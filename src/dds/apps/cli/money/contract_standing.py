@@ -123,7 +123,7 @@ async def _noted_segments(desk: Desk, publishers: set[bytes]) -> dict[bytes, Seg
 
 
 async def _find_segments(desk: Desk, names: Iterable[bytes]) -> dict[bytes, Segment]:
-    from dds.client.pay.home_terms import find_all
+    from dds.client.payment.books import find_all
     from dds.ledger.records import SEGMENTS
 
     wanted = list(names)

@@ -25,11 +25,11 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dds.client.client import Client
     from dds.client.endowing import Gift
+    from dds.client.session import ClientSession
     from dds.ledger.params import Params
     from dds.ledger.records import Contract, Endowment
-    from dds.runtime.ledger_client import TxDone
+    from dds.ledger_client.client import TxDone
     from dds.wire.ledger import AnyBody
 
 LASTS_YEARS_MAX: Final = 1_000  # that are counted
@@ -137,7 +137,7 @@ def _site_named(session: Session, name: str) -> list[CID]:
 def _for_content(session: Session, contents: Sequence[CID], units: int | None, wallet: str | None, *, yes: bool) -> None:
     """Give `units`, or show the object's endowments."""
     from dds.client.endowing import gift_for_object, prepay_replaceable
-    from dds.client.pay import patronage
+    from dds.client.objects import sponsoring as patronage
     from dds.ledger.rules.content_endowments import endowed_contract_id
     from dds.wire.ledger import EndowContent
 
@@ -157,7 +157,7 @@ def _for_content(session: Session, contents: Sequence[CID], units: int | None, w
         return
     confirm(session, f"Give {format_tokens(units)} to keep {cid_text(content)} stored? It cannot be withdrawn", yes=yes)
 
-    async def prepare(client: Client) -> tuple[Gift, EndowContent]:
+    async def prepare(client: ClientSession) -> tuple[Gift, EndowContent]:
         gift = await gift_for_object(client, found, units, anchors)
         return gift, await patronage.endowing(client.network, client.ledger(), found, gift.rest)
 

@@ -141,7 +141,7 @@ def quote(
     ] = None,
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
-    from dds.client.pay.registry import count_supply
+    from dds.client.payment.registry import count_supply
     from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, WIDE_SHORT, class_geometry
     from dds.placement.sizing import class_within, nodes_for_wide, widest_geometry
 

@@ -29,7 +29,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.money import SYMBOL, format_tokens, parse_tokens
 
 if TYPE_CHECKING:
-    from dds.client.pay.patronage import ReadSponsorship
+    from dds.client.objects.sponsoring import ReadSponsorship
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ def show(
     """Show an account's balance, escrow, deposit and stake."""
 
     async def work(desk: Desk) -> Holdings:
-        from dds.client.pay.patronage import sponsorships
+        from dds.client.objects.sponsoring import sponsorships
         from dds.ledger.records import MOVE_BUDGETS
 
         found = await holdings(desk, desk.key.public if account is None else desk.account(account))

@@ -46,7 +46,7 @@ def lost(
     """
     from dds.runtime import processes
     from dds.storage.fragments.store_identity import HINT, accept_next_store, check_store
-    from dds.storage.node_state.lost_word import LostWord, read_lost_word, say_lost
+    from dds.storage.node_state.loss_decision import LostWord, read_lost_word, say_lost
 
     if rebuild and report:
         raise InputError("--rebuild and --report cannot be combined", hint="give one of them")
@@ -82,7 +82,7 @@ def lost(
 def check_store_of(files: NodeHome, config: NodeConfig, health: dict[str, Any] | None) -> Iterator[Check]:
     """Only problems: the store is missing or is another one, it lacks paid shares, or a declared loss is not dealt with yet."""
     from dds.storage.fragments.store_identity import HINT, check_store
-    from dds.storage.node_state.lost_word import LostWord, read_lost_word
+    from dds.storage.node_state.loss_decision import LostWord, read_lost_word
 
     if STORAGE_ROLES.isdisjoint(config.roles):
         return

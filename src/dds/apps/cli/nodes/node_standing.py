@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from dds.ledger.params import Params
     from dds.ledger.records import Node, Standing
-    from dds.runtime.ledger_client import LedgerClient
+    from dds.ledger_client.client import LedgerClient
     from dds.storage.homes.home import NodeConfig
 
 JOIN_CHECKED: Final = "network join INVITATION --node"  # unlike `node join`, it checks reachability before it stakes

@@ -94,7 +94,7 @@ def _ask(network: str, node: NodeID, address: str) -> dict[str, object]:
 def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
     """On the ledger that pays it; one that cannot be asked is what is missing."""
     from dds.ledger.params import Params
-    from dds.runtime.ledger_client import open_ledger
+    from dds.ledger_client.client import open_ledger
     from dds.runtime.tasks import within
 
     async def ask() -> NodeStanding:

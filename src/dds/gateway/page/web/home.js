@@ -65,7 +65,7 @@ function drawSignIn(place) {
     form(signIn, field, el("button", { class: "main" }, "Sign in")));
 }
 
-// The gateway words the date, as `dds list` does (stored_text.py).
+// The gateway words the date, as `dds list` does (stored_until.py).
 function termText({ term, stored_text, in_grace, todo }) {
   if (term === "unregistered") return [marked("bad", stored_text), el("div", { class: "q" }, "to keep it: ", el("code", null, todo))];
   if (term === "ended") return marked("bad", stored_text);

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from dds.client.buckets.store import ROOM_BYTES as BUCKET_LOG_BYTES
-from dds.client.log.choice import ROOM_BYTES as POSTS_LOG_BYTES
+from dds.client.stores.posts.choice import ROOM_BYTES as POSTS_LOG_BYTES
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.erasure.geometry import STANDARD, Geometry, contract_class, stored_bytes, stripe_shapes
 from dds.erasure.rooms import blank_segment

@@ -1,6 +1,6 @@
 """What nodes do about shares that the ledger does not assign to them: take them up again, or garbage-collect them.
 
-The product decides what may be deleted (`protocol/letting_go.py`, `protocol/rollback.py`). Nodes check once a day.
+The product decides what may be deleted (`protocol/garbage_collection.py`, `protocol/rollback.py`). Nodes check once a day.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dds.harness.sim.rollback import Guard
 from dds.harness.sim.upload_run import Violation
 from dds.ledger.records import NODES, SEGMENTS, STANDINGS, Holding, Segment, number_key
 from dds.primitives.ids import SegmentID
-from dds.protocol.letting_go import Fate, Holder, Noted, asked_about, fate_of, may_go
+from dds.protocol.garbage_collection import Fate, Holder, Noted, asked_about, fate_of, may_go
 from dds.wire.ledger import Loss, TakeUp
 
 TRASH_EPOCHS: Final = WEEK_EPOCHS  # the default of `trash_window_s`

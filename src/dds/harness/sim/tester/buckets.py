@@ -23,7 +23,7 @@ from dds.s3.hosting import Hosted
 
 BUCKET: Final = "media"
 STREAM_PAUSE_S_MAX: Final = 2.5
-WRITER_PACKAGES: Final = ("dds.client.buckets.", "dds.client.log.", "dds.storage.client_state.bucket_index")
+WRITER_PACKAGES: Final = ("dds.client.buckets.", "dds.client.replicated.log.", "dds.storage.client_state.bucket_index")
 
 
 @dataclass(eq=False)

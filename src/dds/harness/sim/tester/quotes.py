@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dds.apps.cli.content import compact, put, renew
-from dds.client.catalog.sync import CatalogSync
-from dds.client.log.posts import Posts
-from dds.client.storing import Storing
+from dds.client.stores.catalog.sync import CatalogSync
+from dds.client.stores.posts.posts import Posts
+from dds.client.write.storing import Storing
 from dds.harness.sim.tester.world import Answer, Program, World
 from dds.harness.sim.virtual.process import Process
+from dds.ledger_client.client import LedgerClient, TxDone
 from dds.node.origin.sending import Sending
 from dds.primitives.errors import LedgerRefused
-from dds.runtime.ledger_client import LedgerClient, TxDone
 
 QUOTED: Final = ("put", "import", "publish", "s3 publish", "renew", "site renew", "recover", "tier move", "tier run", "compact")
 COSTS: Final = ("rent", "fee", "fee-burned", "repair-reserve")

@@ -1,0 +1,131 @@
+"""The nodes that a client knows, their addresses, and the peers to ask for more.
+
+Records are signed by the node they describe. An expired one still gives an address worth trying, since the node proves its key
+when it is dialled. Source: docs/spec/discovery.md, "Joining as a client".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from itertools import chain, zip_longest
+from pathlib import Path
+from typing import Final, TypeVar
+
+from dds.client.discovery.exchange import Exchange
+from dds.primitives.errors import ConfigError, FormatError
+from dds.primitives.ids import NodeID
+from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_private_daemon
+from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
+from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
+from dds.transport.client import PeerClient
+from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NodeRecord, is_current, open_record
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+
+NODES_MAX: Final = 4096
+RECORDS_CACHED_MAX: Final = 256  # verified ones: every node that is asked tells of the same others
+
+
+class Directory:
+    def __init__(self, config: ClientConfig, client: PeerClient, clock_ms: Callable[[], int]) -> None:
+        self._config, self._client, self._clock_ms = config, client, clock_ms
+        self.records: dict[NodeID, NodeRecord] = {}  # that were current when they arrived
+        self.bootstrap: dict[NodeID, list[Address]] = {}
+        self.answered: dict[NodeID, float] = {}  # in the latest exchange, with the seconds it took
+        self._latest: dict[NodeID, tuple[NodeRecord, bytes]] = {}  # expired ones too
+        self._saved: list[bytes] = []
+        self._saving = asyncio.Lock()
+
+    def load(self, remembered: Sequence[bytes]) -> None:
+        """Begin with the configured nodes and those of an earlier session."""
+        for node, host, port in map(parse_node_address, self._config.bootstrap):
+            self.bootstrap.setdefault(node, []).append((host, port))
+            self._client.learn(node, self.bootstrap[node])
+        self._saved = list(remembered)
+        self.learn(remembered)
+
+    def learn(self, records: Sequence[bytes]) -> list[NodeID]:
+        """Keep what is new of these signed records. Returns the nodes of the valid ones."""
+        nodes = []
+        for raw in records:
+            with suppress(FormatError):
+                record = _verified(raw, self._config.network)
+                self._keep(record, raw)
+                nodes.append(NodeID(record.node_id))
+        return nodes
+
+    def _keep(self, record: NodeRecord, raw: bytes) -> None:
+        node, now_ms = NodeID(record.node_id), self._clock_ms()
+        is_wanted = record.seq > self._latest[node][0].seq if node in self._latest else len(self._latest) < NODES_MAX
+        if not is_wanted or record.seq > now_ms + CLOCK_SKEW_MS_MAX:
+            return
+        self._latest[node] = record, raw
+        if is_current(record, NODE, now_ms):
+            self.records[node] = record
+        self.dial_at(node, [])
+
+    def dial_at(self, node: NodeID, first: Sequence[Address]) -> None:
+        """Dial the node at `first`, then where its record says, then where it is configured: a DNS name outlives a record."""
+        recorded = dial_addresses(self._latest[node][0]) if node in self._latest else []
+        self._client.learn(node, list(dict.fromkeys([*first, *recorded, *self.bootstrap.get(node, ())])))
+
+    async def exchange(self) -> bool:
+        """Ask for current records. Whether any node answered."""
+        contacts = _by_turns(self._best(), list(self.bootstrap))
+        contacts.sort(key=lambda node: node in self._latest and is_private_daemon(self._latest[node][0]))  # they hear news late
+        exchange = Exchange(self._client, contacts, self._ledger_hosts(), self.learn)
+        await exchange.run(one_is_enough=bool(self.records))
+        self.answered = exchange.answered
+        return bool(self.answered)
+
+    def _ledger_hosts(self) -> list[NodeID]:
+        hosts = [parse_node_address(text) for text in self._config.ledger_access.hosts]
+        for node, host, port in hosts:
+            if not self._client.known(node):
+                self._client.learn(node, [(host, port)])
+        return [node for node, _, _ in hosts]
+
+    def _best(self) -> list[NodeID]:
+        """Nodes that answered, then the others in the order in which we heard of them, those with expired records last."""
+        now_ms = self._clock_ms()
+        others = sorted(self._latest, key=lambda node: self._latest[node][0].expires_ms <= now_ms)
+        return [node for node in dict.fromkeys([*self.answered, *others]) if node in self._latest][:NODES_KEPT_MAX]
+
+    async def save(self, path: Path) -> None:
+        """Remember the best nodes for the next session. A read-only home does without."""
+        async with self._saving:
+            records = [self._latest[node][1] for node in self._best()]
+            if records[:1] == self._saved[:1] and set(records) == set(self._saved):
+                return
+            self._saved = records
+            try:
+                await asyncio.to_thread(save_known_nodes, path, records)
+            except ConfigError as error:
+                log.info("cannot save the known nodes: %s", error.message)
+
+    def dht_addresses(self) -> list[Address]:
+        """Of the nodes that answered, then by turns the configured ones and a sample of all."""
+        records = [record for record in self.records.values() if not is_private_daemon(record)] or list(self.records.values())
+        random.SystemRandom().shuffle(records)
+        records.sort(key=lambda record: record.node_id not in self.answered)
+        recorded = [address for record in records[:NODES_KEPT_MAX] for address in dht_addresses(record)]
+        return _by_turns(recorded, [parse_host_port(text) for text in self._config.dht_bootstrap])
+
+    def is_on_loopback(self) -> bool:
+        """Whether the whole network is on this machine."""
+        return all_loopback([*self.dht_addresses(), *chain.from_iterable(self.bootstrap.values())])
+
+
+def _by_turns(first: Sequence[T], second: Sequence[T]) -> list[T]:
+    return list(dict.fromkeys(each for pair in zip_longest(first, second) for each in pair if each is not None))
+
+
+@lru_cache(RECORDS_CACHED_MAX)
+def _verified(raw: bytes, network: str) -> NodeRecord:
+    return open_record(raw, NODE, network)

@@ -1,0 +1,156 @@
+"""Finds a segment's holders beyond those in the manifest, from the nodes, their announcements and finally the ledger.
+
+A manifest lists the nodes that were selected when it was signed; some were replaced during the upload and others have left
+since. The results are only hints: a wrong one costs a request.
+
+Decides which nodes to query and how many. fetcher.py and get.py decide when a search is worthwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.newcomers import find_newcomers
+from dds.client.discovery.queries import held_by
+from dds.client.discovery.segments import Segment
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.units import N_MAX
+from dds.runtime.tasks import gather_all
+from dds.wire.codec import decode
+from dds.wire.providers import HOLDERS_PATH, KEY_BYTES, REPLY_BYTES_MAX, HoldersReply, ProviderKey
+
+log = logging.getLogger(__name__)
+
+NODES_ASKED_MAX: Final = 128
+ASKED_AT_ONCE: Final = 32
+SEGMENTS_SOUGHT_MAX: Final = 256  # looked up in one go; known nodes are asked for all of them
+REFERRAL_TIMEOUT_S: Final = 3.0
+LEDGER_TIMEOUT_S: Final = 5.0
+
+
+async def indices_held(network: Network, node: NodeID, segment_id: SegmentID) -> list[int]:
+    """The fragment indices of a segment that a node says it holds; none if it does not answer."""
+    return (await held_by(network.client, node, [segment_id])).get(segment_id, [])
+
+
+async def holders_among_known(network: Network, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
+    """Ask every node we know, up to NODES_ASKED_MAX, what it holds of a segment: (fragment index, node)."""
+    return await _holders_among(network, segment_id, network.known_nodes())
+
+
+async def _holders_among(network: Network, segment_id: SegmentID, nodes: Sequence[NodeID]) -> list[tuple[int, NodeID]]:
+    room = asyncio.Semaphore(ASKED_AT_ONCE)
+
+    async def ask(node: NodeID) -> list[tuple[int, NodeID]]:
+        async with room:
+            return [(index, node) for index in await indices_held(network, node, segment_id)]
+
+    return [found for answer in await gather_all([ask(node) for node in nodes[:NODES_ASKED_MAX]]) for found in answer]
+
+
+async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[int, list[NodeID]]]:
+    """Which fragments of these segments known nodes have, up to NODES_ASKED_MAX, and those that announce them; a segment
+    of which nothing is found is left out. Every answer is the holder's own, now."""
+    room = asyncio.Semaphore(ASKED_AT_ONCE)
+
+    async def named(segment_id: SegmentID) -> list[NodeID]:
+        async with room:
+            return [node for _, node in await network.segment_holders(segment_id)]
+
+    async def ask(node: NodeID, wanted: Sequence[SegmentID]) -> dict[SegmentID, list[int]]:
+        async with room:
+            return await held_by(network.client, node, wanted)
+
+    asked = {node: list(segments) for node in network.known_nodes()[:NODES_ASKED_MAX]}
+    sought = segments[:SEGMENTS_SOUGHT_MAX]
+    for segment_id, nodes in zip(sought, await gather_all([named(segment_id) for segment_id in sought]), strict=True):
+        for node in nodes:
+            if segment_id not in asked.setdefault(node, []):
+                asked[node].append(segment_id)
+    return holders_by_index(asked, await gather_all([ask(node, wanted) for node, wanted in asked.items()]))
+
+
+def holders_by_index(
+    nodes: Iterable[NodeID], answers: Iterable[Mapping[SegmentID, list[int]]]
+) -> dict[SegmentID, dict[int, list[NodeID]]]:
+    """From each node's answer to `held_by`."""
+    found: dict[SegmentID, dict[int, list[NodeID]]] = {}
+    for node, answer in zip(nodes, answers, strict=True):
+        for segment_id, indices in answer.items():
+            for index in {index for index in indices if 0 <= index < N_MAX}:
+                found.setdefault(segment_id, {}).setdefault(index, []).append(node)
+    return found
+
+
+async def referred_holders(network: Network, segment_id: SegmentID, nodes: Sequence[NodeID]) -> list[tuple[int, NodeID]]:
+    """Whom these nodes name as the present holders of a segment. Only those that still hold some of it know."""
+
+    async def ask(node: NodeID) -> list[tuple[int, NodeID]]:
+        path, timeout_s = f"{HOLDERS_PATH}/{id_text(segment_id)}", network.connections.wait_s(REFERRAL_TIMEOUT_S)
+        try:
+            raw = await network.client.get(node, path, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s)
+            holders = decode(raw, HoldersReply, max_bytes=REPLY_BYTES_MAX).holders
+        except DDSError:
+            return []
+        network.learn([each.record for each in holders])
+        return [(index, NodeID(each.node_id)) for each in holders for index in each.indices]
+
+    answers = await gather_all([ask(node) for node in nodes[:ASKED_AT_ONCE]])
+    return [found for found, _ in Counter(found for answer in answers for found in set(answer)).most_common()]
+
+
+async def registered_holders(network: Network, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
+    """Whom the ledger pays for a segment; nobody if no ledger is configured or it does not answer."""
+    if (ledger := network.configured_ledger()) is None:
+        return []
+    from dds.ledger_client.registered_nodes import assigned_holders  # most reads never need the ledger's modules
+
+    try:
+        async with asyncio.timeout(network.connections.wait_s(LEDGER_TIMEOUT_S)):
+            holders = await assigned_holders(ledger, segment_id)
+    except (DDSError, TimeoutError) as error:
+        log.debug("cannot get the holders of %s from the ledger: %s", id_text(segment_id), error)
+        return []
+    await find_addresses(network, [node for _, node in holders])
+    return holders
+
+
+async def find_addresses(network: Network, nodes: Sequence[NodeID]) -> None:
+    """Of nodes that the ledger names. Asks nobody if all can be dialled already."""
+    await find_newcomers(network, nodes)
+    unknown = [node for node in nodes if not network.client.known(node)]  # referrals for a node's own bucket name that node
+    await gather_all([network.search_providers(ProviderKey(node[:KEY_BYTES])).finish() for node in unknown])
+
+
+async def search_holders(network: Network, segment: Segment) -> bool:
+    """Look for more holders of the segment. Whether anybody new was found.
+
+    Announcements, the holders known so far and up to NODES_ASKED_MAX known nodes are asked together. The ledger is asked only
+    if fewer fragments are confirmed than a read needs.
+    """
+    segment_id, known = segment.segment_id, network.known_nodes()[:NODES_ASKED_MAX]
+    needed = max(stripe.k for stripe in segment.record.stripes)
+    confirmed, referred, announced = await gather_all(
+        [
+            _holders_among(network, segment_id, known),
+            referred_holders(network, segment_id, segment.nodes()),
+            network.segment_holders(segment_id),
+        ]
+    )
+
+    def is_enough() -> bool:
+        return len({index for index, node in confirmed if node not in segment.shunned}) >= needed
+
+    if not is_enough():
+        others = dict.fromkeys([*segment.nodes(), *(node for _, node in announced + referred)])
+        confirmed += await _holders_among(network, segment_id, [node for node in others if node not in known])
+    if not is_enough():
+        confirmed += await registered_holders(network, segment_id)
+    new = [found for found in confirmed + referred + announced if segment.learn_holder(*found)]  # an index has few places
+    return bool(new)

@@ -1,0 +1,182 @@
+"""Writing an invitation from what a home knows, and updating a home from one.
+
+Decides which nodes an invitation names and how its contacts merge with a home's: an address that answers wins, so an old
+invitation never undoes a newer one. Source: docs/manual/network.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final, TypeVar
+
+from dds.client.discovery.queries import peers_of
+from dds.ledger_client.client import open_ledger
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.errors import ConfigError, DDSError, FormatError, UnavailableError
+from dds.primitives.ids import NodeID
+from dds.protocol.addresses import all_loopback, is_wildcard
+from dds.runtime.tasks import gather_all
+from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, parse_node_address
+from dds.storage.homes.home import BOOTSTRAP_COUNT_MAX, ClientConfig, NodeConfig
+from dds.transport.client import PeerClient
+from dds.wire.discovery import NODE, NodeRecord, format_address, open_record, parse_address
+from dds.wire.invitation import VERSION, Contact, Invitation
+
+Config = TypeVar("Config", ClientConfig, NodeConfig)
+
+INVITED_NODES_MAX: Final = 8  # more than the six that class standard may lose
+PROBED_NODES_MAX: Final = 32
+PROBE_TIMEOUT_S: Final = 8.0
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """Which contacts of an invitation answered, and further nodes that they know."""
+
+    invitation: Invitation
+    ledger_hosts: Sequence[Contact]
+    nodes: Sequence[Contact]
+    others: Sequence[Contact] = ()
+
+
+async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = ()) -> Invitation:
+    """An invitation that names storage nodes which answer now. `remembered`: signed node records.
+
+    Raises:
+        UnavailableError: no node answers, or the genesis is neither pinned nor available.
+    """
+    name, hosts = config.network, tuple(map(contact_of, config.ledger_access.hosts))
+    first = [*map(contact_of, config.bootstrap[:PROBED_NODES_MAX]), *_storage_nodes(name, remembered)]
+    answers = await _ask_nodes(name, first)
+    known = _storage_nodes(name, (raw for records in answers.values() for raw in records))
+    answers |= await _ask_nodes(name, [each for each in known if each not in first])
+    nodes = [each for each in known if each in answers]
+    if not nodes:
+        raise UnavailableError(f"no storage node of network {name!r} answers at its public address", hint="see: dds doctor")
+    genesis = config.ledger_access.genesis or await genesis_of(config)
+    if hosts and genesis is None:
+        raise UnavailableError("the ledger does not answer, so its genesis is unknown", hint="see: dds ledger status")
+    return Invitation(VERSION, name, genesis, hosts, tuple(_one_per_node(nodes)[:INVITED_NODES_MAX]))
+
+
+async def survey(invitation: Invitation) -> Survey:
+    """
+    Raises:
+        UnavailableError: no node answers that it or its ledger names. ConfigError: a ledger host serves another ledger.
+    """
+    name, hosts = invitation.network, invitation.ledger_hosts
+    answers, hashes = await asyncio.gather(
+        _ask_nodes(name, invitation.nodes), gather_all([_genesis_at(name, str(host)) for host in hosts])
+    )
+    if any(found not in (None, invitation.genesis) for found in hashes):
+        raise ConfigError(
+            "a ledger host serves a different ledger than the one in the invitation", hint="ask for a new invitation"
+        )
+    live_hosts = [host for host, found in zip(hosts, hashes, strict=True) if found]
+    if not answers:  # ledger hosts pass on the records of registered nodes
+        listed = await _ask_nodes(name, live_hosts)
+        answers = await _ask_nodes(name, _storage_nodes(name, (raw for records in listed.values() for raw in records)))
+    if not answers:
+        raise UnavailableError(
+            f"no node in the invitation answers ({', '.join(each.address for each in invitation.nodes)})",
+            hint="check this machine's connection, or ask any member for a fresh invitation: dds network invite",
+        )
+    others = _storage_nodes(name, (raw for records in answers.values() for raw in records))
+    others = [each for each in others if is_local([each]) == is_local(list(answers))][:INVITED_NODES_MAX]
+    return Survey(invitation, live_hosts, list(answers), others)
+
+
+async def require_same_network(config: ClientConfig | NodeConfig, invitation: Invitation) -> None:
+    """
+    Raises:
+        ConfigError: the configuration belongs to another network, even one of the same name.
+    """
+    hint, access = "a home belongs to one network: choose another home with --home or DDS_HOME", config.ledger_access
+    if config.network != invitation.network:
+        raise ConfigError(f"this home belongs to network {config.network!r}, not {invitation.network!r}", hint=hint)
+    genesis = access.genesis or await genesis_of(config)
+    shares_host = any(host.node_id in access.signers for host in invitation.ledger_hosts)
+    if access and not (genesis == invitation.genesis if genesis else shares_host):
+        raise ConfigError(f"the invitation is for another network named {config.network!r}: its ledger differs", hint=hint)
+
+
+def merged(config: Config, found: Survey, own_node: bytes = b"") -> Config:
+    """`config` with the invitation's contacts. Its entry for `own_node`, the node on this machine, stays as it is."""
+    config = replace(config, bootstrap=_merged_nodes(config.bootstrap, found, own_node))
+    if found.invitation.genesis is None or (isinstance(config, NodeConfig) and not config.ledger):  # an unpaid node stays so
+        return config
+    hosts: tuple[str, ...] = _merged_hosts(config.ledger_access.hosts, found)
+    return replace(config, ledger=hosts[0], ledger_hosts=hosts[1:], ledger_genesis=found.invitation.genesis.hex())
+
+
+def _merged_nodes(configured: Sequence[str], found: Survey, own_node: bytes) -> tuple[str, ...]:
+    known = [contact_of(text) for text in configured]
+    own = [each for each in known if each.node_id == own_node]
+    rest = [each for each in (*found.nodes, *known, *found.others, *found.invitation.nodes) if each.node_id != own_node]
+    return tuple(map(str, _one_per_node([*own, *rest])[:BOOTSTRAP_COUNT_MAX]))
+
+
+def _merged_hosts(configured: Sequence[str], found: Survey) -> tuple[str, ...]:
+    hosts = [*found.ledger_hosts, *map(contact_of, configured), *found.invitation.ledger_hosts]
+    return tuple(map(str, _one_per_node(hosts)[:LEDGER_HOSTS_MAX]))
+
+
+def contact_of(text: str) -> Contact:
+    node, host, port = parse_node_address(text)
+    return Contact(node, format_address(host.lower(), port))
+
+
+def is_local(contacts: Sequence[Contact]) -> bool:
+    """Whether all of them can be dialled from this machine only."""
+    return all(all_loopback([at]) or is_wildcard(at[0]) for at in (parse_address(each.address) for each in contacts))
+
+
+async def genesis_of(config: ClientConfig | NodeConfig) -> bytes | None:
+    """The genesis hash that the configured ledger hosts report; None if none answers."""
+    found = await gather_all([_genesis_at(config.network, host) for host in config.ledger_access.hosts])
+    return next(filter(None, found), None)
+
+
+async def _genesis_at(network: str, host: str) -> bytes | None:
+    with suppress(DDSError, TimeoutError):
+        async with asyncio.timeout(PROBE_TIMEOUT_S), open_ledger(host, network=network) as ledger:
+            return (await ledger.head()).genesis_hash
+    return None
+
+
+async def _ask_nodes(network: str, contacts: Sequence[Contact]) -> dict[Contact, list[bytes]]:
+    """The node records of each contact that answers at exactly that address."""
+
+    async def ask(contact: Contact) -> list[bytes] | None:
+        with suppress(DDSError):
+            async with PeerClient(None, network=network) as client:
+                client.learn(NodeID(contact.node_id), [parse_address(contact.address)])
+                return await peers_of(client, NodeID(contact.node_id), timeout_s=PROBE_TIMEOUT_S)
+        return None
+
+    distinct = list(dict.fromkeys(contacts))
+    answers = await gather_all([ask(contact) for contact in distinct])
+    return {contact: records for contact, records in zip(distinct, answers, strict=True) if records is not None}
+
+
+def _storage_nodes(network: str, signed: Iterable[bytes]) -> list[Contact]:
+    """A random sample, so that invitations do not all depend on the same nodes."""
+    records: list[NodeRecord] = []
+    for raw in set(signed):
+        with suppress(FormatError):
+            records.append(open_record(raw, NODE, network))
+    newest = {record.node_id: record for record in sorted(records, key=lambda record: record.seq)}
+    storing = [record for record in newest.values() if STORAGE_ROLES.intersection(record.roles)]
+    random.SystemRandom().shuffle(storing)
+    return [Contact(record.node_id, address) for record in storing for address in record.addresses][:PROBED_NODES_MAX]
+
+
+def _one_per_node(contacts: Iterable[Contact]) -> list[Contact]:
+    first: dict[bytes, Contact] = {}
+    for contact in contacts:
+        first.setdefault(contact.node_id, contact)
+    return list(first.values())

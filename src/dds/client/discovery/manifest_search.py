@@ -1,0 +1,161 @@
+"""Which nodes are asked for a content's manifests, and when. Checking the replies is resolver.py's job.
+
+A full reply may be large, so full requests go out one at a time, and one more after each wait without progress. Over a distant
+link only remembered and confirmed holders get one. Other nodes are probed in parallel: a probe's reply is small, yet holds a
+whole post. Source: docs/spec/reading.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from itertools import chain, islice, zip_longest
+from typing import Final
+
+from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX
+from dds.client.discovery.network import ContentProviders, Network
+from dds.client.discovery.upkeep import marked
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, PeerProtocolError, PeerRefused
+from dds.primitives.ids import NodeID
+from dds.wire.api import CONTENT_REPLY_BYTES_MAX, PROBE, PROBE_REPLY_BYTES_MAX, PROBED_HOLDERS, ContentReply
+from dds.wire.providers import content_key
+
+ASK_TIMEOUT_S: Final = 5.0
+ASK_PATIENCE_S: Final = 0.4  # without a byte, before one more node is asked
+HEAD_START_S: Final = 0.05  # of remembered holders, and of all nodes of a small network, before announcements are looked up
+DIRECT_PATIENCE_S: Final = 0.3  # how long the lookups are given before known nodes are asked directly as well
+ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; anybody may announce many that are none
+PROBES_AT_ONCE: Final = 9  # two waves cannot miss the 7 copies of a post among 24 nodes
+
+
+class ManifestSearch:
+    """One search. `hints`: holders that this home remembers. `look_up` starts the DHT lookup; the provider
+    index is searched beside it."""
+
+    def __init__(
+        self, network: Network, content: CID, hints: Sequence[NodeID], look_up: Callable[[], asyncio.Task[ContentProviders]]
+    ) -> None:
+        self.asked: set[NodeID] = set()
+        self.answered: set[NodeID] = set()
+        self._network, self._hints, self._look_up = network, hints, look_up
+        self._path, self._order = f"/v1/content/{cid_text(content)}", os.urandom(16)
+        self._now, self._wait_s = asyncio.get_running_loop().time, network.connections.wait_s
+        self._lookup: asyncio.Task[ContentProviders] | None = None
+        self._index = network.search_providers(content_key(content))
+        self._advancing: asyncio.Task[None] | None = None  # the search of the index, up to its next answer
+        self._look_up_at = self._now() + self._wait_s(HEAD_START_S)
+        self._is_direct = network.is_small  # whether nodes that nobody names are asked yet
+        self._requests: dict[asyncio.Task[ContentReply], NodeID] = {}
+        self._probes: dict[asyncio.Task[ContentReply], NodeID] = {}
+        self._confirmed: list[NodeID] = []  # by probes: they hold more than fitted the reply
+        self._stalls = 0
+
+    async def replies(self) -> AsyncGenerator[tuple[NodeID, ContentReply], None]:
+        """Replies as they arrive. No request is started while the caller works with one."""
+        try:
+            while True:
+                self._ask_more()
+                running = [*self._requests, *self._probes]
+                if self._lookup is None and (not running or self._now() >= self._look_up_at):
+                    self._lookup, self._look_up_at = self._look_up(), self._now()
+                    continue
+                if not running and self._is_looked_up():
+                    return
+                await self._wait()
+                for task in running:
+                    if task.done() and (reply := self._collect(task)) is not None:
+                        yield reply
+        finally:
+            for task in self._requests:
+                task.cancel()
+            if self._advancing is not None:
+                self._advancing.cancel()
+            for task in self._probes:
+                self._network.connections.detach(task)
+
+    def _is_looked_up(self) -> bool:
+        return self._lookup is not None and self._lookup.done() and self._index.is_over
+
+    def _announced(self) -> list[NodeID]:
+        """As far as the provider index and the DHT have answered, by turns."""
+        lookup = self._lookup
+        in_dht = lookup.result().holders if lookup is not None and lookup.done() and not lookup.cancelled() else []
+        by_turns = chain.from_iterable(zip_longest(self._index.manifest_holders(), in_dht))
+        return list(dict.fromkeys(node for node in by_turns if node is not None))
+
+    def _ask_more(self) -> None:
+        announced = self._announced()
+        self._is_direct |= self._is_looked_up() or self._now() >= self._look_up_at + self._wait_s(DIRECT_PATIENCE_S)
+        while self._confirmed and self._has_room():
+            self._request(self._confirmed.pop(0))
+        self._request_some(self._nearest(self._hints))
+        if not self._has_room():
+            return
+        known = self._nearest(self._network.storing_nodes())[:SMALL_NETWORK_NODES_MAX] if self._is_direct else []
+        others = [*announced[:ANNOUNCED_FIRST], *known, *announced]
+        if self._network.connections.is_distant:
+            self._probe_some(others, min(PROBES_AT_ONCE, PROBED_HOLDERS + len(self.answered)) if announced else PROBES_AT_ONCE)
+        else:
+            self._request_some(others)
+
+    def _has_room(self) -> bool:
+        return len(self._requests) <= self._stalls
+
+    def _nearest(self, nodes: Iterable[NodeID]) -> list[NodeID]:
+        """Among equals each search has its own order, so that the holders of a post share its reads."""
+        expected_s = self._network.ranking.expected_s
+        return sorted(nodes, key=lambda node: (round(expected_s(node), 2), hash(self._order + node)))
+
+    def _request_some(self, nodes: Iterable[NodeID]) -> None:
+        for node in nodes:
+            if node not in self.asked and self._has_room():
+                self._request(node)
+
+    def _request(self, node: NodeID) -> None:
+        self._requests[self._ask(node, self._path, CONTENT_REPLY_BYTES_MAX)] = node
+
+    def _probe_some(self, nodes: Iterable[NodeID], at_once: int) -> None:
+        room = max(0, at_once + PROBED_HOLDERS * self._stalls - len(self._probes))
+        for node in islice((node for node in nodes if node not in self.asked), room):
+            self._probes[self._ask(node, self._path + PROBE, PROBE_REPLY_BYTES_MAX)] = node
+
+    def _ask(self, node: NodeID, path: str, max_bytes: int) -> asyncio.Task[ContentReply]:
+        self.asked.add(node)
+        timeout_s = self._wait_s(ASK_TIMEOUT_S)
+        return asyncio.create_task(
+            self._network.fetch(node, marked(path), ContentReply, max_bytes=max_bytes, timeout_s=timeout_s)
+        )
+
+    async def _wait(self) -> None:
+        """Until a reply arrives or the next step is due."""
+        if self._lookup is None:
+            wait_s = self._look_up_at - self._now()
+        elif self._is_direct:
+            wait_s = self._wait_s(ASK_PATIENCE_S)
+        else:
+            wait_s = self._look_up_at + self._wait_s(DIRECT_PATIENCE_S) - self._now()
+        if self._advancing is not None and self._advancing.done():
+            self._advancing.result()
+            self._advancing = None
+        if self._advancing is None and self._lookup is not None and not self._index.is_over:
+            self._advancing = asyncio.create_task(self._index.advance())
+        lookups = [task for task in (self._lookup, self._advancing) if task is not None and not task.done()]
+        running = {**self._requests, **self._probes}
+        progress = self._network.connections.progress(running.values())
+        done, _ = await asyncio.wait({*running, *lookups}, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+        self._stalls += bool(running) and not done and not progress()
+
+    def _collect(self, task: asyncio.Task[ContentReply]) -> tuple[NodeID, ContentReply] | None:
+        is_probe = task in self._probes
+        node, error = (self._probes if is_probe else self._requests).pop(task), task.exception()
+        if error is not None and not isinstance(error, DDSError):
+            raise error
+        # An older node ignores the query; the transport cuts its full reply off if that is too long.
+        if is_probe and (isinstance(error, PeerProtocolError) or (error is None and not task.result().manifests)):
+            self._confirmed.append(node)
+            return None
+        if error is None or isinstance(error, PeerRefused):
+            self.answered.add(node)
+        return (node, task.result()) if error is None else None

@@ -1,0 +1,493 @@
+"""A client's view of the network: connections, known nodes, who holds what, and how each node has behaved.
+
+Nodes are learned by peer exchange (directory.py); the DHT is joined only when something must be looked up or announced. Nothing
+learned here is trusted: records are signed by the node they describe, and bytes are checked by their hashes elsewhere.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import chain, zip_longest
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+
+from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX, Connections
+from dds.client.discovery.dht_guest import DhtGuest
+from dds.client.discovery.directory import Directory
+from dds.client.discovery.providers import ProviderSearch
+from dds.client.discovery.retry import is_transient
+from dds.placement.roles import STORAGE_ROLES, storage_role
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.units import MIB
+from dds.protocol.addresses import is_loopback, is_private_daemon
+from dds.protocol.edge_choice import EdgeChoice
+from dds.protocol.ranking import NodeRanking
+from dds.runtime.tasks import gather_all
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.addresses import LedgerAccess
+from dds.storage.homes.home import ClientConfig
+from dds.transport.borrowing import BorrowingClient
+from dds.transport.client import Payer, PeerClient
+from dds.transport.dht import DHTNode
+from dds.wire.codec import Message, decode
+from dds.wire.discovery import (
+    NODE,
+    ContentProvider,
+    SegmentProvider,
+    is_current,
+    parse_address,
+)
+from dds.wire.providers import ProviderKey, content_key, segment_key
+
+if TYPE_CHECKING:  # imported at their use: reading a post needs none of them
+    from dds.client.discovery.lan import LanPeers
+    from dds.client.discovery.locate import Locator
+    from dds.ledger_client.client import LedgerClient
+    from dds.placement.draw import Candidate
+    from dds.transport.iroh_link import IrohLink
+
+log = logging.getLogger(__name__)
+M = TypeVar("M", bound=Message)
+T = TypeVar("T")
+
+NODES_KNOWN_MS: Final = 5 * 60_000  # then it is asked again who is there: what nodes say of themselves holds for 15 minutes
+RECHECK_MS: Final = 15_000  # the least between exchanges that are caused by unreachable nodes
+LAN_WAIT_S: Final = 5.0  # for a first node of the LAN, where no bootstrap node is named
+ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for announcements under way
+EDGE_ROLE: Final = "ecn"
+
+
+@dataclass(frozen=True, slots=True)
+class ContentProviders:
+    """Whom announcements name for a content; nothing of it is proven."""
+
+    holders: list[NodeID]  # of its manifest
+    origins: list[NodeID]  # serve its blocks themselves; the latest word first
+
+
+class Purse(Payer, Protocol):
+    """What pays nodes for what is read from them, as far as a network needs it (client/payment/channels.py)."""
+
+    def start(self, client: PeerClient, ledger: Callable[[], LedgerClient] | None = None) -> None:
+        """Pay over these connections."""
+        ...
+
+    def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
+        """Pay unasked, at most `amount` base units in any 30 days."""
+        ...
+
+    def lied(self, node: NodeID) -> None:
+        """What came from it was wrong: it is not paid."""
+        ...
+
+    async def settle(self) -> int:
+        """Pay what is owed; what was paid in this session."""
+        ...
+
+    def hint(self) -> str | None:
+        """What somebody can do whose reads nodes wanted to be paid for and were not."""
+        ...
+
+
+class Network:
+    """Use `open_network`. `client` and `ranking` are shared by everything that asks nodes."""
+
+    def __init__(
+        self,
+        key: SigningKey,
+        config: ClientConfig,
+        client: PeerClient,
+        dht: DHTNode | None = None,
+        purse: Purse | None = None,
+        *,
+        remembered: Sequence[bytes] = (),
+        cache: Path | None = None,
+        clock_ms: Callable[[], int] = wall_clock_ms,
+    ) -> None:
+        """`dht`: a node that has joined already and stays joined; without it one is made at the first use. `purse`: what
+        `client` pays nodes with. `remembered`: signed records of nodes that answered lately, best first. `cache`: where
+        such records are saved for the next session."""
+        self.key, self.name, self.client = key, config.network, client
+        self.ranking = NodeRanking(self.is_near)
+        self.edge_choice = EdgeChoice()
+        self.connections = Connections(client, self._pings)
+        self.purse = purse
+        self.turn = 0  # spreads small reads over their copies
+        self._config = config
+        self._directory = Directory(config, client, clock_ms)
+        self._nodes = self._directory.records
+        self._remembered, self._cache, self._clock_ms = remembered, cache, clock_ms
+        self._rechecking: asyncio.Task[None] | None = None
+        self._was_offline = False
+        self._given_dht = dht
+        self._lan: LanPeers | None = None
+        self._guest = DhtGuest(self.name, self._directory.dht_addresses)
+        self._locator: Locator | None = None
+        self._silent = 0
+        self._refreshed_ms = self.now_ms()
+        self._announcing: set[asyncio.Task[None]] = set()
+        self._link: IrohLink | None = None
+        self._ledgers: dict[str | LedgerAccess, LedgerClient] = {}
+
+    def ledger(self, address: str | LedgerAccess) -> LedgerClient:
+        """The session's one client of the ledger at "NODEID@host:port": its nonces are handed out in one place. Imported here:
+        who asks no ledger carries nothing of it.
+
+        Raises:
+            InputError: not an address.
+        """
+        from dds.ledger_client.client import ledger_at
+
+        if address in self._config.ledger_access.hosts:  # one configured host stands for all of them
+            address = self._config.ledger_access
+        if address not in self._ledgers:
+            self._ledgers[address] = ledger_at(address, self.client, self.name)
+        return self._ledgers[address]
+
+    def configured_ledger(self) -> LedgerClient | None:
+        return self.ledger(self._config.ledger) if self._config.ledger else None
+
+    # -- starting and stopping --------------------------------------------------------------------------------------------
+
+    async def start(self, from_daemon: Sequence[bytes] = ()) -> None:
+        """Learn who is there. `from_daemon`: current records; more than the daemon's own replace the peer exchange.
+
+        Raises:
+            UnavailableError: none of the bootstrap nodes answers, and nobody on the LAN.
+        """
+        if self._config.lan:
+            from dds.client.discovery.lan import LanPeers
+
+            self._lan = LanPeers(self.client, self.name, self._config.lan_host, lambda raw, _: self._learn(raw))
+            self._lan.start()
+        self._directory.load(self._remembered)
+        if len(named := self._directory.learn(from_daemon)) > 1:
+            self._directory.answered = {named[0]: 0.0}
+        else:
+            await self.refresh()
+        self.client.watch_unreachable(self._recheck)
+        if self._config.iroh:
+            await self._start_link()
+
+    async def _start_link(self) -> None:
+        """The library is optional, and 19 MB: imported where it is asked for."""
+        from dds.transport.iroh_link import IrohLink
+
+        self._link = IrohLink(
+            self.key, lambda node: self._nodes[node].iroh if node in self._nodes else (), relays=self._config.iroh_relays
+        )
+        await self._link.start(self._config.host)
+        self.client.add_way(self._link.way_to)
+
+    @property
+    def answered(self) -> set[NodeID]:
+        """The nodes that answered in the latest peer exchange."""
+        return set(self._directory.answered)
+
+    async def keep_current(self) -> None:
+        """Ask who is there, where that was long ago: a session may last for days. Where nobody answers, what is known stays."""
+        self.connections.used()
+        if self.now_ms() - self._refreshed_ms >= (RECHECK_MS if self._was_offline else NODES_KNOWN_MS):
+            await self._try_refresh()
+
+    def _recheck(self, _unreachable: NodeID) -> None:
+        """The node may have moved, or our own link may be down: an exchange tells."""
+        if self.now_ms() - self._refreshed_ms >= RECHECK_MS and (self._rechecking is None or self._rechecking.done()):
+            self._rechecking = asyncio.create_task(self._try_refresh())
+
+    async def _try_refresh(self) -> None:
+        self._refreshed_ms = self.now_ms()
+        with contextlib.suppress(UnavailableError):
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Ask known nodes, bootstrap nodes and, failing those, ledger hosts for current records.
+
+        Raises:
+            UnavailableError: no node answers.
+        """
+        answered = await self._directory.exchange()
+        self._refreshed_ms = self.now_ms()
+        if answered and self._was_offline:
+            self.ranking.forgive()
+            self._guest.contact.check_now()
+        self._was_offline = not answered
+        if answered and self._cache is not None:
+            self.in_background(self._directory.save(self._cache))
+        if not answered and self._lan is not None and await self._lan.wait_for_first(LAN_WAIT_S):
+            return
+        if not answered and self._lan is not None and not self._config.bootstrap:
+            raise UnavailableError(
+                f"no node of network {self.name!r} answers on the LAN",
+                hint="check that a node is running there with lan = true in its node.toml, and run: dds doctor",
+            )
+        if self._config.bootstrap and not answered:
+            raise UnavailableError(
+                f"cannot reach any of the {len(self._directory.bootstrap)} bootstrap nodes of network {self.name!r}, or any "
+                "other known node",
+                hint="check that this machine is online and the network is running: dds doctor (for a devnet: dds devnet "
+                "status)",
+            )
+
+    def _learn(self, raw: bytes) -> None:
+        self.learn([raw])
+
+    def learn(self, records: Sequence[bytes]) -> None:
+        """Signed node records from elsewhere; what does not hold is passed over."""
+        self._directory.learn(records)
+
+    async def stop(self) -> None:
+        """Wait for announcements under way, but not for long; then leave the DHT."""
+        if self._rechecking is not None:
+            self._rechecking.cancel()
+            await asyncio.gather(self._rechecking, return_exceptions=True)
+        self._refreshed_ms = self.now_ms()  # no further one begins
+        await self.connections.close()
+        if self._announcing:
+            _, late = await asyncio.wait(self._announcing, timeout=ANNOUNCING_ENDS_S)
+            for task in late:
+                task.cancel()
+            await asyncio.gather(*late, return_exceptions=True)
+        if self._link is not None:
+            await self._link.stop()
+        if self._lan is not None:
+            await self._lan.stop()
+        await self._guest.stop()
+
+    # -- who is there -----------------------------------------------------------------------------------------------------
+
+    def known_nodes(self) -> list[NodeID]:
+        return list(dict.fromkeys([*self._nodes, *self._directory.bootstrap]))
+
+    def storing_nodes(self) -> list[NodeID]:
+        """Known nodes, without those whose records say that they store nothing."""
+        return [node for node in self.known_nodes() if node not in self._nodes or STORAGE_ROLES & set(self._nodes[node].roles)]
+
+    @property
+    def is_small(self) -> bool:
+        return len(self.storing_nodes()) <= SMALL_NETWORK_NODES_MAX
+
+    def _pings(self) -> dict[NodeID, str]:
+        nodes = [*(node for node, is_near in self.edges() if is_near), *(self.storing_nodes() if self.is_small else ())]
+        ledger = {self.ledger(self._config.ledger).host: "/v1/ledger/head"} if self._config.ledger else {}
+        return ledger | dict.fromkeys(nodes[: 2 * SMALL_NETWORK_NODES_MAX], "/v1/node")
+
+    def candidates(self, class_name: str) -> list[Candidate]:
+        """Nodes that keep this class for others and have room, weighted by it."""
+        now, role = self.now_ms(), storage_role(class_name)
+        known = self._nodes.items()
+        return self.places([node for node, r in known if role in r.roles and r.free_bytes > 0 and is_current(r, NODE, now)])
+
+    def places(self, nodes: Iterable[NodeID]) -> list[Candidate]:
+        """Where these nodes say that they are, whether or not they take anything now; without those that are not known."""
+        from dds.placement.draw import WEIGHT_MAX, Candidate
+
+        records = [(node, self._nodes[node]) for node in nodes if node in self._nodes]
+        return [
+            Candidate(node, r.region, r.operator, r.subnet, min(max(r.free_bytes // MIB, 1), WEIGHT_MAX)) for node, r in records
+        ]
+
+    def labels(self, node: NodeID) -> tuple[str, str]:
+        """(region, operator) as the node declares them; unknown nodes count as one of their own."""
+        record = self._nodes.get(node)
+        return (record.region, record.operator) if record else (id_text(node), id_text(node))
+
+    def is_near(self, node: NodeID) -> bool:
+        """Whether the node says that it stands in our region."""
+        record = self._nodes.get(node)
+        return record is not None and record.region == self._config.region
+
+    def edges(self) -> list[tuple[NodeID, bool]]:
+        """Nodes that cache for readers, and whether each is near."""
+        now = self.now_ms()
+        return [
+            (node, record.region == self._config.region)
+            for node, record in self._nodes.items()
+            if EDGE_ROLE in record.roles and is_current(record, NODE, now)
+        ]
+
+    def lied(self, node: NodeID) -> None:
+        """A node sent wrong bytes: others are preferred, and it is not paid for them."""
+        self.ranking.lied(node)
+        if self.purse is not None:
+            self.purse.lied(node)
+
+    def distance_s(self, node: NodeID) -> float:
+        """Of a simulated network: seconds of a round trip that are added to what this machine takes."""
+        record = self._nodes.get(node)
+        return self._config.simulated_rtt_ms / 1000 if record is not None and record.region != self._config.region else 0.0
+
+    def describe(self, node: NodeID) -> str:
+        """For people: the start of the NodeID and where it says it is."""
+        record = self._nodes.get(node)
+        return id_text(node)[:12] + (f" ({record.region}, {record.addresses[0]})" if record and record.addresses else "")
+
+    # -- requests ---------------------------------------------------------------------------------------------------------
+
+    async def fetch(self, node: NodeID, path: str, kind: type[M], *, max_bytes: int, timeout_s: float) -> M:
+        """GET a message.
+
+        Raises:
+            RemoteError: the peer's fault or absence.
+            FormatError: what came is not such a message.
+        """
+        try:
+            raw = await self.client.get(node, path, max_bytes=max_bytes, timeout_s=timeout_s)
+        except DDSError as error:
+            self._silent += is_transient(error)
+            raise
+        return decode(raw, kind, max_bytes=max_bytes)
+
+    def count_silent(self) -> int:
+        """How often `fetch` has failed for what may have been over a moment later."""
+        return self._silent
+
+    def received_bytes(self) -> int:
+        return self.client.received_bytes()
+
+    def now_ms(self) -> int:
+        return self._clock_ms()
+
+    # -- who holds what ---------------------------------------------------------------------------------------------------
+
+    def search_providers(self, key: ProviderKey) -> ProviderSearch:
+        """A lookup in the provider index that has not begun yet."""
+        return ProviderSearch(key, self.client, self._directory, self.connections)
+
+    async def content_providers(self, content: CID) -> ContentProviders:
+        """Holders of the content's manifest according to the provider index and the DHT, and its origins."""
+        search = self.search_providers(content_key(content))
+        _, found = await gather_all([search.finish(), self.providers_in_dht(content)])
+        assert found is not None
+        return ContentProviders(list(dict.fromkeys([*search.manifest_holders(), *found.holders])), found.origins)
+
+    async def segment_holders(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
+        """(fragment index, node) as the nodes themselves announce, in the provider index or the DHT."""
+        search = self.search_providers(segment_key(segment_id))
+        lookup = self._ask_dht(lambda locator: locator.find_segment(segment_id, fresh=True))
+        _, records = await gather_all([search.finish(), lookup])
+        in_dht = [(record.index, self._provider(record)) for record in records or ()]
+        return list(dict.fromkeys([*search.fragment_holders(), *in_dht]))
+
+    # -- the DHT ----------------------------------------------------------------------------------------------------------
+
+    async def dht(self, wait_s_min: float = 0.0) -> DHTNode | None:
+        """Our DHT node, joined at the first use; None while no other answers, as where UDP is blocked."""
+        if self._given_dht is not None:
+            return None if self._given_dht.is_isolated else self._given_dht
+        return await self._guest.node(min(self._directory.answered.values(), default=0.0), wait_s_min)
+
+    async def _ask_dht(self, question: Callable[[Locator], Awaitable[T]]) -> T | None:
+        """What our DHT node finds; None where there is none, or it has just stopped."""
+        dht = await self.dht()
+        if dht is None:
+            return None
+        if self._locator is None:
+            from dds.client.discovery.locate import Locator
+
+            self._locator = Locator(self.name, dht, os.urandom(32), clock_ms=self.now_ms)
+        try:
+            return await question(self._locator)
+        except UnavailableError:
+            return None
+
+    async def providers_in_dht(self, content: CID) -> ContentProviders:
+        """Whom the DHT names as holders of the content's manifest, by turns of each record, and as its origins.
+        Without the DHT, any known node may be a holder."""
+        found = await self._ask_dht(lambda locator: locator.find_content(content, fresh=True))
+        if found is None:
+            return ContentProviders([node for node, record in self._nodes.items() if not is_private_daemon(record)], [])
+        own = [self._provider(record) for record in found.providers if record.kind == "manifest"]
+        named = [[NodeID(holder) for holder in record.holders] for record in found.announces]
+        by_turns = chain.from_iterable(zip_longest(*named, own))
+        origins = sorted((record for record in found.providers if record.kind == "origin"), key=lambda record: -record.seq)
+        for record in origins:  # each put's is somewhere else
+            self._directory.dial_at(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
+        holders = list(dict.fromkeys(node for node in by_turns if node is not None))
+        return ContentProviders(holders, [NodeID(record.node_id) for record in origins])
+
+    def _provider(self, record: ContentProvider | SegmentProvider) -> NodeID:
+        """The node that says so. It is dialled where its latest word says that it is."""
+        node = NodeID(record.node_id)
+        known = self._nodes.get(node)
+        if not self.client.known(node) or (known is not None and known.seq < record.seq):
+            self._directory.dial_at(node, [parse_address(address) for address in record.addresses])
+        return node
+
+    async def announce(self, content: CID, holders: Sequence[NodeID]) -> None:
+        """Say in the DHT who holds the manifest. Goes on in the background; `stop` waits for it."""
+        self.in_background(self._announce(content, holders))
+
+    def in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run an announcement that nobody waits for before `stop`."""
+        task = asyncio.create_task(work)
+        self._announcing.add(task)
+        task.add_done_callback(self._announcing.discard)
+
+    async def _announce(self, content: CID, holders: Sequence[NodeID]) -> None:
+        from dds.client.discovery.announcing import put_holders_record
+
+        now = self.now_ms()
+        dht = await self.dht()
+        if dht is not None:
+            await put_holders_record(dht, self.key, self.name, content, holders, now)
+
+    @property
+    def origin_host(self) -> str | None:
+        """The address that this home serves its own puts from; None when it is one that others on this network can't dial."""
+        host = self._config.host
+        return host if not is_loopback(host) or self._directory.is_on_loopback() else None
+
+    async def announce_origin(self, content: CID, address: str) -> None:
+        """Say in the DHT that this home serves the blocks of `content` at `address`, for ORIGIN_LIFETIME_MS."""
+        from dds.client.discovery.announcing import put_origin_record
+
+        dht = await self.dht()
+        if dht is not None:
+            await put_origin_record(dht, self.key, self.name, content, [address])
+
+    async def withdraw_origin(self, content: CID, address: str) -> None:
+        """Say in the DHT that it does so no more."""
+        from dds.client.discovery.announcing import put_origin_record
+
+        dht = await self.dht()
+        if dht is not None:
+            await put_origin_record(dht, self.key, self.name, content, [address], is_over=True)
+
+
+@asynccontextmanager
+async def open_network(
+    key: SigningKey,
+    config: ClientConfig,
+    purse: Purse | None = None,
+    *,
+    remembered: Sequence[bytes] = (),
+    cache: Path | None = None,
+    daemon: str = "",
+) -> AsyncIterator[Network]:
+    """A started network; left cleanly whatever happens inside. Nodes that want to be paid are paid from `purse`. `remembered`,
+    `cache`: as of a Network. `daemon`: the socket at which to borrow connections."""
+    known: list[Network] = []
+    distance = (lambda node: known[0].distance_s(node)) if config.simulated_rtt_ms else None
+    async with BorrowingClient(key, network=config.network, distance=distance, payer=purse) as client:
+        network = Network(key, config, client, purse=purse, remembered=remembered, cache=cache)
+        if purse is not None:
+            purse.start(client, (lambda: network.ledger(config.ledger)) if config.ledger else None)
+        known.append(network)
+        try:
+            network.connections.are_borrowed = bool(daemon) and await client.borrow(daemon)
+            await network.start(client.daemon_records)
+            yield network
+        finally:
+            if purse is not None:
+                await purse.settle()
+            await network.stop()

@@ -1,0 +1,91 @@
+"""The queries sent to a single node: its known peers, the fragments that it holds, and leaves that prove them.
+
+Builds each request and bounds the response. Callers choose the nodes and interpret the results: a reader looking for corrupt
+data (read/fetcher.py), a move verifying new holders (maintenance/tiering/holding_proof.py), or a witness confirming a loss
+(node/audit/recheck.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from dds.erasure.fragment_tree import verify_leaf
+from dds.primitives.errors import DDSError, FormatError, PeerProtocolError
+from dds.primitives.ids import ID_BYTES, FragmentRoot, NodeID, SegmentID, id_text
+from dds.primitives.units import KIB, LEAF_BYTES
+from dds.transport.client import PeerClient
+from dds.wire.api import (
+    PEERS_REPLY_BYTES_MAX,
+    SEGMENTS_PER_QUERY_MAX,
+    HoldingReply,
+    HoldingRequest,
+    LeavesReply,
+    LeavesRequest,
+    PeersReply,
+)
+from dds.wire.codec import decode
+from dds.wire.segment import FragmentRecord
+
+HOLDING_TIMEOUT_S: Final = 3.0
+HOLDING_ROUND_TRIPS: Final = 30  # added to it: many nodes are asked at once, and their handshakes share the link
+HOLDING_REPLY_BYTES_MAX: Final = 256 * KIB
+LEAF_REPLY_BYTES_MAX: Final = LEAF_BYTES + 16 * (ID_BYTES + 2)  # with its path
+REPLY_FRAME_BYTES: Final = 4 * KIB
+
+
+async def peers_of(client: PeerClient, node: NodeID, *, timeout_s: float) -> list[bytes]:
+    """Signed records of the nodes that it knows, unchecked.
+
+    Raises:
+        RemoteError: it does not answer, or with something else.
+    """
+    raw = await client.get(node, "/v1/peers", max_bytes=PEERS_REPLY_BYTES_MAX, timeout_s=timeout_s)
+    try:
+        return decode(raw, PeersReply, max_bytes=PEERS_REPLY_BYTES_MAX).records
+    except FormatError as error:
+        raise PeerProtocolError(error.message, peer=id_text(node)) from None
+
+
+async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID]) -> dict[SegmentID, list[int]]:
+    """The fragment indices of these segments that a node says it holds; one that fails once is not asked for the rest."""
+    said: dict[SegmentID, list[int]] = {}
+    for at in range(0, len(segments), SEGMENTS_PER_QUERY_MAX):
+        part = segments[at : at + SEGMENTS_PER_QUERY_MAX]
+        question = HoldingRequest(list(part))
+        try:
+            reply = await client.call(
+                node,
+                "/v1/segments",
+                question,
+                HoldingReply,
+                max_bytes=HOLDING_REPLY_BYTES_MAX,
+                timeout_s=HOLDING_TIMEOUT_S + HOLDING_ROUND_TRIPS * client.link.base_round_trip_s,
+            )
+        except DDSError:
+            break
+        if len(reply.indices) != len(part):
+            break
+        said.update(zip(part, reply.indices, strict=True))
+    return said
+
+
+async def leaves_of(
+    client: PeerClient, node: NodeID, root: FragmentRoot, first: int, count: int, *, timeout_s: float
+) -> LeavesReply:
+    """Leaves `first` and on of a fragment, with their paths to its root; nothing of it is checked.
+
+    Raises:
+        RemoteError: the node's refusal or absence. FormatError: what came is no such answer.
+    """
+    most = count * LEAF_REPLY_BYTES_MAX + REPLY_FRAME_BYTES
+    question = LeavesRequest(root, first, count)
+    return await client.call(node, "/v1/leaves", question, LeavesReply, max_bytes=most, timeout_s=timeout_s)
+
+
+def are_proven(reply: LeavesReply, record: FragmentRecord, first: int, count: int) -> bool:
+    """Whether a reply holds just these leaves of the fragment that the record describes."""
+    if not len(reply.leaves) == len(reply.paths) == count:
+        return False
+    proofs = zip(range(first, first + count), reply.leaves, reply.paths, strict=True)
+    return all(verify_leaf(record, at, leaf, path) for at, leaf, path in proofs)

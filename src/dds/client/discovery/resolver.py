@@ -1,0 +1,305 @@
+"""Resolves a ContentID to manifests, and a segment ID to its encoding record and holders.
+
+manifest_search.py chooses the nodes to ask. A manifest is checked by its signature and ContentID, an encoding record by its
+signature and segment ID. The ContentID binds neither, so the reader must be able to fall back to another: manifests are yielded
+one at a time, and a record passed to `refuse` is not returned again or requested from the same node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dds.client.discovery.holders import holders_among_known, registered_holders
+from dds.client.discovery.manifest_search import ASK_PATIENCE_S, ASK_TIMEOUT_S, ManifestSearch
+from dds.client.discovery.network import ContentProviders, Network
+from dds.client.discovery.segments import Segment, read_segment
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError, UnsupportedVersion
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
+from dds.storage.client_state.catalog import ContentNote
+from dds.wire.api import (
+    ENCODINGS_PER_SEGMENT_MAX,
+    MANIFESTS_PER_REPLY_MAX,
+    SEGMENT_REPLY_BYTES_MAX,
+    ContentReply,
+    SegmentReply,
+)
+from dds.wire.manifest import Manifest, SegmentRow, open_manifest
+
+log = logging.getLogger(__name__)
+
+MANIFESTS_LOOKED_AT_MAX: Final = 16  # of one content, on the way to this home's own
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """A verified manifest, and what came with it."""
+
+    manifest: Manifest
+    raw: bytes
+    source: NodeID
+    reply: ContentReply
+
+
+class Resolver:
+    def __init__(self, network: Network) -> None:
+        self._network = network
+        self._lookups: dict[CID, asyncio.Task[ContentProviders]] = {}
+        self._loading: set[asyncio.Task[Segment]] = set()
+        self._refused: set[bytes] = set()  # hashes of encoding records that did not serve
+        self._refused_sources: set[tuple[SegmentID, NodeID | None]] = set()  # who gave them
+        self._unknown: dict[bytes, UnsupportedVersion] = {}  # by content or segment: records that only a newer release reads
+
+    def providers(self, content: CID) -> asyncio.Task[ContentProviders]:
+        """What the DHT says of a content: asked once, however many wait for it. `close` ends it."""
+        if content not in self._lookups:
+            self._lookups[content] = asyncio.create_task(self._network.providers_in_dht(content))
+        return self._lookups[content]
+
+    def ask_anew(self, content: CID) -> None:
+        """What the DHT has said of it is old news: the next who wants to know has it asked again."""
+        if content in self._lookups and self._lookups[content].done():
+            del self._lookups[content]
+
+    def start(self, row: SegmentRow, found: Found) -> asyncio.Task[Segment]:
+        """`segment` in a task that outlives whoever waits for it; `close` ends it."""
+        task = asyncio.create_task(self.segment(row, found))
+        self._loading.add(task)
+        task.add_done_callback(self._loading.discard)
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())  # whoever still waits is told
+        return task
+
+    def close(self) -> None:
+        """Ask the DHT, and whoever is still being asked for segments, no more."""
+        for task in self._loading:
+            task.cancel()
+        for lookup in self._lookups.values():
+            lookup.cancel()
+        self._lookups.clear()
+
+    async def manifests(self, content: CID, hints: Sequence[NodeID] = ()) -> AsyncGenerator[Found, None]:
+        """Verified manifests of `content`, best first, each publisher's statement at most once.
+
+        A node names first what came with a segment. Every node's answer gives one that is new at a time, so that nobody can
+        hide another's behind many of his own; the rest come when all have been asked, the better places of all answers first.
+
+        Raises (only when nothing was yielded):
+            NotFoundError: nobody asked has one.
+            UnavailableError: the same, but most of those asked, or all that this home remembers as holders, did not answer.
+        """
+        seen: set[bytes] = set()
+        search = ManifestSearch(self._network, content, hints, lambda: self.providers(content))
+        rest: list[tuple[int, Found]] = []  # with its place in the answer
+        nothing = True
+        async with contextlib.aclosing(search.replies()) as replies:
+            async for node, reply in replies:
+                fresh = [Found(manifest, raw, node, reply) for raw, manifest in self._manifests_in(reply, content, seen)]
+                rest += list(enumerate(fresh))[1:]
+                for found in fresh[:1]:
+                    nothing = False
+                    yield found
+        for _, found in sorted(rest, key=lambda each: each[0]):
+            yield found
+        if nothing and content in self._unknown:
+            raise _only_newer(f"{cid_text(content)} cannot be read", self._unknown[content])
+        if nothing:
+            raise _nobody_has(content, hints, search.asked, search.answered)
+
+    def _manifests_in(self, reply: ContentReply, content: CID, seen: set[bytes]) -> list[tuple[bytes, Manifest]]:
+        """Those of a reply that are valid, of this content and not seen before; now they are."""
+        fresh: list[tuple[bytes, Manifest]] = []
+        for raw in reply.manifests[:MANIFESTS_PER_REPLY_MAX]:
+            if raw in seen:
+                continue
+            seen.add(raw)
+            try:
+                manifest = open_manifest(raw, self._network.name)
+            except UnsupportedVersion as error:
+                self._unknown[content] = error
+            except FormatError:
+                pass
+            else:
+                if manifest.content == content:
+                    fresh.append((raw, manifest))
+        return fresh
+
+    async def segment(self, row: SegmentRow, found: Found | None = None, *, encoder: bytes = b"") -> Segment:
+        """A segment ready to be read: record verified, holders learned.
+
+        The same blocks may have been encoded twice, by different publishers or with another geometry: the record of as many
+        fragments as the row has holders is preferred, and of these that of `encoder`, where it is known.
+
+        Raises:
+            NotFoundError: no holder that could be reached has a valid encoding record.
+        """
+        if found is not None:
+            encoder = encoder or found.manifest.publisher
+            ready = self._from_reply(row, found)
+            if ready is not None:
+                return ready
+        tried: set[NodeID] = set()
+        for whom in (self._named, self._announced, self._known, self._registered):
+            wave = await whom(row)
+            nodes = [node for node in wave if node not in tried and (row.segment_id, node) not in self._refused_sources]
+            tried.update(nodes)
+            segment = await self._first_record(row, encoder, nodes)
+            if segment is not None:
+                _learn_named(segment, row)
+                return segment
+        if row.segment_id in self._unknown:
+            raise _only_newer(f"segment {id_text(row.segment_id)} cannot be read", self._unknown[row.segment_id])
+        raise NotFoundError(
+            f"none of the {len(tried)} nodes queried has the encoding record of segment {id_text(row.segment_id)}",
+            hint="its holders may be offline; try again later",
+        )
+
+    def refuse(self, segment: Segment) -> None:
+        """What this record names cannot be had, or is wrong: find another from now on, from another node."""
+        self._refused.add(sha256(segment.encoding))
+        self._refused_sources.add((segment.segment_id, segment.source))
+
+    def _open(self, raw: bytes, segment_id: SegmentID, source: NodeID) -> Segment | None:
+        if sha256(raw) in self._refused:
+            return None
+        try:
+            segment = read_segment(raw, segment_id, self._network.name)
+        except UnsupportedVersion as error:
+            self._unknown[segment_id] = error
+            return None
+        except FormatError:
+            return None
+        if segment is not None:
+            segment.source = source
+        return segment
+
+    def _from_reply(self, row: SegmentRow, found: Found) -> Segment | None:
+        if (row.segment_id, found.source) in self._refused_sources:
+            return None
+        encodings = found.reply.encodings[: MANIFESTS_PER_REPLY_MAX * ENCODINGS_PER_SEGMENT_MAX]
+        encodings = [raw for raw in encodings if bytes(row.segment_id) in raw]  # those of other segments take long to read
+        segment = self._best(encodings, row, found.manifest.publisher, found.source)
+        if segment is not None:
+            _learn_named(segment, row)
+            for fragment in found.reply.inline:
+                segment.inline[FragmentRoot(fragment.root)] = (found.source, fragment.data)
+        return segment
+
+    async def _named(self, row: SegmentRow) -> list[NodeID]:
+        now = asyncio.get_running_loop().time()
+        ranking = self._network.ranking
+        return sorted(row.holders, key=lambda node: (ranking.avoided(node, now), ranking.expected_s(node)))
+
+    async def _announced(self, row: SegmentRow) -> list[NodeID]:
+        return [node for _, node in await self._network.segment_holders(row.segment_id)]
+
+    async def _known(self, row: SegmentRow) -> list[NodeID]:
+        """Known nodes that say they hold some of it: those that it has just moved to are not announced everywhere yet."""
+        return [node for _, node in await holders_among_known(self._network, row.segment_id)]
+
+    async def _registered(self, row: SegmentRow) -> list[NodeID]:
+        return [node for _, node in await registered_holders(self._network, row.segment_id)]
+
+    async def _first_record(self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID]) -> Segment | None:
+        """The first valid record. The next holder is asked after a failure, or a short wait without progress."""
+        queue, asked, connections = list(nodes), list[NodeID](), self._network.connections
+        running: set[asyncio.Task[Segment | None]] = set()
+        is_arriving = False
+        try:
+            while queue or running:
+                if queue and not is_arriving:
+                    asked.append(queue.pop(0))
+                    running.add(asyncio.create_task(self._ask_record(row, encoder, asked[-1])))
+                wait_s, progress = connections.wait_s(ASK_PATIENCE_S) if queue else None, connections.progress(asked)
+                done, running = await asyncio.wait(running, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                is_arriving = not done and progress()
+                for task in done:
+                    segment = task.result()
+                    if segment is not None:
+                        return segment
+            return None
+        finally:
+            for task in running:
+                task.cancel()
+
+    async def _ask_record(self, row: SegmentRow, encoder: bytes, node: NodeID) -> Segment | None:
+        segment_id = row.segment_id
+        path = f"/v1/segments/{id_text(segment_id)}"
+        try:
+            reply = await self._network.fetch(
+                node,
+                path,
+                SegmentReply,
+                max_bytes=SEGMENT_REPLY_BYTES_MAX,
+                timeout_s=self._network.connections.wait_s(ASK_TIMEOUT_S),
+            )
+        except DDSError as error:
+            log.debug("no record of %s from %s: %s", id_text(segment_id), id_text(node), error)
+            return None
+        segment = self._best(reply.encodings[:ENCODINGS_PER_SEGMENT_MAX], row, encoder, node)
+        if segment is not None:
+            for index in reply.indices:
+                segment.learn_holder(index, node)
+        return segment
+
+    def _best(self, encodings: Iterable[bytes], row: SegmentRow, encoder: bytes, source: NodeID) -> Segment | None:
+        valid = [segment for raw in encodings if (segment := self._open(raw, row.segment_id, source)) is not None]
+        return max(valid, key=lambda each: (each.record.width == len(row.holders), each.publisher == encoder), default=None)
+
+
+def _holders_by_now(lookup: asyncio.Task[ContentProviders]) -> list[NodeID] | None:
+    """None: the DHT is still being asked."""
+    if not lookup.done():
+        return None
+    return [] if lookup.cancelled() else lookup.result().holders
+
+
+def _learn_named(segment: Segment, row: SegmentRow) -> None:
+    """A row names holders by the index of one encoding: where it has another number of indices, that one is not this."""
+    if segment.record.width == len(row.holders):
+        segment.learn_holders(row.holders)
+
+
+def _only_newer(what: str, error: UnsupportedVersion) -> NotFoundError:
+    """Somebody has it, in a form that this release does not know."""
+    return NotFoundError(f"{what}: {error.message}", hint=error.hint)
+
+
+def _nobody_has(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]) -> UnavailableError:
+    """What it means that none of `asked` gave a manifest."""
+    silent = len(asked - answered)
+    if 2 * silent > len(asked) or (hints and answered.isdisjoint(hints)):
+        return UnavailableError(
+            f"cannot locate {cid_text(content)}: {silent} of {len(asked)} nodes are unreachable, and the others do not have it",
+            hint="the nodes that have it may be offline; try again later, or run: dds doctor",
+        )
+    more = f"; {silent} could not be reached" if silent else ""
+    return NotFoundError(
+        f"none of {len(asked)} nodes queried has {cid_text(content)}{more}",
+        hint="for an entry in a directory, use the directory's CONTENTID/PATH. Otherwise check the ContentID, and that this "
+        "home is on the right network (dds doctor)",
+    )
+
+
+async def own_manifest(network: Network, resolver: Resolver, note: ContentNote, noted: bytes | None = None) -> Found:
+    """The manifest that this home signed. `noted`, from its catalog, wins over one that a node has from before a compaction.
+
+    Raises:
+        NotFoundError: none of the nodes asked has it.
+    """
+    seen = 0
+    async with contextlib.aclosing(resolver.manifests(note.cid, note.holders)) as manifests:
+        async for found in manifests:
+            if found.manifest.publisher == network.key.public:
+                own = found.manifest if noted is None else open_manifest(noted, network.name)
+                is_stale = own.dag_bytes == found.manifest.dag_bytes and own.created_ms > found.manifest.created_ms
+                return replace(found, manifest=own, raw=noted) if noted is not None and is_stale else found
+            seen += 1
+            if seen == MANIFESTS_LOOKED_AT_MAX:
+                break
+    raise NotFoundError(f"no node has this home's manifest of {cid_text(note.cid)}", hint="put the content again")

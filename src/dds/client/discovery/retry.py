@@ -1,0 +1,133 @@
+"""Waiting for unreachable nodes: a node that does not respond now has not necessarily lost its data.
+
+Decides which failures are transient (response timeout, connection timeout, "busy") and how long a read waits for them, and
+tells the user what it is waiting for. A refused connection or an explicit rejection is final.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from dds.primitives.errors import DDSError, NotFoundError, PeerRefused, PeerTimeout, PeerUnreachable, UnavailableError
+from dds.transport.link import Link
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+Silence = Callable[[UnavailableError], "str | None"]  # who is silent, in words; None: that is not why it failed
+
+RETRY_DEADLINE_S: Final = 60.0  # a read begins no further try after it
+PAUSE_S: Final = 1.0  # between tries: who asks silent nodes waits for their answers anyway
+
+
+def is_transient(error: DDSError) -> bool:
+    """Whether a request failed for what may be over in a moment."""
+    match error:
+        case PeerTimeout():
+            return True
+        case PeerRefused():
+            return error.remote_code == "busy"
+        case PeerUnreachable():
+            return bool(error.fields.get("silent"))
+        case _:
+            return False
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """Of one read. `tell` is given a sentence for people each time something is waited for, and "" when it is there."""
+
+    limit_s: float = 0.0
+    tell: Callable[[str], None] = lambda text: None
+    link: Link | None = None  # time during which it is down does not count
+
+    async def run(self, work: Callable[[], Awaitable[T]], silence: Silence) -> T:
+        """What `work` gives; it is tried again while it fails for silence.
+
+        Raises:
+            What `work` raises, at the latest when the patience is at its end.
+        """
+        wait = _Wait(self, silence)
+        while True:
+            try:
+                result = await work()
+            except UnavailableError as error:
+                await wait.begin(error)
+            else:
+                wait.end()
+                return result
+            await asyncio.sleep(PAUSE_S)
+
+    async def run_stream(self, begin: Callable[[], AsyncGenerator[T, None]], silence: Silence) -> AsyncGenerator[T, None]:
+        """What `begin` gives; it is begun again while it fails for silence before it has given anything."""
+        wait, nothing = _Wait(self, silence), True
+        while nothing:
+            try:
+                async with aclosing(begin()) as results:
+                    async for result in results:
+                        nothing = False
+                        wait.end()
+                        yield result
+                return
+            except UnavailableError as error:
+                if not nothing:
+                    raise
+                await wait.begin(error)
+            await asyncio.sleep(PAUSE_S)
+
+
+class _Wait:
+    """For one thing that is asked for."""
+
+    def __init__(self, patience: Retry, silence: Silence) -> None:
+        self._patience, self._silence = patience, silence
+        self._until: float | None = None  # counted from the first failure: on a slow link one try outlasts the limit
+        self._told = False
+
+    async def begin(self, error: UnavailableError) -> None:
+        """
+        Raises:
+            UnavailableError: `error`, when waiting is of no use, or has been long enough.
+        """
+        who = self._silence(error)
+        if who is None:
+            raise error
+        link = self._patience.link
+        if (link is not None and await link.wait_online(self._patience.tell)) or self._until is None:
+            self._until = _now() + self._patience.limit_s
+        if _now() >= self._until:
+            raise error
+        log.warning("waiting for %s: %s", who, error.message)
+        self._patience.tell(f"waiting for {who}, up to {self._patience.limit_s:.0f} s")
+        self._told = True
+
+    def end(self) -> None:
+        if self._told:
+            self._patience.tell("")
+        self._told = False
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+class SilentAnswers:
+    """A Silence for what is asked of many nodes: whether any of them has been silent since this was last looked at."""
+
+    def __init__(self, count: Callable[[], int]) -> None:
+        self._count, self._before = count, count()
+
+    def __call__(self, error: UnavailableError) -> str | None:
+        before, self._before = self._before, self._count()
+        return "unreachable nodes" if self._before > before else None
+
+    def unless_answered(self, error: UnavailableError) -> str | None:
+        """The same where enough of them have answered to know that nobody has it, if that is the error."""
+        return None if isinstance(error, NotFoundError) else self(error)
+
+
+NONE: Final = Retry()

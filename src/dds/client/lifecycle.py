@@ -1,0 +1,174 @@
+"""Renewing, recovering, removing and compacting a home's content. session.py documents the behaviour."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+
+from dds.client.discovery.network import Network
+from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
+from dds.client.objects.adoption import Adoption, find_adopted
+from dds.client.objects.dependencies import Dependencies
+from dds.client.objects.home_terms import all_contents, look_at_terms
+from dds.client.objects.recovery import Recovering, RecoveryResult
+from dds.client.objects.removal import Removal, RemovalPlan
+from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
+from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.term import tell_end, tell_unpaid
+from dds.client.results import Progress
+from dds.client.write.local_puts import give_up, held_here, hint_of, removal_of_held
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.spending import quoted
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
+from dds.primitives.ids import SegmentID
+from dds.protocol.compaction import CompactionResult
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.homes.home import Home
+from dds.storage.node_state.origin_jobs import HeldPut
+
+
+class Lifecycle:
+    def __init__(self, network: Network, catalog: Catalog, home: Home, ledger: LedgerClient | None) -> None:
+        self.network, self._catalog, self._home, self._ledger = network, catalog, home, ledger
+
+    async def renew(
+        self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
+    ) -> RenewalResult:
+        async with using_segments(self._catalog):
+            with quoted(confirm) as limiting:
+                return await self._renew(contents, term, limiting, adopt=adopt)
+
+    async def _renew(
+        self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool], *, adopt: bool
+    ) -> RenewalResult:
+        unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
+        waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
+        foreign = [cid for cid in unknown if cid not in waiting]
+        own = [cid for cid in contents if cid not in foreign]
+        notes, ledger = await asyncio.to_thread(self._own, own), self._ledger
+        if ledger is None:
+            raise InputError("storage on this network is unpaid, so content has no term")
+        needed = (await asyncio.to_thread(Dependencies.read, self._catalog)).dependents(notes)
+        implied = [note for note in needed if note not in notes]
+        found = await look_at_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
+        others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
+        one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm)
+        one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
+        if not others:
+            return await one.run()
+        adoption = Adoption(self.network, self._catalog, ledger, others)
+        one.found = await adoption.beside(found)
+        one.contracts, one.begin = adoption.contracts, adoption.begin
+        result = await one.run()
+        await adoption.end(result)
+        return result
+
+    async def recover(self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
+        if self._ledger is None:
+            raise InputError("this network has no ledger: there is nothing to register")
+        notes = await asyncio.to_thread(all_contents, self._catalog)
+        if also := await asyncio.to_thread(Dependencies.needed_by, self._catalog, contents) if contents else notes:
+            found = await look_at_terms(self.network, self._catalog, self._ledger, also)
+            contents = [*(cid for cid, each in found.terms.items() if each.is_unregistered), *contents]
+        known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
+        own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
+        with quoted(confirm) as limiting:
+            return await Recovering(self.network, self._catalog, self._ledger, term, limiting).run(own, foreign)
+
+    async def remove(
+        self,
+        contents: Sequence[CID],
+        confirm: Callable[[RemovalPlan], bool],
+        progress: Callable[[Progress], None],
+        releasing: Callable[[], AbstractAsyncContextManager[None]],
+    ) -> RemovalPlan:
+        """`releasing` surrounds the part that needs the network."""
+        held = await asyncio.to_thread(held_here, self._home, contents)
+        stored = set(await self._stored(contents))
+        only_here = [each for each in held if each.content not in stored]
+        here = removal_of_held(only_here)
+        if only_here:
+            if not confirm(here):
+                raise InputError("nothing was removed", hint="pass --yes to confirm")
+            await give_up(self._home, self.network, only_here)
+            sent = await self._stored([note.cid for note in here.contents])  # before it heard of this
+            gone = {note.cid for note in here.contents}.difference(sent)
+            contents = [each for each in contents if each not in gone]
+            if not contents:
+                return here
+        async with releasing():
+            plan = await self._remove_stored(contents, confirm, progress, [each for each in held if each not in only_here])
+        return replace(plan, contents=[*(note for note in here.contents if note.cid not in contents), *plan.contents])
+
+    async def _remove_stored(
+        self,
+        contents: Sequence[CID],
+        confirm: Callable[[RemovalPlan], bool],
+        progress: Callable[[Progress], None],
+        put_again: Sequence[HeldPut],
+    ) -> RemovalPlan:
+        chosen, ledger = await asyncio.to_thread(self._own, contents), self._ledger
+        async with using_segments(self._catalog):
+            notes = await asyncio.to_thread(all_contents, self._catalog)
+            found = await look_at_terms(self.network, self._catalog, ledger, notes, wanted=contents)
+            plan = await Removal(ledger, self.network.key, self._catalog, found, chosen, confirm).run(self.network.now_ms())
+        await give_up(self._home, self.network, put_again)
+        if plan.shared and self._home.client_config().auto_compact:
+            near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
+            plan = replace(plan, compaction=await self._compact_near(near, progress))
+        return plan
+
+    async def _compact_near(self, near: set[SegmentID], progress: Callable[[Progress], None]) -> CompactionResult:
+        """The removal is done whatever happens here."""
+        compaction = self._compaction(progress)
+        compaction.bytes_max = AFTER_REMOVAL_BYTES_MAX
+        try:
+            return await compaction.run(near)
+        except DDSError as error:
+            return CompactionResult(problems=[error.message])
+
+    async def compact(
+        self,
+        confirm: Callable[[CompactionResult], bool],
+        progress: Callable[[Progress], None],
+        *,
+        dry_run: bool,
+        only_home: bool,
+    ) -> CompactionResult:
+        compaction = self._compaction(progress)
+        compaction.only_home = only_home
+        with quoted(confirm, may_pay_for_reads=True) as limiting:
+            return await compaction.plan() if dry_run else await compaction.run(confirm=limiting)
+
+    def _compaction(self, progress: Callable[[Progress], None]) -> Compaction:
+        if self._ledger is None:
+            raise InputError("this network has no ledger: nodes delete nothing, so compaction would free nothing")
+        return Compaction(self.network, self._catalog, self._ledger, self._home.spool_dir, progress=progress)
+
+    async def _stored(self, contents: Sequence[CID]) -> list[CID]:
+        """Those that this home knows to be on the network."""
+        return await asyncio.to_thread(lambda: [each for each in contents if self._catalog.content(each) is not None])
+
+    async def explain_absence(self, content: CID, error: NotFoundError | NotEnoughFragments) -> None:
+        """Add to `error` that the content was not sent yet, or that its term has ended."""
+
+        if hint := await asyncio.to_thread(hint_of, self._home, content):
+            error.hint = hint
+            return
+        end = await asyncio.to_thread(self._catalog.terms.end, content)
+        tell_end(error, end, self.network.now_ms())
+        ledger = self._ledger
+        if end is None and ledger is not None:
+            await tell_unpaid(error, self.network, ledger, content)
+
+    def _own(self, contents: Sequence[CID]) -> list[ContentNote]:
+
+        found = {content: self._catalog.content(content) for content in contents}
+        for content, note in found.items():
+            if note is None:
+                hint = hint_of(self._home, content) or "list this home's content with: dds list"
+                raise InputError(f"{cid_text(content)} was not put from this home", hint=hint)
+        return [note for note in found.values() if note is not None]

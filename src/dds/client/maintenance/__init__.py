@@ -1,0 +1,1 @@
+"""Keeping stored content healthy and cheap: audit, repair, tiering and compaction."""

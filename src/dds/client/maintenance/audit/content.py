@@ -1,0 +1,121 @@
+"""Audits every segment in an object's manifest and combines the results into one report.
+
+Source: docs/spec/proofs.md, "Possession".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.maintenance.audit.segment import AuditedSegment, Found, audit_segment
+from dds.client.read.get import Reading
+from dds.client.read.logged import check_packed
+from dds.client.results import Progress
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID
+from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.runtime.tasks import gather_all
+
+SEGMENTS_AT_ONCE: Final = 2  # a node lets few folds wait
+MISENCODED: Final = "misencoded"
+UNKNOWN: Final = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Of a share, or of a whole segment."""
+
+    segment: SegmentID
+    found: str  # a Found that is not there, MISENCODED or UNKNOWN
+    index: int | None = None
+    node: NodeID | None = None
+    why: str = ""
+
+
+@dataclass(slots=True)
+class AuditResult:
+    content: CID
+    publisher: bytes  # whose manifest says which segments it lies in
+    segments: int = 0
+    shares: int = 0
+    proven: int = 0  # shares, those that were read too
+    read: int = 0
+    proven_bytes: int = 0
+    to_spare: int | None = None  # of the worst segment that could be audited
+    liars_needed: int | None = None
+    moved_bytes: int = 0
+    seconds: float = 0.0
+    problems: list[Problem] = field(default_factory=list)
+    paid: int = 0  # base units, to holders for what was read beyond what they give away
+    is_room: bool = False  # a head or log: its holders showed a sample of it, not every byte
+
+    def add(self, segment_id: SegmentID, audited: AuditedSegment) -> None:
+        self.is_room = audited.is_room
+        for share in audited.shares:
+            self.shares += 1
+            if share.found.is_there:
+                self.proven += 1
+                self.read += share.found is Found.READ
+                self.proven_bytes += share.size
+            else:
+                self.problems.append(Problem(segment_id, share.found, share.index, share.node))
+        if audited.is_misencoded:
+            why = "the holders' fragments are intact but inconsistent with one another"
+            self.problems.append(Problem(segment_id, MISENCODED, why=why))
+        self.to_spare = _least(self.to_spare, audited.to_spare)
+        self.liars_needed = _least(self.liars_needed, audited.liars_needed)
+
+
+def _least(*numbers: int | None) -> int | None:
+    return min((number for number in numbers if number is not None), default=None)
+
+
+async def audit_content(
+    network: Network,
+    ledger: LedgerClient | None,
+    content: CID,
+    hints: Sequence[NodeID] = (),
+    *,
+    read: bool = False,
+    progress: Callable[[Progress], None] = lambda progress: None,
+) -> AuditResult:
+    """`hints`: who may have its manifest. `read`: fetch every share instead of its fold.
+
+    Raises:
+        DDSError: its manifest cannot be read, or the ledger does not answer.
+    """
+    before_paid = await _paid(network)
+    started_s, before_bytes = time.monotonic(), _moved_bytes(network)
+    found, rows = await Reading(network, content, hints).segments()
+    check_packed(found.manifest)
+    named = {row.segment_id: row.holders for row in rows}
+    result, room = AuditResult(content, found.manifest.publisher), asyncio.Semaphore(SEGMENTS_AT_ONCE)
+
+    async def one(segment_id: SegmentID) -> None:
+        async with room:
+            try:
+                result.add(segment_id, await audit_segment(network, ledger, segment_id, named[segment_id], read=read))
+            except UnavailableError as error:
+                result.problems.append(Problem(segment_id, UNKNOWN, why=error.message))
+        result.segments += 1
+        progress(Progress("segments", result.segments, len(named)))
+
+    await gather_all([one(segment_id) for segment_id in named])
+    result.moved_bytes, result.seconds = _moved_bytes(network) - before_bytes, time.monotonic() - started_s
+    result.paid = await _paid(network) - before_paid
+    return result
+
+
+async def _paid(network: Network) -> int:
+    return 0 if network.purse is None else await network.purse.settle()
+
+
+def _moved_bytes(network: Network) -> int:
+    total = network.client.total()
+    return total.received_bytes + total.sent_bytes

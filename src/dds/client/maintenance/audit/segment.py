@@ -1,0 +1,247 @@
+"""Audits one segment: each holder sends a possession proof under one nonce and one leaf; doubtful shares are then read.
+
+Decides when a share counts as proven and when it must be read. A possession proof alone never blames a node; only bytes that do
+not match their root do. proofs/possession.py decides which proofs agree.
+Source: docs/spec/proofs.md, "Possession".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.queries import are_proven, leaves_of
+from dds.client.maintenance.audit.room import RoomQuestions
+from dds.client.maintenance.repair.holdings import look_at
+from dds.client.maintenance.repair.places import assigned
+from dds.client.transfer.fragment import Downloader
+from dds.erasure.fragment_tree import matches_record
+from dds.ledger import rent
+from dds.ledger.records import Segment, room_of
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import DDSError, FormatError, LinkDown, PeerRefused
+from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
+from dds.proofs.possession import agreeing
+from dds.protocol.room_audit import Shown
+from dds.runtime.tasks import gather_all
+from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest, fold_seed
+from dds.wire.segment import EncodingRecord
+
+FOLD_TIMEOUT_S: Final = 60.0
+READ_TIMEOUT_S: Final = 20.0
+BUSY_PAUSES_S: Final = (1.0, 4.0, 16.0)  # before a busy holder is asked again
+READ_SHARES_AT_ONCE: Final = 4
+TOO_MANY: Final = 429
+
+
+class Found(StrEnum):
+    """Of a share, the best first."""
+
+    PROVEN = "proven"  # its fold agrees with the others'
+    READ = "read"  # every byte came, and gave its root
+    SILENT = "silent"  # its holder is away, busy or unwilling
+    MISSING = "missing"  # nobody has it, or its holder says that it is damaged
+    WRONG = "wrong"  # its holder sent other bytes
+
+    @property
+    def is_there(self) -> bool:
+        return self in (Found.PROVEN, Found.READ)
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    index: int
+    node: NodeID | None
+    found: Found
+    size: int  # bytes
+
+
+@dataclass(frozen=True, slots=True)
+class AuditedSegment:
+    shares: tuple[Share, ...]
+    to_spare: int  # fragments of its worst stripe beyond those that are needed
+    liars_needed: int | None  # who would have had to agree on false folds; None: nothing rests on folds
+    is_misencoded: bool  # the fragments are those that the publisher sent, and do not fit one another
+    is_room: bool = False  # its holders showed a sample of a head or log
+
+
+async def audit_segment(
+    network: Network, ledger: LedgerClient | None, segment_id: SegmentID, named: Sequence[NodeID], *, read: bool = False
+) -> AuditedSegment:
+    """`named`: who is said to hold it; where a ledger pays, those count whom it pays. `read`: believe no fold.
+
+    Raises:
+        NotFoundError: nobody has its encoding record. UnavailableError: nobody pays for it.
+        RemoteError: the ledger does not answer.
+    """
+    if ledger is None:
+        holdings, released = await look_at(network, segment_id, named), 0
+        holders = dict(enumerate(named)) if len(named) == holdings.record.width else {}
+        holders |= {index: nodes[0] for index, nodes in holdings.holders.items()}
+    else:
+        paid = await assigned(ledger, segment_id)
+        holders, released = paid.away | paid.active, paid.entry.released
+        if (room := room_of(paid.entry)) is not None:
+            return await _audit_room(RoomQuestions(network.client, network.name, segment_id, room), paid.entry, holders)
+        holdings = await look_at(network, segment_id, holders.values(), encoding_hash=paid.entry.encoding_hash, wide=False)
+    kinds: dict[tuple[int, int], list[int]] = {}
+    for stripe, shape in enumerate(holdings.record.stripes):
+        if not released >> stripe & 1:
+            kinds.setdefault((shape.k, shape.m), []).append(stripe)
+    rounds = []
+    for (k, m), stripes in kinds.items():
+        there = {index: node for index, node in holders.items() if index < k + m and holdings.has(index, node)}
+        found = {index: Found.SILENT if holders.get(index) in holdings.silent else Found.MISSING for index in range(k + m)}
+        rounds.append(_Round(network, holdings.record, tuple(stripes), there, found))
+        await rounds[-1].run(read=read)
+    return _together(rounds, holders)
+
+
+async def _audit_room(questions: RoomQuestions, entry: Segment, holders: dict[int, NodeID]) -> AuditedSegment:
+    """Each holder shows its record, or its marks and a random batch. One that shows nothing while others do lacks its copy."""
+
+    async def sample(index: int) -> Shown | Found:
+        try:
+            return await questions.sample(holders[index]) if index in holders else Found.MISSING
+        except LinkDown:
+            raise
+        except DDSError as error:
+            return (
+                Found.WRONG
+                if isinstance(error, FormatError)
+                else Found.MISSING
+                if _refusal(error) == "not-found"
+                else Found.SILENT
+            )
+
+    answers = await gather_all([sample(index) for index in range(len(entry.assignments))])
+    is_written = any(isinstance(each, Shown) and each != Shown() for each in answers)
+    found = [
+        each if isinstance(each, Found) else Found.MISSING if is_written and each == Shown() else Found.PROVEN
+        for each in answers
+    ]
+    shares = (
+        Share(index, holders.get(index), each, rent.stripes_bytes(entry.stripes, index)) for index, each in enumerate(found)
+    )
+    return AuditedSegment(tuple(shares), found.count(Found.PROVEN) - max(run.k for run in entry.stripes), None, False, True)
+
+
+def _together(rounds: Sequence[_Round], holders: dict[int, NodeID]) -> AuditedSegment:
+    shares = []
+    for index in sorted({index for each in rounds for index in each.found}):
+        own = [each for each in rounds if index in each.found]
+        worst = max((each.found[index] for each in own), key=list(Found).index)
+        shares.append(Share(index, holders.get(index), worst, sum(each.share_bytes for each in own)))
+    return AuditedSegment(
+        tuple(shares),
+        min((sum(found.is_there for found in each.found.values()) - each.k for each in rounds), default=0),
+        min((each.liars_needed for each in rounds if each.liars_needed is not None), default=None),
+        any(each.is_misencoded for each in rounds),
+    )
+
+
+class _Round:
+    """The stripes of one geometry, under one nonce. `found` is by index, and changed for those of `holders`."""
+
+    def __init__(
+        self,
+        network: Network,
+        record: EncodingRecord,
+        stripes: tuple[int, ...],
+        holders: dict[int, NodeID],
+        found: dict[int, Found],
+    ) -> None:
+        self._network, self._record, self._stripes, self._holders, self.found = network, record, stripes, holders, found
+        self.k, self._m = record.stripes[stripes[0]].k, record.stripes[stripes[0]].m
+        self.share_bytes = sum(record.stripes[stripe].slot_bytes for stripe in stripes)
+        self.liars_needed: int | None = None
+        self.is_misencoded = False
+        self._root, self._nonce = record.root(), secrets.token_bytes(ID_BYTES)
+        self._downloader = Downloader(network)
+        self._said: dict[int, bytes] = {}  # folds, as their holders sent them
+        self._true: dict[int, bytes] = {}  # of what was read
+        self._open = set(holders)  # nothing is found of them yet
+
+    async def run(self, *, read: bool) -> None:
+        if not read:
+            await gather_all([self._ask(index) for index in self._holders])
+        agreed = {index: self._said[index] for index in agreeing(self.k, self._m, self._said)}
+        await self._read_all(self._open - agreed.keys())
+        if agreed and self._fit(agreed | self._true):
+            self.found |= dict.fromkeys(agreed, Found.PROVEN)
+            self.liars_needed = len(agreed | self._true) - self.k + 1
+        else:
+            await self._read_all(agreed)
+            self.is_misencoded = not self._fit(self._true)
+
+    def _fit(self, folds: dict[int, bytes]) -> bool:
+        return len(folds) <= self.k or len(agreeing(self.k, self._m, folds)) == len(folds)
+
+    async def _ask(self, index: int) -> None:
+        """The leaf ties the holder to the segment's root: holders that have nothing could all say zero, which is a codeword."""
+        row = self._record.records[secrets.choice(self._stripes)][index]
+        leaf = secrets.randbelow(row.leaf_count)
+        try:
+            fold = await self._fold(index)
+            shown = await leaves_of(self._network.client, self._holders[index], row.root, leaf, 1, timeout_s=READ_TIMEOUT_S)
+        except DDSError as error:
+            if _refusal(error) != "not-found":  # so answers an earlier release too, which knows no folds
+                self._failed(index, error)
+        else:
+            if are_proven(shown, row, leaf, 1):
+                self._said[index] = fold
+
+    async def _fold(self, index: int) -> bytes:
+        asked = FoldRequest(self._record.segment_id, self._root, index, self._stripes, self._nonce)
+        client, node, pauses_s = self._network.client, self._holders[index], list(BUSY_PAUSES_S)
+        while True:
+            try:
+                reply = await client.call(
+                    node, "/v1/folds", asked, FoldReply, max_bytes=FOLD_MESSAGE_BYTES_MAX, timeout_s=FOLD_TIMEOUT_S
+                )
+            except PeerRefused as error:
+                if error.status != TOO_MANY or not pauses_s:
+                    raise
+                await asyncio.sleep(pauses_s.pop(0))
+            else:
+                return reply.fold
+
+    async def _read_all(self, indices: Iterable[int]) -> None:
+        room = asyncio.Semaphore(READ_SHARES_AT_ONCE)
+
+        async def one(index: int) -> None:
+            async with room:
+                try:
+                    self.found[index] = await self._read(index)
+                except DDSError as error:
+                    self._failed(index, error)
+
+        await gather_all([one(index) for index in indices])
+
+    async def _read(self, index: int) -> Found:
+        from dds.proofs.fold import Fold
+
+        fold, node = Fold(fold_seed(self._network.key.public, self._nonce)), self._holders[index]
+        for stripe in self._stripes:
+            row = self._record.records[stripe][index]
+            data = await self._downloader.read(self._downloader.transfer(node, row.size), row.root)
+            if not await asyncio.to_thread(matches_record, row, data):
+                return Found.WRONG
+            fold.add(stripe, data)
+        self._true[index] = fold.digest()
+        return Found.READ
+
+    def _failed(self, index: int, error: DDSError) -> None:
+        if isinstance(error, LinkDown):
+            raise error
+        self._open.discard(index)
+        self.found[index] = Found.MISSING if _refusal(error) in ("not-found", "corrupt") else Found.SILENT
+
+
+def _refusal(error: DDSError) -> str | None:
+    return error.remote_code if isinstance(error, PeerRefused) else None

@@ -1,0 +1,1 @@
+"""Compaction: repacking mostly unused segments, and releasing them."""

@@ -1,0 +1,323 @@
+"""Compaction of a home: repack, switch the contents to their new manifests, release what nothing needs any more.
+
+    store and check the new segment -> note the new manifests; contents need old and new -> publish them
+    -> contents need only the new -> release the old
+
+Every state between two steps is readable and paid for, and the next run goes on from it. Source: docs/spec/compaction.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from dds.client.discovery.annotations import indexed_keys, own_annotations
+from dds.client.discovery.holders import find_addresses
+from dds.client.discovery.network import Network
+from dds.client.maintenance.compaction.repack import Repacked, Repacking, changed
+from dds.client.maintenance.compaction.usage import Job, plan_jobs, survey
+from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, look_at_terms
+from dds.client.objects.removal import end_rent, needed_segments, sponsorships
+from dds.client.objects.segment_lock import changing_segments, only_compaction
+from dds.client.payment.books import find_all, read_books
+from dds.client.payment.offers import Confirm, accept
+from dds.client.results import Progress
+from dds.client.transfer.manifest import takes_manifest
+from dds.ledger.records import CONTRACTS, SEGMENTS, Course, Holding
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.outage import surviving_outages
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError, NotEnoughNodes, UnavailableError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.text import counted
+from dds.primitives.units import GIB, MIB
+from dds.protocol.compaction import CompactionResult
+from dds.protocol.terms import Books
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_notes import DAY_MS, Need
+from dds.storage.disk.database import damaged_copies
+from dds.storage.fragments.manifest_order import parse_stored
+from dds.wire.annotations import Purpose
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest
+
+AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while somebody waits for a removal
+DAEMON_BYTES_MAX: Final = GIB  # copied in one round: within what nodes serve for free by default
+UNLIMITED_BYTES: Final = 1 << 62
+LOCK_WAIT_S: Final = 30.0  # for puts that began during the copy
+UNREGISTERED_KEPT_MS: Final = DAY_MS  # in the journal: a registration that a crash cut off may still reach the ledger
+
+
+@dataclass(slots=True)
+class Compaction:
+    """Use `run`, once."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+    spool_dir: Path
+    bytes_max: int = UNLIMITED_BYTES  # of live data that is copied
+    only_home: bool = False  # its owner says that no other home stores with this key
+    pay: Confirm = accept  # asked with the quote for each new segment
+    progress: Callable[[Progress], None] = lambda progress: None
+    inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
+    _problems: list[str] = field(default_factory=list)
+
+    async def plan(self) -> CompactionResult:
+        """What `run` would do; changes nothing on the network. Raises as `run`."""
+        found, jobs = await self._jobs(None)
+        if jobs:
+            await self._require_only_home(found)
+        return _result(jobs, 0, self._problems)
+
+    async def run(
+        self, near: Collection[SegmentID] | None = None, confirm: Callable[[CompactionResult], bool] = lambda plan: True
+    ) -> CompactionResult:
+        """`near`: look only at contents that need one of these segments. A repack that fails is a problem in the result.
+
+        Raises:
+            InputError: declined. UnavailableError: the home is busy, or another home may rely on its segments.
+            RemoteError: the ledger does not answer.
+        """
+        async with only_compaction(self.catalog):
+            with surviving_outages():
+                await self._publish_pending()
+                found, jobs = await self._jobs(near)
+                if not jobs and not await asyncio.to_thread(self.catalog.compaction.retiring):
+                    return _result([], 0, self._problems)
+                async with changing_segments(self.catalog, 0):
+                    await self._require_only_home(found)
+                if jobs and not confirm(_result(jobs)):
+                    raise InputError("nothing was compacted", hint="confirm with --yes")
+                done = [job for job in jobs if await self._try(job, found)]
+                return _result(done, await self._release(), self._problems)
+
+    # -- planning ---------------------------------------------------------------------------------------------------------
+
+    async def _look(self) -> HomeTerms:
+        notes = await asyncio.to_thread(all_contents, self.catalog)
+        return await look_at_terms(self.network, self.catalog, self.ledger, notes)
+
+    async def _jobs(self, near: Collection[SegmentID] | None) -> tuple[HomeTerms, list[Job]]:
+        found, only = await self._look(), None
+        if near is not None:
+            only = {segment for needs in found.needs.values() if any(each in near for each in needs) for segment in needs}
+        seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
+        jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max)
+        checked: set[SegmentID] = set()
+        while unchecked := {each.segment_id for job in jobs for each in job.repack.sources} - checked:
+            assert found.books is not None
+            checked |= unchecked
+            if claimed := await self._claimed(found.books, unchecked):
+                seen.live = {each: live for each, live in seen.live.items() if each not in claimed}
+                jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max)
+        if jobs:
+            self._needed(found)  # fail before anything is paid
+        return found, jobs
+
+    async def _claimed(self, books: Books, segments: Collection[SegmentID]) -> set[SegmentID]:
+        """Those that another home of this identity relies on, or whose holders do not say."""
+        if self.only_home or not segments:
+            return set()
+        found = await own_annotations(self.network, Purpose.CLAIM, await self._holders(books, segments))
+        if silent := len(segments) - len(found):
+            self._problems.append(f"no holder of {counted(silent, 'segment')} says whether another home needs it")
+        return {each for each in segments if found.get(each, True)}
+
+    async def _holders(self, books: Books, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:
+        """Whom the ledger pays for each."""
+        holders = {}
+        for segment_id in segments:
+            entry = books.segments.get(segment_id)
+            numbers = [each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE]
+            holders[segment_id] = await self.ledger.node_ids(numbers)
+        await find_addresses(self.network, list({node for nodes in holders.values() for node in nodes}))
+        return holders
+
+    def _needed(self, found: HomeTerms) -> set[SegmentID]:
+        return needed_segments(found, found.notes, self.network.now_ms(), "nothing was released")
+
+    async def _require_only_home(self, found: HomeTerms) -> None:
+        """Homes with one key pay from the same contracts, so the ledger cannot tell which of them needs a segment.
+
+        Raises:
+            UnavailableError: a contract pays for segments that this home never knew, or the catalog may have lost content.
+        """
+        if kept := await asyncio.to_thread(damaged_copies, self.catalog.path):
+            raise UnavailableError(
+                "the catalog was rebuilt after damage: content that it no longer lists may need what compaction would release",
+                hint=f"add the missing content again (see dds doctor), then move {kept[-1].name} out of the home",
+            )
+        if self.only_home or found.books is None:
+            return
+        if (unknown := await self._count_unknown(found.books)) > 0:
+            raise UnavailableError(
+                f"this key pays for {counted(unknown, 'segment')} that this home does not know: another home may need what "
+                "compaction would release",
+                hint="if no other home stores with this key: dds compact --only-home",
+            )
+
+    async def _count_unknown(self, books: Books) -> int:
+        """Sponsorships that the key's contracts count, less those of segments that this home uses or has used. A released
+        segment is not looked up again before its last epoch ends, so the cost does not grow with the number of versions."""
+        journal = self.catalog.compaction
+        used, forgotten, leaving = await asyncio.to_thread(
+            lambda: (self.catalog.segment_ids() | set(journal.retiring()), journal.forgotten(), journal.leaving(books.epoch))
+        )
+        running = {each for each, contract in books.contracts.items() if contract.cancelled_epoch < 0}
+        ours = {(segment, contract) for segment, contract in leaving if contract in running and segment not in used}
+        asked = list((used | forgotten) - {segment for segment, _ in ours})
+        contracts = await find_all(self.ledger, CONTRACTS, list(books.contracts))  # first: what ends meanwhile hides nothing
+        entries = dict(zip(asked, await find_all(self.ledger, SEGMENTS, asked), strict=True))
+        paid = [
+            (segment, each)
+            for segment, entry in entries.items()
+            if entry
+            for each in entry.sponsors
+            if each.contract in books.contracts
+        ]
+        if not self.catalog.refusal:
+            released = [(segment, each.contract, each.end_epoch) for segment, each in paid if each.course == Course.LEAVING]
+            await asyncio.to_thread(journal.note_leaving, released, books.epoch)
+            await asyncio.to_thread(journal.prune, [segment for segment, entry in entries.items() if entry is None])
+        sponsored: int = sum(each.segments for each in contracts if each is not None)
+        return sponsored - len(ours) - len(paid)
+
+    # -- switching --------------------------------------------------------------------------------------------------------
+
+    async def _try(self, job: Job, found: HomeTerms) -> bool:
+        assert found.books is not None
+        parts = self.network, self.catalog, self.ledger, self.spool_dir, job, found.books.contracts[job.contract]
+        try:
+            holders = await self._holders(found.books, [each.segment_id for each in job.repack.sources])
+            indexed = await indexed_keys(self.network, holders)
+            repacked = await Repacking(*parts, self.pay, self.progress, self.inline_body_bytes_max, indexed).run()
+            async with changing_segments(self.catalog, LOCK_WAIT_S):
+                await self._require_unchanged(job, repacked)
+                change = repacked.switches, repacked.target, repacked.blocks, self.network.now_ms()
+                await asyncio.to_thread(self.catalog.compaction.begin, *change)
+        except DDSError as error:
+            self._problems.append(error.message)
+            return False
+        return await self._publish_pending()
+
+    async def _require_unchanged(self, job: Job, repacked: Repacked) -> None:
+        """The contents are as they were before the copy, and the new segments are paid at least as long as the old ones."""
+        sources = [each.segment_id for each in job.repack.sources]
+        books = await read_books(self.ledger, self.network.key.public, [*sources, *repacked.stored], self.network.now_ms)
+        old, new = ([_paid_end(books, each, job.contract) for each in side] for side in (sources, repacked.stored))
+
+        def is_same() -> bool:
+            needs, pending = self.catalog.terms.needs(), set(self.catalog.compaction.switching())
+            return all(
+                each.content not in pending
+                and needs.get(each.content) == each.before
+                and self.catalog.care.manifest(each.content) == repacked.replaced[each.content]
+                for each in repacked.switches
+            )
+
+        if not min(old) or min(new) < max(old) or not await asyncio.to_thread(is_same):
+            raise changed()
+
+    async def _publish_pending(self) -> bool:
+        """Whether all new manifests are published now. The others' contents go on needing their old segments too."""
+        pending = await asyncio.to_thread(self.catalog.compaction.switching)
+        if not pending:
+            return True
+        needs, retiring = await asyncio.to_thread(lambda: (self.catalog.terms.needs(), self.catalog.compaction.retiring()))
+        segments = [segment for cid in pending for segment in needs.get(cid, ())]
+        books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        holders, published = await self._holders(books, segments), []
+        for cid in pending:
+            try:
+                await self._publish(cid, needs.get(cid, {}), holders, retiring)
+                published.append(cid)
+            except NotEnoughNodes as error:
+                self._problems.append(error.message)
+        await asyncio.to_thread(self.catalog.compaction.finish, published)
+        return len(published) == len(pending)
+
+    async def _publish(
+        self,
+        cid: CID,
+        needs: Mapping[SegmentID, Need],
+        holders: Mapping[SegmentID, Sequence[NodeID]],
+        retiring: Collection[SegmentID],
+    ) -> None:
+        """To the holders that are to keep it, and to those that may have the old one, which it replaces.
+
+        Raises:
+            NotEnoughNodes: fewer keep it than a put requires.
+        """
+        note, raw = await asyncio.to_thread(lambda: (self.catalog.content(cid), self.catalog.care.manifest(cid)))
+        manifest = parse_stored(raw)
+        if note is None or raw is None or manifest is None:  # removed since
+            return
+        rows = {row.segment_id: row for row in (*manifest.body.segments, *manifest.meta.segments)}
+        places = [*_anchors(manifest), *(each for each in needs if each in retiring)]
+        current = {each: holders.get(each) or (rows[each].holders if each in rows else ()) for each in places}
+        nodes = list(dict.fromkeys([*(node for each in places for node in current[each]), *note.holders]))
+        answers = await gather_all([takes_manifest(self.network, node, raw) for node in nodes])
+        lasting = {node for each in places if each in rows for node in current[each]}
+        keepers = [node for node, took in zip(nodes, answers, strict=True) if took and node in lasting]
+        m = min((need.n - need.k for need in needs.values()), default=len(lasting) - 1)
+        if len(keepers) < m + 1 - m // 3:
+            raise NotEnoughNodes(f"only {len(keepers)} of {m + 1} nodes keep the new manifest of {note.name}")
+        await asyncio.to_thread(self.catalog.note_keepers, cid, keepers)
+        await self.network.announce(cid, keepers)
+
+    # -- releasing --------------------------------------------------------------------------------------------------------
+
+    async def _release(self) -> int:
+        """End the rent of what is in the journal and no content needs; how many segments."""
+        journal, now_ms = self.catalog.compaction, self.network.now_ms()
+        async with changing_segments(self.catalog, LOCK_WAIT_S):
+            retiring, needed = await asyncio.to_thread(journal.retiring), self._needed(await self._look())
+            unused = retiring.keys() - needed
+            books = await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms)
+            claimed = await self._claimed(books, {segment for segment, _ in sponsorships(books, unused)})  # during the copy
+            unused -= claimed
+            paid = sponsorships(books, unused)
+            await end_rent(self.ledger, self.network.key, paid)
+
+            def note() -> None:
+                for segment in unused:
+                    self.catalog.forget_segment(segment)
+                late = {each for each in unused if not books.segments[each] and now_ms - retiring[each] < UNREGISTERED_KEPT_MS}
+                journal.settle(retiring.keys() - late - claimed - (needed if journal.switching() else set()))
+
+            await asyncio.to_thread(note)
+        return len({segment for segment, _ in paid})
+
+
+def _paid_end(books: Books, segment_id: SegmentID, contract: bytes) -> int:
+    """0 where the contract does not pay for it, or is leaving."""
+    segment = books.segments[segment_id]
+    sponsors = () if segment is None else segment.sponsors
+    return max((each.end_epoch for each in sponsors if each.contract == contract and each.course == Course.PAID), default=0)
+
+
+def _anchors(manifest: Manifest) -> list[SegmentID]:
+    """The segments whose holders keep a manifest (docs/spec/manifest.md, "Reconciling")."""
+    body = manifest.meta if manifest.sections else manifest.body
+    return [body.segments[at].segment_id for at in (body.runs[-1].segment, 0, -1)]
+
+
+def _result(jobs: Sequence[Job], released: int = 0, problems: Sequence[str] = ()) -> CompactionResult:
+    repacks = [job.repack for job in jobs]
+    return CompactionResult(
+        contents=list(dict.fromkeys(note.cid for job in jobs for note in job.contents)),
+        segments_before=sum(len(each.sources) for each in repacks),
+        segments_after=len(repacks),
+        copied_bytes=sum(each.live_bytes for each in repacks),
+        fragment_bytes_before=sum(source.paid_bytes for each in repacks for source in each.sources),
+        fragment_bytes_after=sum(each.fragment_bytes for each in repacks),
+        cost=sum(each.cost for each in repacks),
+        saving=sum(each.saving for each in repacks),
+        cost_max=sum(job.cost_max for job in jobs),
+        released=released,
+        problems=list(dict.fromkeys(problems)),
+    )

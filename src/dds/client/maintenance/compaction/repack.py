@@ -1,0 +1,246 @@
+"""One repack: copies live blocks into a new segment, checks it, and signs the manifests that name it.
+
+Changes nothing that a content relies on: switching and releasing are compaction.py's. Source: docs/spec/compaction.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from dds.client.discovery.fingerprints import Hooks, NewHook
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import Segment
+from dds.client.maintenance.compaction.usage import Job, bodies_of
+from dds.client.maintenance.tiering.holding_proof import check_new_segment
+from dds.client.maintenance.tiering.move import batches
+from dds.client.objects.home_terms import need_of, remembered_segment
+from dds.client.payment.offers import Confirm
+from dds.client.payment.put_payment import PutPayment
+from dds.client.read.content_stat import Usage
+from dds.client.read.fetcher import Fetcher
+from dds.client.results import Progress, PutOptions
+from dds.client.write.indexing import index_rows
+from dds.client.write.manifest_bodies import body_of, split_runs
+from dds.client.write.packer import PlacedRun, Twin
+from dds.client.write.put_segments import NewSegments
+from dds.client.write.stored_segments import StoredSegments
+from dds.erasure.compression import StoredBlock, store_block
+from dds.erasure.geometry import CLASSES, Geometry
+from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
+from dds.ledger.records import Contract
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID
+from dds.primitives.errors import UnavailableError
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import SegmentID
+from dds.protocol.compaction import moved_body
+from dds.protocol.hooks import hooks_of
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.compaction_notes import Switch
+from dds.storage.client_state.term_notes import Need
+from dds.storage.fragments.manifest_order import parse_stored
+from dds.wire.annotations import Purpose, pointer_key
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Run, Section, SegmentRow, encode_body, section_cid
+from dds.wire.providers import ProviderKey
+from dds.wire.segment import INDEX_ROW_BYTES, IndexEntry
+
+
+def changed() -> UnavailableError:
+    return UnavailableError("content was put, renewed, moved or removed during the compaction", hint="run it again")
+
+
+@dataclass(frozen=True, slots=True)
+class Repacked:
+    target: SegmentID
+    blocks: list[CID]  # of the target, in order
+    switches: list[Switch]
+    replaced: dict[CID, bytes]  # the signed manifests that the new ones were made from
+    stored: list[SegmentID]  # the target, and segments of manifest sections
+
+
+@dataclass(slots=True)
+class Repacking:
+    """Use `run`, once."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+    spool_dir: Path
+    job: Job
+    contract: Contract
+    confirm: Confirm
+    progress: Callable[[Progress], None]
+    inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
+    indexed: Collection[ProviderKey] = ()  # of the sources' blocks that can be found by their CIDs
+    _stored: dict[SegmentID, Segment] = field(default_factory=dict)
+
+    async def run(self) -> Repacked:
+        """
+        Raises:
+            DDSError: a block cannot be read, stored or paid for. New segments are in the journal, to be released.
+        """
+        sources = await asyncio.to_thread(self._sources)
+        needs = await asyncio.to_thread(self.catalog.terms.needs)
+        raws = await asyncio.to_thread(lambda: {note.cid: self.catalog.care.manifest(note.cid) for note in self.job.contents})
+        replaced = {cid: raw for cid, raw in raws.items() if raw is not None and cid in needs}
+        manifests = [each for each in map(parse_stored, replaced.values()) if each is not None]
+        if len(manifests) < len(raws):
+            raise changed()
+        bodies = [await bodies_of(self.network, each) for each in manifests]
+        live = await asyncio.to_thread(_live_blocks, sources, [body for each in bodies for body in each])
+        entries = [entry for _, entry in live.values()]
+        if sum(entry.stored_bytes + INDEX_ROW_BYTES for entry in entries) > self.job.repack.live_bytes:
+            raise changed()
+        target, row = await self._store(self._read(live), entries)
+        await self._announce_hooks(live, row)
+        if self.indexed and (
+            bits := sum(1 << target.by_cid[cid] for cid in live if pointer_key(Purpose.BLOCKS, cid) in self.indexed)
+        ):
+            await index_rows(self.network, self.catalog, target, bits, row.holders)
+        moved = {
+            segment_id: {at: (target.by_cid[e.cid], e.raw_bytes) for at, e in enumerate(each.entries or ()) if e.cid in live}
+            for segment_id, each in sources.items()
+        }
+        switches = []
+        for manifest, old in zip(manifests, bodies, strict=True):
+            body = await asyncio.to_thread(moved_body, old, moved, row)
+            switches.append(await self._switch(manifest, body, needs[manifest.content]))
+        return Repacked(row.segment_id, list(live), switches, replaced, list(self._stored))
+
+    def _sources(self) -> dict[SegmentID, Segment]:
+        sources = {}
+        for each in self.job.repack.sources:
+            segment = remembered_segment(self.catalog, each.segment_id, self.network.name)
+            if segment is None:
+                raise changed()
+            sources[each.segment_id] = segment
+        return sources
+
+    async def _read(self, live: Mapping[CID, tuple[Segment, IndexEntry]]) -> AsyncIterator[StoredBlock]:
+        """Each block is checked against its CID."""
+        fetcher, done = Fetcher(self.network), 0
+        for batch in batches([entry for _, entry in live.values()]):
+            groups: dict[SegmentID, list[IndexEntry]] = {}
+            for entry in batch:
+                groups.setdefault(live[entry.cid][0].segment_id, []).append(entry)
+            got = await gather_all([fetcher.stored(live[group[0].cid][0], group) for group in groups.values()])
+            data = {
+                entry.cid: raw
+                for group, raws in zip(groups.values(), got, strict=True)
+                for entry, raw in zip(group, raws, strict=True)
+            }
+            for entry in batch:
+                yield StoredBlock(entry.cid, entry.raw_bytes, entry.codec, bytes(data[entry.cid]))
+                done += entry.stored_bytes
+            self.progress(Progress("compacting", done, self.job.repack.live_bytes))
+
+    async def _announce_hooks(self, live: Mapping[CID, tuple[Segment, IndexEntry]], row: SegmentRow) -> None:
+        """Only blocks of segments that were announced for deduplication: the others may have been put with `--dedup home`."""
+        sources, care = [each.segment_id for each in self.job.repack.sources], self.catalog.care
+        hooked = await asyncio.to_thread(lambda: set(filter(care.is_hooked, sources)))
+        blocks = hooks_of([(cid, entry.raw_bytes) for cid, (segment, entry) in live.items() if segment.segment_id in hooked])
+        Hooks(self.network).announce([NewHook(block, row.segment_id, row.holders) for block in blocks])
+        if blocks and len(hooked) == len(sources):
+            await asyncio.to_thread(care.note_hooked, [row.segment_id])
+
+    # -- manifests --------------------------------------------------------------------------------------------------------
+
+    async def _switch(self, old: Manifest, body: Body, before: Mapping[SegmentID, Need]) -> Switch:
+        new = replace(old, body=body, sections=(), meta=Body())
+        if len(encode_body(body)) > self.inline_body_bytes_max:
+            new = await self._in_sections(new)
+        new = replace(new, created_ms=max(self.network.now_ms(), old.created_ms + 1))  # nodes keep the later one
+        usage = Usage()
+        usage.add(body)
+        usage.add(new.meta)
+        if not usage.bits.keys() <= before.keys() | self._stored.keys():
+            raise changed()
+        after = {
+            each: need_of(self._stored[each], bits) if each in self._stored else before[each]
+            for each, bits in usage.bits.items()
+        }
+        return Switch(old.content, new.sign(self.network.key, self.network.name), before, after)
+
+    async def _in_sections(self, manifest: Manifest) -> Manifest:
+        body = manifest.body
+        rows: dict[int | SegmentID, SegmentRow] = dict(enumerate(body.segments))
+        runs = [PlacedRun(run.segment, run.first, run.count, run.position) for run in body.runs]
+        parts = split_runs(runs, max(len(row.holders) for row in body.segments))
+        raws = [encode_body(body_of(part, rows.__getitem__)) for part in parts]
+        blocks = [store_block(section_cid(raw), raw) for raw in raws]
+
+        async def each_block() -> AsyncIterator[StoredBlock]:
+            for block in blocks:
+                yield block
+
+        entries = [IndexEntry(block.cid, 0, len(block.stored), block.raw_bytes, block.codec) for block in blocks]
+        _, row = await self._store(each_block(), entries)
+        sections = tuple(Section(block.cid, part[0].position) for block, part in zip(blocks, parts, strict=True))
+        return replace(manifest, body=Body(), sections=sections, meta=Body((row,), (Run(0, 0, len(blocks), 0),)))
+
+    # -- storing ----------------------------------------------------------------------------------------------------------
+
+    async def _store(self, blocks: AsyncIterator[StoredBlock], entries: Sequence[IndexEntry]) -> tuple[Segment, SegmentRow]:
+        """As a put stores a segment. `entries` name and size the blocks."""
+        contract, geometry = self.contract, Geometry(self.contract.k, self.contract.m)
+        name = contract.class_name.partition("-")[0]
+        options = PutOptions(name) if name in CLASSES else PutOptions(name, *geometry)
+        size = sum(entry.stored_bytes + INDEX_ROW_BYTES for entry in entries)
+        key = tagged_hash(b"dds/repack-source/v1", self.job.contract, b"".join(entry.cid for entry in entries))
+        term = str(self.job.repack.epochs)
+        desk = PutPayment(self.ledger, self.network.key, contract.class_name, geometry, term, None, self.confirm)
+        await desk.begin(size, [each.nodes for each in await asyncio.to_thread(self.catalog.open_uploads, key)])
+        stored = StoredSegments(self.network, desk)
+        segments = NewSegments(self.network, self.catalog, self.spool_dir, options, key, lambda _: 0, desk, [], stored, size)
+        try:
+            closed, row = await self._send(blocks, SegmentBuilder(*geometry, name), segments, desk)
+        except BaseException:
+            await segments.cancel()
+            await desk.fail()
+            raise
+        desk.end()
+        segment = await asyncio.to_thread(remembered_segment, self.catalog, row.segment_id, self.network.name)
+        if segment is None:
+            raise changed()
+        await check_new_segment(self.network, closed, segment.encoding, row.holders, random.SystemRandom())
+        self._stored[row.segment_id] = segment
+        return segment, row
+
+    async def _send(
+        self, blocks: AsyncIterator[StoredBlock], builder: SegmentBuilder, segments: NewSegments, desk: PutPayment
+    ) -> tuple[ClosedSegment, SegmentRow]:
+        async for block in blocks:
+            is_full = (builder.stored_bytes % builder.geometry.stripe_bytes) + len(
+                block.stored
+            ) >= builder.geometry.stripe_bytes
+            for stripe in await asyncio.to_thread(builder.add_stored, block) if is_full else builder.add_stored(block):
+                await segments.add(0, stripe, last=False)
+        closed = await asyncio.to_thread(builder.close)
+        while (twin := await segments.twin(closed.record)) is Twin.UNFIT:
+            closed = await asyncio.to_thread(builder.close_beside, closed.record.segment_id)
+        record = closed.record
+        await asyncio.to_thread(self.catalog.compaction.retire, record.segment_id, self.network.now_ms())
+        if twin is Twin.WHOLE:  # of an interrupted run
+            row = await segments.use_twin(0, closed)
+            await desk.reuse(record.segment_id, record, set(range(len(record.stripes))))
+            return closed, row
+        for stripe in closed.stripes:
+            await segments.add(0, stripe, last=stripe is closed.stripes[-1])
+        sent = await segments.finish(0, closed, None)
+        return closed, SegmentRow(sent.segment_id, sent.holders)
+
+
+def _live_blocks(sources: Mapping[SegmentID, Segment], bodies: Sequence[Body]) -> dict[CID, tuple[Segment, IndexEntry]]:
+    """In the order in which a reader of the first body wants them, then what only later ones need."""
+    live: dict[CID, tuple[Segment, IndexEntry]] = {}
+    for body in bodies:
+        for run in body.runs:
+            if (segment := sources.get(body.segments[run.segment].segment_id)) is not None:
+                for entry in (segment.entries or [])[run.first : run.first + run.count]:
+                    live.setdefault(entry.cid, (segment, entry))
+    return live

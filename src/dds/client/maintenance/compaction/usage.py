@@ -1,0 +1,215 @@
+"""How much of its segments a home still needs, and which of them compaction may touch.
+
+Reads the manifests and indexes that the catalog has; only the sections of a large manifest come from the network. Whatever is
+in doubt counts as live and stays where it is. Source: docs/spec/compaction.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver
+from dds.client.objects.home_terms import LIST_PATIENCE_S, HomeTerms, contract_of, remembered_segment
+from dds.client.objects.listing import HomeList
+from dds.client.payment.put_terms import PRICE_SLACK_PPM
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.content_stat import Usage
+from dds.client.read.fetcher import Fetcher
+from dds.client.replicated.heads.anchors import is_anchor
+from dds.erasure.geometry import ARCHIVE_CLASS, Geometry
+from dds.erasure.savings import rows_of
+from dds.ledger import rent
+from dds.ledger.records import Course
+from dds.placement.roles import storage_role
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.money import share_ppm
+from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
+from dds.protocol.quote import put_quote
+from dds.protocol.terms import Books
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.fragments.manifest_order import parse_stored
+from dds.wire.api import ContentReply
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, encode_body
+from dds.wire.segment import INDEX_ROW_BYTES
+
+MANIFEST_GROWTH_MAX: Final = 2  # that a quote allows for: moving blocks may split runs
+
+
+@dataclass(frozen=True, slots=True)
+class Live:
+    """What the home's contents need of one segment."""
+
+    size_bytes: int  # blocks as stored, with their index rows
+    blocks: int
+    root: bytes  # of the encoding that the catalog knows
+
+
+@dataclass(slots=True)
+class Survey:
+    users: dict[SegmentID, list[ContentNote]] = field(default_factory=dict)  # the newest first
+    live: dict[SegmentID, Live] = field(default_factory=dict)  # only where every user's manifest was read
+    contracts: dict[CID, bytes] = field(default_factory=dict)  # that each content was put under
+    manifest_bytes: dict[CID, int] = field(default_factory=dict)  # of the bodies of those that were read
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A repack, the contract that pays for it, and the contents that get a new manifest, the newest first."""
+
+    repack: Repack
+    contract: bytes
+    contents: list[ContentNote]
+    cost_max: int  # base units
+
+
+async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
+    """
+    Raises:
+        DDSError: its sections cannot be read.
+    """
+    if not manifest.sections:
+        return [manifest.body]
+    with closing(Resolver(network)) as resolver:
+        found = Found(manifest, b"", NodeID(b""), ContentReply([], [], []))
+        return [body async for body in ContentBlocks(found, resolver, Fetcher(network)).bodies()]
+
+
+async def survey(
+    network: Network, catalog: Catalog, found: HomeTerms, patience_s: float, only: Collection[SegmentID] | None = None
+) -> Survey:
+    """Of all segments that `found` needs, or `only` these. `patience_s`: for the sections of large manifests, together."""
+    result = Survey()
+    notes = {
+        note.cid: note for note in found.notes if any(only is None or each in only for each in found.needs.get(note.cid, ()))
+    }
+    for note in notes.values():
+        for segment in found.needs[note.cid]:
+            if only is None or segment in only:
+                result.users.setdefault(segment, []).append(note)
+    bits: dict[SegmentID, int] = {}
+    read: set[CID] = set()
+    large: list[Manifest] = []
+
+    def add(manifest: Manifest, bodies: Sequence[Body]) -> None:
+        usage = Usage()
+        for body in (*bodies, manifest.meta):
+            usage.add(body)
+        if usage.bits.keys() == found.needs[manifest.content].keys():  # else it is not the manifest that is paid for
+            read.add(manifest.content)
+            result.manifest_bytes[manifest.content] = sum(len(encode_body(body)) for body in bodies)
+            for segment, rows in usage.bits.items():
+                bits[segment] = bits.get(segment, 0) | rows
+
+    def read_noted() -> None:
+        for cid, note in notes.items():
+            result.contracts[cid] = contract_of(catalog, network.key.public, note)
+            if (manifest := parse_stored(catalog.care.manifest(cid))) is None:
+                continue
+            if manifest.sections:
+                large.append(manifest)
+            else:
+                add(manifest, [manifest.body])
+
+    await asyncio.to_thread(read_noted)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(patience_s):
+            for manifest in large:
+                with suppress(DDSError):
+                    add(manifest, await bodies_of(network, manifest))
+    meta = {row.segment_id for manifest in large for row in manifest.meta.segments}  # replaced with their manifests
+    known = {each: bits[each] for each, users in result.users.items() if each not in meta and all(n.cid in read for n in users)}
+    result.live = await asyncio.to_thread(lambda: dict(_measure(catalog, network.name, known)))
+    return result
+
+
+def _measure(catalog: Catalog, network: str, bits: Mapping[SegmentID, int]) -> Iterator[tuple[SegmentID, Live]]:
+    for segment_id, used in bits.items():
+        segment, rows = remembered_segment(catalog, segment_id, network), rows_of(used)
+        if segment is not None and segment.entries is not None and used.bit_length() <= len(segment.entries):
+            size = sum(segment.entries[row].stored_bytes + INDEX_ROW_BYTES for row in rows)
+            yield segment_id, Live(size, len(rows), segment.record.root())
+
+
+def _live_and_paid(books: Books, seen: Survey) -> dict[SegmentID, tuple[int, int]]:
+    """By segment, the bytes that are needed and the bytes that this publisher pays for, both without parity."""
+    sizes = {}
+    for segment_id in seen.users:
+        if (entry := books.segments.get(segment_id)) is not None:
+            own = [each.stripes for each in entry.sponsors if each.contract in books.contracts]
+            paid = sum(run.k * run.slot_bytes for at, run in rent.shapes(entry.stripes) if any(bits >> at & 1 for bits in own))
+            sizes[segment_id] = min(paid, seen.live[segment_id].size_bytes) if segment_id in seen.live else paid, paid
+    return sizes
+
+
+async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, listed: HomeList) -> HomeList:
+    """The list with live and paid bytes, where the ledger has answered."""
+    if found.books is None:
+        return listed
+    sizes = _live_and_paid(found.books, await survey(network, catalog, found, LIST_PATIENCE_S))
+
+    def total(segments: Iterable[SegmentID]) -> tuple[int, int]:
+        known = [sizes[each] for each in segments if each in sizes]
+        return sum(live for live, _ in known), sum(paid for _, paid in known)
+
+    rows = []
+    for row in listed.contents:
+        live, paid = total(found.needs[row.content]) if row.content in found.needs and not row.room else (None, None)
+        rows.append(replace(row, live_bytes=live, paid_bytes=paid))
+    rooms = {each for row in rows if row.room for each in found.needs.get(row.content, ())}
+    live, paid = total(sizes.keys() - rooms)
+    return replace(listed, contents=rows, live_bytes=live, paid_bytes=paid)
+
+
+def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int) -> list[Job]:
+    """A segment is merged only with others of the newest content that needs it. Together the jobs copy at most `bytes_max`."""
+    books = found.books
+    assert books is not None, "somebody pays"
+    families: dict[tuple[CID, bytes], list[Candidate]] = {}
+    for segment_id, users in seen.users.items():
+        if (candidate := _candidate(books, seen, segment_id)) is not None:
+            families.setdefault((users[0].cid, seen.contracts[users[0].cid]), []).append(candidate)
+    jobs, order = [], {note.cid: at for at, note in enumerate(found.notes)}
+    for (_, identifier), candidates in families.items():
+        contract = books.contracts[identifier]
+        price = books.chain.lane(storage_role(contract.class_name)).price
+        terms = Terms(books.params, Geometry(contract.k, contract.m), price, contract.term_epochs, contract.renews)
+        for repack in plan_repacks(candidates, terms, bytes_max):
+            if repack.live_bytes <= bytes_max:
+                bytes_max -= repack.live_bytes
+                contents = {note for each in repack.sources for note in seen.users[each.segment_id]}
+                cost_max = _cost_max(repack, terms, [seen.manifest_bytes[note.cid] for note in contents])
+                jobs.append(Job(repack, identifier, sorted(contents, key=lambda note: order[note.cid]), cost_max))
+    return jobs
+
+
+def _cost_max(repack: Repack, terms: Terms, manifest_bytes: Sequence[int]) -> int:
+    """The new segment, and one for each new manifest that may need sections; each quoted as a put is."""
+    grown = [MANIFEST_GROWTH_MAX * size for size in manifest_bytes]
+    sizes = [repack.live_bytes, *(size for size in grown if size > INLINE_BODY_BYTES_MAX)]
+    price = terms.price + share_ppm(terms.price, PRICE_SLACK_PPM)
+    return sum(put_quote(terms.params, terms.geometry, size, price, repack.epochs).total for size in sizes)
+
+
+def _candidate(books: Books, seen: Survey, segment_id: SegmentID) -> Candidate | None:
+    """None unless one running contract alone pays for it, all its users were put under that one, and it is no anchor."""
+    entry, live = books.segments.get(segment_id), seen.live.get(segment_id)
+    if entry is None or live is None or live.root != entry.segment_root:
+        return None
+    sponsors = [each for each in entry.sponsors if each.course != Course.LEAVING]
+    if len(sponsors) != 1 or sponsors[0].course != Course.PAID or sponsors[0].sealed:
+        return None
+    (sponsor,) = sponsors
+    contract = books.contracts.get(sponsor.contract)
+    if contract is None or contract.cancelled_epoch >= 0 or contract.class_name == ARCHIVE_CLASS:
+        return None
+    if any(seen.contracts[note.cid] != sponsor.contract or is_anchor(note) for note in seen.users[segment_id]):
+        return None
+    paid = rent.sponsored_bytes(entry.stripes, sponsor.stripes)
+    return Candidate(segment_id, live.size_bytes, live.blocks, paid, sponsor.price, sponsor.end_epoch - books.epoch)

@@ -1,0 +1,213 @@
+"""A publisher's side of automatic tiering: its budget, and its consent for each segment, given and withdrawn.
+
+Decides which segments get a consent and with which wait. The holders do the moving (node/tiering.py).
+Source: docs/spec/tiering.md, "Automatic tiering".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import upkeep
+from dds.client.maintenance.repair.segment import open_stored
+from dds.client.objects.home_terms import HomeNeeds, all_contents, needs_of_home
+from dds.client.payment.books import read_books
+from dds.client.replicated.heads.anchors import is_anchor
+from dds.client.results import Progress
+from dds.client.transfer.restripe import restripe
+from dds.client.write.widening import named_encoding
+from dds.erasure.geometry import ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
+from dds.ledger import tiering
+from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment
+from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import ASN
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError, UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.primitives.money import MILLION
+from dds.protocol.popularity import DAY_MS
+from dds.protocol.terms import Books
+from dds.protocol.tiering import ARCHIVED_BYTES_MIN, patience
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.wire.ledger import BATCH_MAX, AllowMoves, ForbidMoves, SetMoveBudget
+from dds.wire.segment import EncodingRecord
+
+ARCHIVE_RENT_PPM: Final = MILLION  # unless the publisher says otherwise, archiving never raises the rent
+NO_WAIT: Final = "no policy rule or archive_after_days archives it; pass --after"
+SHARED: Final = "it shares a segment with another object that is not to be archived"
+
+
+@dataclass(slots=True)
+class Consents:
+    """What came of asking for automatic tiering."""
+
+    allowed: list[CID] = field(default_factory=list)  # objects whose segments all have a consent
+    left: dict[CID, str] = field(default_factory=dict)  # the others, with the reason
+    failed: dict[CID, DDSError] = field(default_factory=dict)  # may succeed later
+    read_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class AutoTiering:
+    """One home's. `archive`: the geometry of that class on this network. `home_days`: `archive_after_days` of config.toml."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+    archive: Geometry
+    home_days: int
+    progress: Callable[[Progress], None] = lambda progress: None
+
+    async def budget(self) -> MoveBudget | None:
+        """None: it was never set.
+
+        Raises:
+            UnavailableError: the ledger's rules have no automatic tiering.
+        """
+        upgrade, found = await self.ledger.find_many([(UPGRADE, b""), (MOVE_BUDGETS, self.network.key.public)])
+        if upgrade is None or upgrade.version < UNATTENDED:
+            raise UnavailableError(
+                f"automatic tiering requires ledger rules {UNATTENDED}", hint="until then, move content with: dds tier run"
+            )
+        budget: MoveBudget | None = found
+        return budget
+
+    async def set_budget(self, amount: int | None, archive_rent_ppm: int | None = None) -> None:
+        """What is None stays as it is."""
+        before = await self.budget() or MoveBudget(archive_rent_ppm=ARCHIVE_RENT_PPM)
+        limit = before.archive_rent_ppm if archive_rent_ppm is None else archive_rent_ppm
+        await self.ledger.submit(self.network.key, SetMoveBudget(before.pool if amount is None else amount, limit))
+
+    @upkeep
+    async def allow(self, contents: Collection[CID] = (), after_epochs: int | None = None) -> Consents:
+        """Consent to moves of these objects, or of all. A segment is read only when it gets its first consent.
+
+        `after_epochs`: instead of what their policy rules, config.toml or earlier consents say.
+        """
+        chosen, needs = await self._needs(contents)
+        segments = {segment: None for content in chosen for segment in needs.get(content, ())}
+        books, users = await read_books(self.ledger, self.network.key.public, segments), _users(needs)
+        days = await asyncio.to_thread(self._days, [*needs])
+        waits = {content: -(-each * DAY_MS // books.params.epoch_ms) for content, each in days.items()}
+        waits |= {} if after_epochs is None else dict.fromkeys(chosen, after_epochs)
+        done, outcomes = Consents(), dict[SegmentID, str | DDSError]()
+        for segment_id in segments:
+            entry = books.segments[segment_id]
+            has_consent = _has_consent(entry, books)
+            wanted = [waits[user] for user in users[segment_id]]
+            try:
+                if has_consent and (after_epochs is None or not all(wanted)):
+                    outcomes[segment_id] = ""
+                elif not all(wanted):
+                    outcomes[segment_id] = SHARED
+                else:
+                    outcomes[segment_id] = await self._allow(segment_id, books, max(wanted), done)
+            except DDSError as error:
+                outcomes[segment_id] = error
+        for content in chosen:
+            _note(done, content, None if content not in needs else [outcomes[each] for each in needs[content]], waits)
+        return done
+
+    async def forbid(self, contents: Collection[CID] = ()) -> int:
+        """Withdraw the consent for these objects, or for all; for how many segments there was one."""
+        chosen, needs = await self._needs(contents)
+        if unknown := [content for content in contents if content not in needs]:
+            raise UnavailableError(f"the manifest of {cid_text(unknown[0])} is unavailable", hint="try again later")
+        segments = {segment for content in chosen for segment in needs.get(content, ())}
+        books = await read_books(self.ledger, self.network.key.public, segments)
+        allowed: list[bytes] = sorted(segment_id for segment_id, entry in books.segments.items() if _has_consent(entry, books))
+        for at in range(0, len(allowed), BATCH_MAX):
+            await self.ledger.submit(self.network.key, ForbidMoves(allowed[at : at + BATCH_MAX]))
+        return len(allowed)
+
+    async def _needs(self, contents: Collection[CID]) -> tuple[list[CID], HomeNeeds]:
+        """The chosen objects, and the segments of every object: the home's own records keep a segment where it is, too."""
+        notes = await asyncio.to_thread(all_contents, self.catalog)
+        listed = [note.cid for note in notes if not _stays(note)]
+        if foreign := set(contents).difference(note.cid for note in notes):
+            raise InputError(f"{cid_text(min(foreign))} was not put from this home", hint="see: dds tier status")
+        if staying := set(contents).difference(listed):
+            raise InputError(f"{cid_text(min(staying))} anchors a head or holds the catalog", hint="leave it in its class")
+        return list(contents) or listed, await needs_of_home(self.network, self.catalog, notes, wanted=contents)
+
+    def _days(self, contents: list[CID]) -> dict[CID, int]:
+        """0: never."""
+        notes = {content: self.catalog.content(content) for content in contents}
+        return {
+            content: 0
+            if note is None or _stays(note)
+            else patience(self.catalog.tier(content).archive_after_days, self.home_days).days
+            for content, note in notes.items()
+        }
+
+    async def _allow(self, segment_id: SegmentID, books: Books, after_epochs: int, done: Consents) -> str:
+        """Empty, or why the segment cannot have a consent."""
+        entry = books.segments[segment_id]
+        own = [each.contract for each in entry.sponsors if each.contract in books.contracts] if entry is not None else []
+        if entry is None or not own:
+            return "this identity does not pay for it"
+        if (obstacle := tiering.sponsorship_obstacle(entry, own[0])) is not None:
+            return obstacle.message
+        if entry.tiering is not None and not entry.tiering.widens and entry.tiering.contract == own[0]:
+            if entry.tiering.after_epochs == after_epochs:
+                return ""
+            present, other = entry.tiering.present, entry.tiering.other
+        else:
+            stored = await open_stored(self.network, self.ledger, segment_id)
+            class_name, geometry = ("standard", STANDARD) if entry.role == ASN else (ARCHIVE_CLASS, self.archive)
+            if why := _unfit(stored.record, geometry):
+                return why
+            moved = await restripe(stored, class_name, geometry)
+            present, other = named_encoding(self.network, stored.record), named_encoding(self.network, moved)
+            done.read_bytes += stored.record.data_bytes
+            self.progress(Progress("reading", done.read_bytes, None))
+        await self.ledger.submit(self.network.key, AllowMoves(own[0], segment_id, present, other, after_epochs))
+        return ""
+
+
+def _has_consent(entry: Segment | None, books: Books) -> bool:
+    """This identity's, to archive it."""
+    consent = None if entry is None else entry.tiering
+    return consent is not None and not consent.widens and consent.contract in books.contracts
+
+
+def _stays(note: ContentNote) -> bool:
+    """Writers count on the holders of an anchor, and every restore reads the catalog."""
+    return note.holds_catalog or is_anchor(note)
+
+
+def _users(needs: HomeNeeds) -> dict[SegmentID, list[CID]]:
+    users: dict[SegmentID, list[CID]] = {}
+    for content, segments in needs.items():
+        for segment_id in segments:
+            users.setdefault(segment_id, []).append(content)
+    return users
+
+
+def _unfit(record: EncodingRecord, other: Geometry) -> str:
+    """Empty, or why the segment cannot go to this geometry and back."""
+    if record.data_bytes < ARCHIVED_BYTES_MIN:
+        return "too small: the archive class would store full copies of it"
+    if record.data_bytes > other.segment_bytes:
+        return f"a segment is too large for {other}"
+    if list(record.stripes) != stripe_shapes(Geometry(record.stripes[0].k, record.stripes[0].m), record.data_bytes):
+        return "its stripes could not be restored after a move"
+    return ""
+
+
+def _note(done: Consents, content: CID, outcomes: list[str | DDSError] | None, waits: Mapping[CID, int]) -> None:
+    """`outcomes`: of the object's segments; None where they are not known."""
+    if outcomes is None:
+        done.left[content] = "it has ended, or its manifest is unavailable"
+    elif errors := [each for each in outcomes if isinstance(each, DDSError)]:
+        done.failed[content] = errors[0]
+    elif reasons := [str(each) for each in outcomes if each]:
+        part = f"{len(reasons)} of {len(outcomes)} segments: " if len(reasons) < len(outcomes) else ""
+        done.left[content] = part + (reasons[0] if waits[content] else NO_WAIT)
+    else:
+        done.allowed.append(content)

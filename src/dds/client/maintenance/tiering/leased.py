@@ -1,0 +1,73 @@
+"""Carries out a move that the ledger has leased to this node: encode, send, check, hand over the manifests, switch.
+
+Until the last step nothing has changed for readers or for the publisher. Another attempt under the same lease finds what the
+new holders have staged. node/tiering.py decides when to move.
+Source: docs/spec/tiering.md, "Automatic tiering".
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.newcomers import find_newcomers
+from dds.client.maintenance.repair.segment import AtHand, open_stored
+from dds.client.maintenance.tiering.holding_proof import prove_holding
+from dds.client.transfer.restripe import restripe
+from dds.client.write.segment_sender import SegmentSender
+from dds.erasure.geometry import Geometry
+from dds.ledger.records import SEGMENTS, Lease
+from dds.ledger_client.client import LedgerClient
+from dds.placement.draw import Draw
+from dds.primitives.errors import IntegrityError
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import UPLOAD_ID_BYTES, NodeID, SegmentID, UploadID
+from dds.runtime.tasks import gather_all
+from dds.wire.codec import encode
+from dds.wire.ledger import Encoding, FinishMove
+from dds.wire.signed import Signed
+
+
+async def move_leased(
+    network: Network,
+    ledger: LedgerClient,
+    lease: Lease,
+    target: Encoding,
+    publisher: bytes,
+    *,
+    spool_dir: Path,
+    at_hand: AtHand,
+    give_manifests: Callable[[Sequence[NodeID]], Awaitable[object]],
+) -> int:
+    """Returns the bytes sent.
+
+    Raises:
+        IntegrityError: the segment does not give the encoding that its publisher named.
+        DDSError: it cannot be read, too few nodes take it or prove it, or the ledger refuses.
+    """
+    segment_id, upload = SegmentID(lease.segment_id), UploadID(lease.identifier[:UPLOAD_ID_BYTES])
+
+    async def ticket() -> bytes:
+        return (await ledger.proven([(SEGMENTS, segment_id)]))[1]
+
+    stored = await open_stored(network, ledger, segment_id, at_hand)
+    nodes, width = await ledger.node_ids([*lease.chosen, *lease.spares]), len(lease.chosen)
+    await find_newcomers(network, nodes[:width])
+    draw = Draw(tuple(nodes[:width]), tuple(nodes[width:]), ())
+    sender = SegmentSender(network, draw, upload, spool_dir / upload.hex(), resume=True, contract=lease.identifier)
+    try:
+        sender.ticket, sender.renew_ticket = await ticket(), ticket
+        record = await restripe(stored, target.class_name, Geometry(target.stripes[0].k, target.stripes[0].m), sender.add)
+        payload = record.encode()
+        if sha256(payload) != target.encoding_hash:
+            raise IntegrityError("the segment does not give the encoding that its publisher named")
+        outcome = await sender.finish(record, encode(Signed(payload, publisher, target.signature)), None)
+    finally:
+        await sender.cancel()
+    source = random.SystemRandom()
+    await gather_all([prove_holding(network, record, index, node, source) for index, node in enumerate(outcome.holders)])
+    await give_manifests(outcome.holders)
+    await ledger.submit(network.key, FinishMove(segment_id, outcome.receipts))
+    return outcome.sent_bytes

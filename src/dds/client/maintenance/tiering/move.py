@@ -1,0 +1,430 @@
+"""Moves content to another class: the same blocks and segment IDs, in a different geometry on other nodes.
+
+Each segment moves separately, in two phases. First it is read in full, verified against its CIDs and stored again; the new
+holders prove their shares, and a block is read back from them. Only then does one transaction change the ledger's entry. An
+earlier failure leaves the old encoding intact and refunds the payment. The ContentID and manifests never change.
+
+Decides the order of the steps and the checks. It does not decide whether a move is worthwhile (protocol/tiering.py), which
+nodes store the segment (selected by the ledger, or by the client on an unpaid network), the cost, or when the old holders
+delete their shares (node/keep/garbage_collector.py). Segments already in the target class are skipped and staged fragments are
+reused, so an interrupted move can simply be run again. Source: docs/spec/tiering.md, "Moving".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from dds.client.discovery.annotations import copy_annotations
+from dds.client.discovery.holders import holders_among_known
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver, own_manifest
+from dds.client.discovery.segments import Segment, open_segment
+from dds.client.maintenance.tiering.holding_proof import check_new_segment
+from dds.client.maintenance.tiering.manifests import copy_manifest, names_segment, note_reencoded
+from dds.client.objects.home_terms import all_contents, needs_of_home
+from dds.client.payment.put_payment import PutPayment
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.fetcher import Fetcher
+from dds.client.results import Payment, Progress
+from dds.client.write.placing import Placing, Wanted
+from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
+from dds.content.anchors import find_anchor
+from dds.erasure.compression import StoredBlock
+from dds.erasure.geometry import (
+    ARCHIVE_CLASS,
+    CUSTOM_CLASS,
+    SIZED_CLASSES,
+    Geometry,
+    contract_class,
+    stored_bytes,
+    stripe_shapes,
+)
+from dds.erasure.rooms import blank_segment
+from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
+from dds.ledger import rent
+from dds.ledger.records import CHAIN, CONTRACTS, NODES, SEGMENTS, Holding, contract_id, number_key, room_of
+from dds.ledger.records import Segment as LedgerSegment
+from dds.placement.roles import ASN, storage_role
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError, IntegrityError, UnavailableError
+from dds.primitives.hashing import sha256, tagged_hash
+from dds.primitives.ids import NodeID, SegmentID, UploadID, id_text
+from dds.primitives.units import MIB
+from dds.protocol.quote import MONTH_EPOCHS, sizes_by_index
+from dds.protocol.tiering import Tier
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.wire.ledger import stripe_runs
+from dds.wire.manifest import SegmentRow
+from dds.wire.rooms import Room
+from dds.wire.segment import EncodingRecord, IndexEntry, StripeShape
+
+READ_BYTES: Final = 8 * MIB  # stored bytes asked for at once while a segment is read
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The class that a content is moved to."""
+
+    class_name: str  # of the encoding
+    geometry: Geometry
+
+    @property
+    def is_named(self) -> bool:
+        """Whether the class's name says its geometry."""
+        return self.class_name not in (CUSTOM_CLASS, *SIZED_CLASSES, ARCHIVE_CLASS)
+
+    @property
+    def contract_name(self) -> str:
+        """What the contract that pays is called."""
+        return contract_class(self.class_name, *self.geometry)
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentStanding:
+    """What a content takes, over all nodes; rent in base units for 720 epochs, 0 where nobody pays."""
+
+    class_names: tuple[str, ...]
+    stored_bytes: int
+    rent_month: int
+
+
+@dataclass(frozen=True, slots=True)
+class MovePlan:
+    """What a move will do, before anything is done."""
+
+    content: CID
+    target: Target
+    segments: int
+    to_move: int
+    before: SegmentStanding
+    after_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class MoveResult:
+    """`before` and `after` are as stored and as paid for."""
+
+    content: CID
+    class_name: str
+    geometry: str
+    segments: int
+    moved: int  # the others were there already
+    sent_bytes: int
+    before: SegmentStanding
+    after: SegmentStanding
+    payment: Payment | None
+    notes: list[str] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class _Part:
+    """One segment of the content, before it is moved."""
+
+    row: SegmentRow
+    data_bytes: int
+    class_name: str  # that it has now
+    stored_bytes: int  # by all its holders
+    shapes: list[StripeShape]  # it will have
+    paid: LedgerSegment | None  # its entry on the ledger
+    is_there: bool  # in the target class
+
+
+@dataclass(slots=True)
+class Move:
+    """One move. Use `run`, once."""
+
+    network: Network
+    catalog: Catalog
+    spool_dir: Path
+    note: ContentNote
+    target: Target
+    desk: PutPayment | None  # None where nobody pays
+    on_plan: Callable[[MovePlan], None] = lambda plan: None
+    progress: Callable[[Progress], None] = lambda progress: None
+    only: SegmentID | None = None  # move just this segment; the content keeps its class
+    _notes: list[str] = field(default_factory=list)
+    _sent_bytes: int = 0
+    _random: random.Random = field(default_factory=random.SystemRandom)
+
+    async def run(self) -> MoveResult:
+        """
+        Raises:
+            InputError: not this home's content, a segment that others pay for too, or a quote that was declined.
+            UnavailableError: too few nodes, or one that did not prove what it took; the old encoding is as it was. Running it
+                again goes on where it stopped.
+        """
+        resolver, fetcher = Resolver(self.network), Fetcher(self.network)
+        try:
+            noted = await asyncio.to_thread(self.catalog.care.manifest, self.note.cid)
+            found = await own_manifest(self.network, resolver, self.note, noted)
+            blocks = ContentBlocks(found, resolver, fetcher)
+            parts = [await self._part(blocks, row) for row in await blocks.rows() if self.only in (None, row.segment_id)]
+            before = self._standing(parts)
+            self.on_plan(self._plan(parts, before))
+            holders = await self._move_all(blocks, found, parts)
+            await self._note_done(holders)
+            return await self._result(parts, before)
+        finally:
+            resolver.close()
+
+    # -- looking ----------------------------------------------------------------------------------------------------------
+
+    async def _part(self, blocks: ContentBlocks, row: SegmentRow) -> _Part:
+        segment = await blocks.load_index(row)
+        record = await self._known_record(segment)
+        most = self.target.geometry.segment_bytes
+        if record.data_bytes > most:
+            raise InputError(
+                f"segment {id_text(row.segment_id)[:16]} has {record.data_bytes} bytes, but a segment of "
+                f"{self.target.geometry} holds at most {most}",
+                hint="a move does not split segments: choose a class with larger stripes, or put the content again",
+            )
+        shapes = stripe_shapes(self.target.geometry, record.data_bytes)
+        paid, is_there = None, (record.class_name, list(record.stripes)) == (self.target.class_name, shapes)
+        if self.desk is not None:
+            paid, is_there = await self._paid(self.desk, row.segment_id, shapes)
+            if sha256(record.encode()) != paid.encoding_hash:  # a move ended between the ledger and this home's catalog
+                await asyncio.to_thread(self.catalog.forget_segment, row.segment_id)
+                record = segment.record
+        return _Part(row, record.data_bytes, record.class_name, stored_bytes(record.stripes), shapes, paid, is_there)
+
+    async def _known_record(self, segment: Segment) -> EncodingRecord:
+        """The encoding that this home knows as the present one, else the one that was found."""
+        cached = await asyncio.to_thread(self.catalog.segment, segment.segment_id)
+        opened = None if cached is None else open_segment(cached.encoding_raw, segment.segment_id, self.network.name)
+        return segment.record if opened is None else opened.record
+
+    async def _paid(self, desk: PutPayment, segment_id: SegmentID, shapes: Sequence[StripeShape]) -> tuple[LedgerSegment, bool]:
+        """The segment's entry, and whether the target contract pays for it in the target's geometry already.
+
+        Raises:
+            InputError, UnavailableError: it is not for this home to move, or not now.
+        """
+        chain, entry = await desk.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
+        name = f"segment {id_text(segment_id)[:16]}"
+        if entry is None or not entry.sponsors:
+            raise UnavailableError(
+                f"{name} is not registered on the ledger, so its storage is unpaid", hint="put the content again"
+            )
+        await self._check_sponsors(desk, entry, segment_id)
+        desk.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
+        target = contract_id(self.network.key.public, self.target.contract_name)
+        is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
+        is_widened = entry.former is not None and entry.loss_tolerance > self.target.geometry.m
+        is_paid = is_in_lane and not is_widened and any(sponsor.contract == target for sponsor in entry.sponsors)
+        if (is_paid or (is_in_lane and entry.role == ASN)) and list(entry.stripes) == stripe_runs(shapes):
+            return entry, True
+        if is_paid:
+            raise InputError(
+                f"{name} has a different geometry, but contract {self.target.contract_name!r} already pays for it in the "
+                "target geometry",
+                hint="it was put again after a move; move it once that contract's term for it has ended",
+            )
+        if entry.released:
+            raise UnavailableError(f"stripes of {name} were released because they were unpaid", hint="put the content again")
+        if entry.registered_epoch >= chain.epoch:
+            raise UnavailableError(f"{name} was stored in the current epoch", hint="move it in the next epoch")
+        return entry, False
+
+    async def _check_sponsors(self, desk: PutPayment, entry: LedgerSegment, segment_id: SegmentID) -> None:
+        contracts = await desk.ledger.find_many([(CONTRACTS, sponsor.contract) for sponsor in entry.sponsors])
+        if any(contract is None or contract.publisher != self.network.key.public for contract in contracts):
+            raise InputError(
+                f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it",
+                hint="put the content again with --dedup off to get a copy that is not shared",
+            )
+
+    def _plan(self, parts: Sequence[_Part], before: SegmentStanding) -> MovePlan:
+        after = sum(sum(sizes_by_index(part.shapes)) for part in parts)
+        moving = sum(not part.is_there for part in parts)
+        return MovePlan(self.note.cid, self.target, len(parts), moving, before, after)
+
+    def _standing(self, parts: Sequence[_Part]) -> SegmentStanding:
+        names = tuple(dict.fromkeys(part.class_name for part in parts))
+        paying = [(part.paid, sponsor) for part in parts if part.paid is not None for sponsor in part.paid.sponsors]
+        month = sum(
+            rent.rent(rent.sponsored_bytes(paid.stripes, sponsor.stripes), sponsor.price, MONTH_EPOCHS)
+            for paid, sponsor in paying
+        )
+        return SegmentStanding(names, sum(part.stored_bytes for part in parts), month)
+
+    # -- moving -----------------------------------------------------------------------------------------------------------
+
+    async def _move_all(self, blocks: ContentBlocks, found: Found, parts: Sequence[_Part]) -> list[NodeID]:
+        """Returns who holds the last segment, and with it the manifest; none where nothing was moved."""
+        moving = [part for part in parts if not part.is_there]
+        if not moving:
+            return []
+        if self.desk is not None:
+            self.desk.segments = [part.shapes for part in moving]
+            await self.desk.begin(sum(part.data_bytes for part in moving))
+        total = sum(part.data_bytes for part in moving)
+        carrier = next((part for part in reversed(moving) if names_segment(found.manifest, part.row.segment_id)), None)
+        keepers: tuple[NodeID, ...] = ()
+        try:
+            for part in moving:
+                holders = await self._move(blocks, part, found.raw if part is carrier else None, total)
+                keepers = holders if part is carrier else keepers
+        except BaseException:
+            if self.desk is not None:
+                await self.desk.fail()
+            raise
+        finally:
+            if self.desk is not None:
+                self.desk.end()
+        return list(keepers)
+
+    async def _move(self, blocks: ContentBlocks, part: _Part, manifest: bytes | None, total: int) -> tuple[NodeID, ...]:
+        placing = Placing(self.network, self.catalog, self.spool_dir, self.desk, self._notes, self._count)
+        sizes = sizes_by_index(part.shapes)
+        wanted = Wanted(self.target.class_name, len(sizes), self.target.geometry.m, max(sizes))
+        taken, sharing = await self._old_holders(part), await self._sharing(part.row.segment_id)
+        sender, reserved = await placing.open(self._source_key(part), 0, wanted, taken)
+        try:
+            sender.room = room = room_of(part.paid)
+            closed = await (self._send(blocks, part, sender, total) if room is None else self._blank(room))
+            encoding = placing.encoding_of(closed.record)
+            outcome = await placing.finish(sender, reserved, closed, encoding, manifest)
+            if room is None:
+                await self._check_or_forget(closed, encoding, outcome, sender.upload_id)
+            keepers = [
+                await copy_manifest(self.network, self.catalog, note, part.row.segment_id, outcome.holders, wanted.m + 1)
+                for note in sharing
+            ]
+            await copy_annotations(self.network, part.row.segment_id, taken, outcome.holders)
+            if self.desk is not None and reserved is not None:
+                await self.desk.reencode(reserved, closed.record, closed.record.encode(), outcome.receipts)
+        finally:
+            await sender.cancel()
+        await placing.remember(closed, outcome.holders, encoding, sender.upload_id)
+        for note, nodes in zip(sharing, keepers, strict=True):
+            await note_reencoded(self.network, self.catalog, note, nodes)
+        return outcome.holders
+
+    async def _sharing(self, segment: SegmentID) -> list[ContentNote]:
+        """The home's other content that lies in this segment."""
+        others = [note for note in await asyncio.to_thread(all_contents, self.catalog) if note.cid != self.note.cid]
+        needs = await needs_of_home(self.network, self.catalog, others)
+        return [note for note in others if segment in needs.get(note.cid, ())]
+
+    def _source_key(self, part: _Part) -> bytes:
+        shape = f"{self.target.class_name} {self.target.geometry}"
+        return tagged_hash(b"dds/move-source/v1", self.network.key.public, part.row.segment_id, shape.encode())
+
+    async def _old_holders(self, part: _Part) -> set[NodeID]:
+        """Nobody should keep two shares of a segment; the ledger takes no such encoding."""
+        if self.desk is None or part.paid is None:
+            cached = await asyncio.to_thread(self.catalog.segment, part.row.segment_id)
+            if cached is not None:
+                return set(cached.holders)
+            return {node for _, node in await holders_among_known(self.network, part.row.segment_id)}
+        numbers = [each.node for each in part.paid.assignments if each.state != Holding.FREED]
+        nodes = await self.desk.ledger.find_many([(NODES, number_key(number)) for number in numbers])
+        return {NodeID(node.node_id) for node in nodes if node is not None}
+
+    async def _blank(self, room: Room) -> ClosedSegment:
+        """A room moves without data: its new holders copy the head or log."""
+        anchor = await asyncio.to_thread(find_anchor, room)
+        return blank_segment(room.key, anchor.entries, self.target.class_name, self.target.geometry)
+
+    async def _send(self, blocks: ContentBlocks, part: _Part, sender: SegmentSender, total: int) -> ClosedSegment:
+        """Read the segment batch by batch, and send it stripe by stripe.
+
+        Raises:
+            IntegrityError: what was read does not give the same segment.
+        """
+        segment = await blocks.load_index(part.row)
+        assert segment.entries is not None, "loaded"
+        k, m = self.target.geometry
+        builder = SegmentBuilder(k, m, self.target.class_name)
+        for batch in batches(segment.entries):
+            stored = await blocks.stored(segment, batch)
+            for entry, raw in zip(batch, stored, strict=True):
+                block = StoredBlock(entry.cid, entry.raw_bytes, entry.codec, bytes(raw))
+                for stripe in await asyncio.to_thread(builder.add_stored, block):
+                    await sender.add(stripe)
+            self.progress(Progress("moving", builder.stored_bytes, total))
+        closed = await asyncio.to_thread(builder.close)
+        if closed.record.segment_id != segment.segment_id:
+            raise IntegrityError("a segment changed when it was re-encoded; it was not moved")
+        for stripe in closed.stripes:
+            await sender.add(stripe, last=stripe is closed.stripes[-1])
+        return closed
+
+    # -- checking ---------------------------------------------------------------------------------------------------------
+
+    async def _check_or_forget(
+        self, closed: ClosedSegment, encoding: bytes, outcome: SegmentOutcome, upload_id: UploadID
+    ) -> None:
+        """After a failed check the next run begins anew, with a draw of its own."""
+        try:
+            await check_new_segment(self.network, closed, encoding, outcome.holders, self._random)
+        except DDSError:
+            await asyncio.to_thread(self.catalog.close_upload, upload_id)
+            raise
+
+    # -- the end ----------------------------------------------------------------------------------------------------------
+
+    def _count(self, sent: int) -> None:
+        self._sent_bytes += sent
+
+    async def _note_done(self, holders: Sequence[NodeID]) -> None:
+        if self.only is not None:
+            await note_reencoded(self.network, self.catalog, self.note, holders)
+            return
+        kept = holders or self.note.holders
+        if holders or self.note.class_name != self.target.class_name:
+            to = Tier(self.target.class_name, *(() if self.target.is_named else self.target.geometry))
+            await asyncio.to_thread(self.catalog.note_move, self.note.cid, to, self.network.now_ms(), kept)
+        if holders:
+            await self.network.announce(self.note.cid, holders)
+
+    async def _result(self, parts: Sequence[_Part], before: SegmentStanding) -> MoveResult:
+        moved = sum(not part.is_there for part in parts)
+        after = before
+        if moved:
+            after = self._standing([await self._after(part) for part in parts])
+        if moved and self.desk is None:
+            self._notes.append("storage on this network is unpaid: the old fragments are kept alongside the new ones")
+        payment = self.desk.payment() if self.desk is not None and moved else None
+        return MoveResult(
+            content=self.note.cid,
+            class_name=self.target.class_name,
+            geometry=str(self.target.geometry),
+            segments=len(parts),
+            moved=moved,
+            sent_bytes=self._sent_bytes,
+            before=before,
+            after=after,
+            payment=payment,
+            notes=self._notes,
+        )
+
+    async def _after(self, part: _Part) -> _Part:
+        if part.is_there:
+            return part
+        paid = None if self.desk is None else await self.desk.ledger.find(SEGMENTS, part.row.segment_id)
+        kept = stored_bytes(part.shapes)
+        return _Part(part.row, part.data_bytes, self.target.class_name, kept, part.shapes, paid, is_there=True)
+
+
+def batches(entries: Sequence[IndexEntry]) -> Iterator[list[IndexEntry]]:
+    """Entries in order, about READ_BYTES of stored bytes together."""
+    batch: list[IndexEntry] = []
+    size = 0
+    for entry in entries:
+        if batch and size + entry.stored_bytes > READ_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(entry)
+        size += entry.stored_bytes
+    if batch:
+        yield batch

@@ -1,0 +1,185 @@
+"""Upgrades content that was put with no class named once the network has grown, one segment at a time.
+
+upgrade_plan.py decides what moves, tiering.py re-encodes it, and handover.py keeps it paid as before. A run that is
+interrupted is finished by the next one. What is still narrow afterwards gets a consent for its holders (widening.py).
+Source: docs/manual/network.md, "Growth".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.segments import open_segment
+from dds.client.maintenance.repair.segment import open_stored
+from dds.client.maintenance.tiering.handover import complete_handover, plan_handover
+from dds.client.maintenance.tiering.move import Move
+from dds.client.maintenance.tiering.upgrade_plan import (
+    NODES_ENOUGH,
+    Step,
+    UpgradePlan,
+    narrow_segments,
+    obstacle,
+    plan_upgrades,
+    without_consent,
+)
+from dds.client.objects.home_terms import HomeTerms, all_contents, look_at_terms, needs_of_home
+from dds.client.payment.books import read_books
+from dds.client.payment.offers import accept
+from dds.client.payment.put_payment import PutPayment
+from dds.client.payment.registry import count_nodes
+from dds.client.results import Progress
+from dds.client.write.widening import allow_widening
+from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
+from dds.ledger.params import ROOMS
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, Segment, contract_id
+from dds.ledger_client.client import LedgerClient
+from dds.placement.policy import FALLBACK_CLASS
+from dds.placement.roles import SSN
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import SegmentID
+from dds.protocol.tiering import Tier
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.upgrade_journal import UpgradeJournal
+from dds.storage.homes.home import Home
+
+COST_HEADROOM: Final = 2  # a quote adds the repair reserve and some slack to a step's cost
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradeResult:
+    upgraded: list[CID] = field(default_factory=list)
+    failed: dict[CID, DDSError] = field(default_factory=dict)
+    waiting: dict[ContentNote, str] = field(default_factory=dict)
+    allowed: int = 0  # segments that their holders may widen from now on
+
+
+async def upgrade_notes(ledger: LedgerClient | None, found: HomeTerms) -> list[str]:
+    """What a listing says about content of the classes small and wide."""
+    sized = replace(found, notes=[note for note in found.notes if note.class_name in SIZED_CLASSES])
+    if ledger is not None and found.books is not None and sized.notes:
+        with suppress(DDSError):
+            return (await _plan(ledger, sized)).notes()
+    return []
+
+
+async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
+    if not narrow_segments(found):
+        return plan_upgrades(found, 0)
+    nodes, upgrade = await count_nodes(ledger, SSN, NODES_ENOUGH), await ledger.find(UPGRADE, b"")
+    return plan_upgrades(found, nodes, more_spares=upgrade is not None and upgrade.version >= ROOMS)
+
+
+def upgradable_contents(catalog: Catalog) -> list[ContentNote]:
+    """Those that were put with no class named, and are not as wide as a default gets. In class standard, they are the ones
+    whose geometry is noted."""
+    notes = [note for note in all_contents(catalog) if note.class_name in (*SIZED_CLASSES, FALLBACK_CLASS)]
+    geometries = {note: (tier.k, tier.m) for note in notes for tier in [catalog.tier(note.cid)]}
+    return [note for note in notes if geometries[note] not in ((None, None), WIDE_SHORT, WIDE_LADDER[-1])]
+
+
+@dataclass(frozen=True, slots=True)
+class Upgrader:
+    network: Network
+    catalog: Catalog
+    home: Home
+    ledger: LedgerClient
+    progress: Callable[[Progress], None] = lambda progress: None
+
+    async def run(self, approve: Callable[[UpgradePlan], list[Step]]) -> UpgradeResult:
+        """Take the steps that `approve` returns. One that fails leaves its segment as it was, and the others go on.
+
+        Raises:
+            UnavailableError: another process is upgrading. RemoteError: the ledger does not answer.
+        """
+        self.catalog.check_writable()
+        journal = UpgradeJournal(self.home.root)
+        with journal.locked():
+            await self._finish(journal)
+            found = await self._look()
+            plan = await _plan(self.ledger, found)
+            steps, failed = approve(plan) if plan.steps else [], dict[CID, DDSError]()
+            for step in steps:
+                try:
+                    await self._move(step, journal)
+                except DDSError as error:
+                    failed.update({note.cid: error for note in step.contents})
+                finally:  # after Ctrl-C too
+                    await self._finish(journal)
+        done = dict.fromkeys(note.cid for step in steps for note in step.contents if note.cid not in failed)
+        allowed = await self._allow_widening(await self._look() if steps else found, failed)
+        return UpgradeResult(list(done), failed, plan.waiting, allowed)
+
+    async def _look(self) -> HomeTerms:
+        notes = await asyncio.to_thread(upgradable_contents, self.catalog)
+        return await look_at_terms(self.network, self.catalog, self.ledger, notes)
+
+    async def _allow_widening(self, found: HomeTerms, failed: dict[CID, DDSError]) -> int:
+        """For what was put before there was a renewal budget, or has just moved; for how many segments."""
+        narrow, allowed = without_consent(found), 0
+        budget = await self.ledger.find(RENEWAL_BUDGETS, self.network.key.public) if narrow else None
+        for each in narrow if budget is not None and budget.limit else ():
+            try:
+                stored = await open_stored(self.network, self.ledger, each.segment)
+                await allow_widening(self.network, self.ledger, each.entry.sponsors[0].contract, stored)
+            except DDSError as error:
+                failed.update({note.cid: error for note in each.contents})
+            else:
+                allowed += 1
+        return allowed
+
+    async def _move(self, step: Step, journal: UpgradeJournal) -> None:
+        key, name = self.network.key, step.target.contract_name
+        books = await read_books(self.ledger, key.public, [step.segment], self.network.now_ms)
+        entry, note = books.segments[step.segment], await asyncio.to_thread(self.catalog.content, step.contents[0].cid)
+        if entry is None or note is None or obstacle(books, entry):
+            raise UnavailableError("its terms changed during the upgrade", hint="run it again")
+        source, target = (
+            books.contracts[entry.sponsors[0].contract],
+            await self.ledger.find(CONTRACTS, contract_id(key.public, name)),
+        )
+        if target is not None and target.cancelled_epoch >= 0:
+            target = None
+        handover = plan_handover(step.segment, entry, source, name, target, step.cost * COST_HEADROOM)
+        await asyncio.to_thread(journal.write, handover)
+        term = str(max(1, handover.end_epoch - books.epoch - 1))  # rent begins with the next epoch
+        desk = PutPayment(self.ledger, key, name, step.target.geometry, term, (target or source).price_max, accept)
+        spool = self.home.spool_dir
+        await Move(self.network, self.catalog, spool, note, step.target, desk, progress=self.progress, only=step.segment).run()
+
+    async def _finish(self, journal: UpgradeJournal) -> None:
+        handover = await asyncio.to_thread(journal.read)
+        if handover is not None:
+            if await complete_handover(self.ledger, self.network.key, handover):
+                await self._note_classes(SegmentID(handover.segment))
+            await asyncio.to_thread(journal.clear)
+
+    async def _note_classes(self, moved: SegmentID) -> None:
+        """Content is listed in the class of its weakest segment."""
+        notes = await asyncio.to_thread(upgradable_contents, self.catalog)
+        needs = await needs_of_home(self.network, self.catalog, notes)
+        users = [note for note in notes if moved in needs.get(note.cid, ())]
+        books = await read_books(self.ledger, self.network.key.public, [each for note in users for each in needs[note.cid]])
+        await asyncio.to_thread(self._forget_stale, moved, books.segments.get(moved))
+        for note in users:
+            paying = [
+                each.contract for segment in needs[note.cid] if (entry := books.segments[segment]) for each in entry.sponsors
+            ]
+            weakest = min(filter(None, map(books.contracts.get, paying)), key=lambda each: (each.m, each.k), default=None)
+            if weakest is None:
+                continue
+            tier = Tier(weakest.class_name.partition("-")[0], weakest.k, weakest.m)
+            await asyncio.to_thread(self.catalog.note_move, note.cid, tier, self.network.now_ms(), note.holders)
+
+    def _forget_stale(self, segment: SegmentID, entry: Segment | None) -> None:
+        """After a crash the catalog may still have the old encoding."""
+        cached = self.catalog.segment(segment)
+        known = None if cached is None else open_segment(cached.encoding_raw, segment, self.network.name)
+        if entry is not None and known is not None and sha256(known.record.encode()) != entry.encoding_hash:
+            self.catalog.forget_segment(segment)

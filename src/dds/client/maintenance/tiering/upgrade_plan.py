@@ -1,0 +1,167 @@
+"""Which segments of content that was put with no class named can be upgraded now, to what, and why others cannot. No I/O.
+
+Source: docs/manual/network.md, "Growth".
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.client.maintenance.tiering.move import Target
+from dds.client.objects.home_terms import HomeTerms
+from dds.client.replicated.heads.anchors import is_anchor
+from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, STANDARD, WIDE_LADDER, stored_bytes, stripe_shapes
+from dds.ledger import rent
+from dds.ledger.records import Course, Segment
+from dds.ledger.tiering import data_bytes, sponsorship_obstacle
+from dds.placement.policy import FALLBACK_CLASS
+from dds.placement.roles import SSN
+from dds.placement.sizing import WIDE_BYTES_MIN, DefaultClass, default_class, nodes_to_move, upgrade_class, widest_geometry
+from dds.primitives.ids import SegmentID
+from dds.protocol.terms import Books
+from dds.storage.client_state.catalog import ContentNote
+
+NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # for any upgrade
+PUT_AGAIN: Final = "put it again to store it in the current default class"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The upgrade of one segment. Amounts are base units for the rest of its term."""
+
+    segment: SegmentID
+    contents: tuple[ContentNote, ...]
+    target: Target
+    stored_bytes: int  # afterwards
+    cost: int  # rent and fee at today's price
+    refund: int  # the unused rent of the old encoding
+    is_within_limit: bool  # it costs no more than the old encoding would at the price limit that the creator accepted
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradePlan:
+    steps: list[Step] = field(default_factory=list)
+    waiting: dict[ContentNote, str] = field(default_factory=dict)  # with the reason
+
+    @property
+    def contents(self) -> list[ContentNote]:
+        return list(dict.fromkeys(note for step in self.steps for note in step.contents))
+
+    def notes(self) -> list[str]:
+        """What a listing says about it."""
+        groups: dict[str, list[ContentNote]] = {}
+        if self.steps:
+            approval = "" if all(step.is_within_limit for step in self.steps) else " (the cost needs your approval)"
+            groups[f"can be upgraded now that the network has grown{approval}: dds tier upgrade"] = self.contents
+        for note, reason in self.waiting.items():
+            groups.setdefault(reason, []).append(note)
+        return [
+            f"{first.name}{f' and {len(more):,} more' if more else ''}: {reason}" for reason, (first, *more) in groups.items()
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class Narrow:
+    """A segment that the largest network would store wider."""
+
+    segment: SegmentID
+    entry: Segment
+    contents: tuple[ContentNote, ...]
+
+    @property
+    def is_anchor(self) -> bool:
+        return any(map(is_anchor, self.contents))
+
+    @property
+    def sized_by(self) -> int:
+        """The bytes that choose its geometry. Every holder of an anchor keeps a whole copy, so it counts as little data."""
+        size = data_bytes(self.entry.stripes)
+        return min(size, WIDE_BYTES_MIN - 1) if self.is_anchor else size
+
+
+def narrow_segments(found: HomeTerms) -> list[Narrow]:
+    """Of `found.notes`, which were all put with no class named."""
+    users: dict[SegmentID, list[ContentNote]] = {}
+    for note in found.notes:
+        for segment in () if found.terms[note.cid].is_over else found.needs.get(note.cid, ()):
+            users.setdefault(segment, []).append(note)
+    entries = {} if found.books is None else found.books.segments
+    known = [Narrow(segment, entry, tuple(notes)) for segment, notes in users.items() if (entry := entries.get(segment))]
+    return [each for each in known if each.entry.role == SSN and each.entry.loss_tolerance < widest_geometry(each.sized_by).m]
+
+
+def without_consent(found: HomeTerms) -> list[Narrow]:
+    """Those that their holders could widen if they were allowed to."""
+    own = {} if found.books is None else found.books.contracts
+    return [
+        each
+        for each in narrow_segments(found)
+        if each.entry.tiering is None
+        and each.entry.room is None
+        and not each.is_anchor
+        and any(
+            sponsor.contract in own and not sponsorship_obstacle(each.entry, sponsor.contract)
+            for sponsor in each.entry.sponsors
+        )
+    ]
+
+
+def plan_upgrades(found: HomeTerms, nodes: int, *, more_spares: bool = False) -> UpgradePlan:
+    """`nodes`: the registered storage nodes. `more_spares`: as in `upgrade_class`."""
+    plan, books = UpgradePlan(), found.books
+    for note in found.notes:
+        if note.class_name == SMALL_CLASS and note.cid not in found.needs and not found.terms[note.cid].is_over:
+            plan.waiting[note] = "cannot be upgraded until its manifest can be read"
+    for narrow in narrow_segments(found):
+        entry, notes, default = narrow.entry, narrow.contents, default_class(max(nodes, STANDARD.n), narrow.sized_by)
+        if books is not None and default is not None and entry.loss_tolerance < default.geometry.m:
+            step = _step(books, narrow, nodes, more_spares)
+            if isinstance(step, Step):
+                plan.steps.append(step)
+            else:
+                plan.waiting.update(dict.fromkeys(notes, f"stored to survive the loss of {entry.loss_tolerance} nodes; {step}"))
+    return plan
+
+
+def _step(books: Books, narrow: Narrow, nodes: int, more_spares: bool) -> Step | str:
+    entry = narrow.entry
+
+    def best(count: int) -> DefaultClass | None:
+        return upgrade_class(count, len(entry.assignments), entry.loss_tolerance, narrow.sized_by, more_spares=more_spares)
+
+    if (chosen := best(nodes)) is None:
+        needed = next(filter(best, range(nodes, NODES_ENOUGH)), NODES_ENOUGH)
+        return (
+            f"an upgrade needs {needed} storage nodes, but the network has {nodes} "
+            "(it moves the data to other nodes, so the number differs by object)"
+        )
+    if reason := obstacle(books, entry):
+        return reason
+    (sponsor,) = entry.sponsors
+    epochs, before = sponsor.end_epoch - books.epoch, rent.sponsored_bytes(entry.stripes, sponsor.stripes)
+    after = stored_bytes(stripe_shapes(chosen.geometry, data_bytes(entry.stripes)))
+    quote = rent.quote(books.params, [after], books.chain.lane(entry.role).price, epochs)
+    cost, limit = quote.rent + quote.fee, rent.rent(before, books.contracts[sponsor.contract].price_max, epochs)
+    return Step(
+        narrow.segment, narrow.contents, Target(*chosen), after, cost, rent.rent(before, sponsor.price, epochs), cost <= limit
+    )
+
+
+def obstacle(books: Books, entry: Segment) -> str:
+    """Why the ledger would refuse to re-encode a segment, or why that would change who pays for it; empty if nothing."""
+    contract = books.contracts.get(entry.sponsors[0].contract) if len(entry.sponsors) == 1 else None
+    if contract is None or contract.class_name.partition("-")[0] not in (*SIZED_CLASSES, FALLBACK_CLASS):
+        return f"another contract also relies on its data: {PUT_AGAIN}"
+    (sponsor,) = entry.sponsors
+    if entry.released or sponsor.stripes.bit_count() < rent.stripe_count(entry.stripes):
+        return f"it shares a segment with removed content: {PUT_AGAIN}"
+    if entry.tiering is not None and not entry.tiering.widens:
+        return "an upgrade would end its automatic tiering"
+    if sponsor.contract in books.endowments:
+        return "its contract has an endowment, which an upgrade would not carry over"
+    if contract.cancelled_epoch >= 0 or sponsor.course != Course.PAID or sponsor.end_epoch <= books.epoch:
+        return "renew it before an upgrade: dds renew"
+    if books.chain.lane(entry.role).price > contract.price_max:
+        return "an upgrade waits until the price is within its contract's limit"
+    return "it can be upgraded in the next epoch" if entry.registered_epoch >= books.chain.epoch else ""

@@ -1,0 +1,1 @@
+"""A home's objects: listing, terms, renewal, sponsoring, removal and recovery."""

@@ -1,0 +1,152 @@
+"""Health checks of a home's content: polls the holders, records the results, and produces warnings for the owner.
+
+`dds list` and the home's daemon call `look`; `troubles` reports offline from the recorded results. Decides what deserves a
+warning, and discards results obtained while this machine was offline. node/home/watching.py schedules the checks, and
+keeping.py renews.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.own_manifests import without_manifest
+from dds.client.discovery.upkeep import upkeep
+from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
+from dds.client.objects.home_terms import HomeTerms, all_contents, look_at_terms, noted_terms
+from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, word_for
+from dds.client.objects.stored_until import is_estimate, until_text
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.terms import PUT_AGAIN
+from dds.runtime.dates import date_text
+from dds.storage.client_state.care_notes import Look
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_notes import Need, soon_ms
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """What a look at a home found. `live`: by segment, how many fragments answer; None: nobody was asked."""
+
+    terms: HomeTerms
+    live: Mapping[SegmentID, int] | None
+    notes: Sequence[str]  # what could not be had, for people
+    is_offline: bool = False  # nobody at all answers: that says more of this machine than of the holders
+    answers: Mapping[NodeID, bool] = field(default_factory=dict)  # of the holders that were asked, who did
+
+
+@upkeep
+async def look(
+    network: Network,
+    catalog: Catalog,
+    ledger: LedgerClient | None,
+    now_ms: int,
+    patience_s: float,
+    *,
+    health: bool = True,
+    own: NodeID | None = None,
+) -> Seen:
+    """Until when everything of this home is paid for and, with `health`, how much of it is there now; both are noted.
+
+    Where the ledger does not answer, terms are as they were noted last. `patience_s`: for manifests that were never read.
+    `own`: the home's own node, which answers without a network too.
+    """
+    notes, said = await asyncio.to_thread(all_contents, catalog), []
+    try:
+        found = await look_at_terms(network, catalog, ledger, notes, patience_s)
+    except DDSError as error:
+        said = [f"showing the last known terms: {error.message}"]
+        found = await look_at_terms(network, catalog, None, notes, 0)
+    if not health:
+        return Seen(found, None, said)
+    answers: dict[NodeID, bool] = {}
+    live = await live_fragments(network, catalog, ledger, found, answers)
+    is_offline = not any(live.values()) and not network.answered - {own}
+    if is_offline and live:
+        said = [*said, "no node is reachable"]
+    if not is_offline:
+        looks = {cid: look_of(needs, live, now_ms) for cid, needs in found.needs.items()}
+        await asyncio.to_thread(catalog.care.note_looks, {cid: each for cid, each in looks.items() if each is not None})
+        readable = [note for note in notes if (each := looks.get(note.cid)) is not None and each.live >= each.k]
+        found.unfindable = await without_manifest(network, readable, {node for node, said in answers.items() if said})
+        await asyncio.to_thread(catalog.care.note_unfindable, found.unfindable)
+    return Seen(found, live, said, is_offline, answers)
+
+
+@dataclass(frozen=True, slots=True)
+class Trouble:
+    """One thing that a content's owner should know. `todo`: the command that helps, empty where nothing need be done."""
+
+    content: CID
+    name: str
+    code: str  # "silent", "at-risk", "lost", "no-manifest", "ends", "ended", "grace", "unsure", "not-renewed", "unregistered"
+    says: str
+    todo: str = ""
+
+
+def troubles(catalog: Catalog, now_ms: int, *, is_paid: bool) -> list[Trouble]:
+    """From what the home has noted: asks nobody."""
+    found = noted_terms(catalog)
+    begun = {cid: end.since_ms for cid, end in catalog.terms.ends().items()}
+    rows = list_rows(found, None, now_ms, is_paid=is_paid).contents
+    return [trouble for row in rows for trouble in of_row(row, begun.get(row.content, 0), now_ms)]
+
+
+def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
+    """`since_ms`: when its term began."""
+
+    def trouble(code: str, says: str, todo: str = "") -> Trouble:
+        return Trouble(row.content, row.name, code, says, todo)
+
+    if row.term == "unregistered":
+        return [trouble("unregistered", UNREGISTERED, RECOVER)]
+    if row.term == "ended":
+        date = "" if row.paid_until_ms is None else f" on {date_text(row.paid_until_ms)}"
+        return [trouble("ended", f"its term ended{date}", PUT_AGAIN if row.health == "lost" else RESCUE)]
+    found = []
+    if row.health in ("at-risk", "lost"):
+        is_lost = row.health == "lost"
+        said = "too few to read it" if is_lost else "little redundancy is left"
+        todo = (
+            f"it will be repaired when holders return; {PUT_AGAIN}"
+            if is_lost
+            else f"dds repair {word_for(row.name, row.content)}"
+        )
+        found.append(trouble(row.health, f"{row.live} of {row.fragments} holders answer, {said}", todo))
+    elif row.health == "no-manifest":
+        says = "its fragments are available, but no reachable node has its manifest"
+        found.append(trouble(row.health, says, f"dds repair {word_for(row.name, row.content)}"))
+    elif row.live is not None and row.fragments is not None and row.live < row.fragments:
+        silent = row.fragments - row.live
+        found.append(
+            trouble(
+                "silent", f"{silent} of {row.fragments} holders {'is' if silent == 1 else 'are'} unreachable, stored safely"
+            )
+        )
+    if row.problem is not None:
+        found.append(trouble("not-renewed", f"it could not be renewed: {row.problem}", row.hint or ""))
+    ends_ms, last_ms = row.paid_until_ms, row.stored_until_ms
+    if ends_ms is None or last_ms is None:
+        return found
+    if row.term == "unknown":
+        if last_ms <= now_ms:
+            found.append(trouble("unsure", f"it was stored until {date_text(last_ms)}", "check its current state: dds list"))
+    elif row.in_grace and not row.renews:
+        says = f"its term has ended; its repair reserve keeps it until {date_text(ends_ms)}"
+        found.append(trouble("grace", says, renew_command(row.name, row.content)))
+    elif row.term == "paid" and last_ms - now_ms <= soon_ms(ends_ms - since_ms):
+        says = f"stored until {until_text(row, now_ms)}" + (", when the money for renewals ends" if is_estimate(row) else "")
+        found.append(trouble("ends", says, renew_command(row.name, row.content)))
+    return found
+
+
+def has_worsened(before: Look | None, after: Look) -> bool:
+    """Whether a look found a content in a worse state than the one before: that is worth a line in a log, once."""
+    rank = {"healthy": 0, "at-risk": 1, "lost": 2, "unknown": 0}
+    was = "healthy" if before is None else health_of(Need(0, before.k, before.n), before.live)
+    return rank[health_of(Need(0, after.k, after.n), after.live)] > rank[was]

@@ -1,0 +1,374 @@
+"""Determines the terms of a home's content: reads each object's segments from its manifest once, then queries the ledger.
+
+Does the queries and catalog updates; protocol/terms.py does the arithmetic. Listing, renewal and removal all start here. An
+object whose manifest is unavailable keeps the end date recorded when it was put.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver, own_manifest
+from dds.client.discovery.segments import Segment, open_segment, stripes_of
+from dds.client.discovery.upkeep import upkeep
+from dds.client.payment.books import find_all as find_all
+from dds.client.payment.books import read_books as read_books
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.content_stat import Usage
+from dds.client.read.fetcher import Fetcher
+from dds.client.read.logged import check_packed
+from dds.erasure.geometry import contract_class
+from dds.erasure.savings import rows_of
+from dds.ledger import rent
+from dds.ledger.records import (
+    CONTRACTS,
+    ROLLBACKS,
+    contract_id,
+)
+from dds.ledger.records import Segment as LedgerSegment
+from dds.ledger.rules.rates import is_rated
+from dds.ledger.rules.recovery import is_open
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import SegmentID
+from dds.protocol.outlook import in_grace, looking_ahead
+from dds.protocol.terms import Books, content_end, paid_until_ms
+from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.care_notes import Keep, Look, Private
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Ahead, Kept, Need
+from dds.storage.disk.clock import wall_clock_ms
+from dds.wire.manifest import Manifest, SegmentRow
+
+MANIFESTS_AT_ONCE: Final = 32
+MANIFESTS_PATIENCE_S: Final = 20.0  # for all of those that are not known yet; the next command goes on with the rest
+LIST_PATIENCE_S: Final = 5.0  # where somebody only wants to look
+CONTENTS_PER_PAGE: Final = 1000
+
+HomeNeeds = Mapping[CID, Mapping[SegmentID, Need]]
+
+
+def all_contents(catalog: Catalog) -> list[ContentNote]:
+    """Everything that this home pays for, the newest first: the objects that hold its catalog too."""
+    found = page = catalog.contents(limit=CONTENTS_PER_PAGE, with_own=True)
+    while page:
+        page = catalog.contents(after=page[-1], limit=CONTENTS_PER_PAGE, with_own=True)
+        found = found + page
+    return found
+
+
+# -- what contents need -----------------------------------------------------------------------------------------------------
+
+
+async def needs_of_home(
+    network: Network,
+    catalog: Catalog,
+    notes: Sequence[ContentNote],
+    patience_s: float = MANIFESTS_PATIENCE_S,
+    wanted: Collection[CID] = (),
+) -> HomeNeeds:
+    """What each of these contents needs; those whose manifest does not come in time, or not at all, are left out.
+
+    One that has ended is looked for only where it is `wanted`: nodes have let go of it, so every look would take all the time.
+    """
+    known = await asyncio.to_thread(catalog.terms.needs)
+    ends, now = await asyncio.to_thread(catalog.terms.ends), network.now_ms()
+    kept = await asyncio.to_thread(catalog.terms.kept)
+    renewing = {cid for cid, each in kept.items() if each.state != Ahead.ENDED}
+    over = {cid for cid, end in ends.items() if end.ends_ms <= now}.difference(wanted, renewing)
+    missing = [note for note in notes if note.cid not in known and note.cid not in over]
+    if missing:
+        await _read_needs(network, catalog, missing, patience_s)
+        known = await asyncio.to_thread(catalog.terms.needs)
+    asked = {note.cid for note in notes}
+    return {cid: needs for cid, needs in known.items() if cid in asked}
+
+
+async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[ContentNote], patience_s: float) -> None:
+    room = asyncio.Semaphore(MANIFESTS_AT_ONCE)
+
+    async def read(note: ContentNote) -> None:
+        async with room:
+            try:
+                needs = await read_needs(network, catalog, note)
+            except DDSError:
+                return
+            await asyncio.to_thread(catalog.terms.set_needs, note.cid, needs)
+
+    tasks = [asyncio.create_task(read(note)) for note in notes]
+    try:
+        await asyncio.wait(tasks, timeout=patience_s)
+    finally:
+        await cancel_all(tasks)
+
+
+@upkeep
+async def read_needs(network: Network, catalog: Catalog, note: ContentNote) -> dict[SegmentID, Need]:
+    """The stripes that a content of this home lies in, those of its manifest's own sections included.
+
+    Raises:
+        DDSError: its manifest, or the index of a segment, cannot be had.
+    """
+    resolver = Resolver(network)
+    try:
+        found = await own_manifest(network, resolver, note, await asyncio.to_thread(catalog.care.manifest, note.cid))
+        return await needs_by(network, catalog, resolver, found)
+    finally:
+        resolver.close()
+
+
+async def needs_by(network: Network, catalog: Catalog, resolver: Resolver, found: Found) -> dict[SegmentID, Need]:
+    """The same of any content, by one manifest.
+
+    Raises:
+        DDSError: the index of a segment cannot be had.
+    """
+    check_packed(found.manifest)
+    blocks = ContentBlocks(found, resolver, Fetcher(network))
+    usage = Usage()
+    async for body in blocks.bodies():
+        usage.add(body)
+    usage.add(found.manifest.meta)
+    return {
+        segment_id: await _need(network, catalog, blocks, usage.rows[segment_id], bits)
+        for segment_id, bits in usage.bits.items()
+    }
+
+
+async def _need(network: Network, catalog: Catalog, blocks: ContentBlocks, row: SegmentRow, bits: int) -> Need:
+    segment = await asyncio.to_thread(remembered_segment, catalog, row.segment_id, network.name) or await blocks.load_index(row)
+    blocks.forget(row.segment_id)
+    return need_of(segment, bits)
+
+
+def need_of(segment: Segment, bits: int) -> Need:
+    """What a content needs that has the blocks in these rows (bits) of a segment's index."""
+    assert segment.entries is not None
+    stripes = stripes_of(segment, {row for row in rows_of(bits) if row < len(segment.entries)})
+    shapes = [segment.record.stripes[stripe] for stripe in stripes]
+    return Need(sum(1 << each for each in stripes), max(each.k for each in shapes), max(each.k + each.m for each in shapes))
+
+
+def remembered_segment(catalog: Catalog, segment_id: SegmentID, network: str) -> Segment | None:
+    """With its index and holders, as the catalog has them."""
+    cached = catalog.segment(segment_id)
+    segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, network)
+    if cached is None or segment is None or not segment.accepts_index(cached.index_raw):
+        return None
+    segment.learn_holders(cached.holders)
+    return segment
+
+
+def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | None) -> None:
+    """Note of a content that has just been put what it needs and, where it is paid for, until when. Asks nobody. What a large
+    manifest keeps in sections of its own is read when it is needed first."""
+    if ends_ms is not None:
+        catalog.terms.note_end(manifest.content, ends_ms, wall_clock_ms())
+    if manifest.sections:
+        return
+    usage = Usage()
+    usage.add(manifest.body)
+    segments = {segment_id: remembered_segment(catalog, segment_id, network) for segment_id in usage.bits}
+    needs = {each: need_of(segment, usage.bits[each]) for each, segment in segments.items() if segment is not None}
+    if len(needs) == len(segments):
+        catalog.terms.set_needs(manifest.content, needs)
+
+
+# -- what the ledger has ----------------------------------------------------------------------------------------------------
+
+
+def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
+    """The contract that a put of this content is paid from."""
+    tier = catalog.tier(note.cid)
+    name = note.class_name if tier.k is None or tier.m is None else contract_class(note.class_name, tier.k, tier.m)
+    return contract_id(publisher, name)
+
+
+async def note_unregistered(
+    ledger: LedgerClient, catalog: Catalog, publisher: bytes, needs: Mapping[CID, Collection[SegmentID]], books: Books
+) -> set[CID]:
+    """Which of this home's contents lack a segment on the ledger though they were paid for until later, and no cancelled
+    contract explains it. Noted in the catalog. Asks the ledger only if a segment is missing."""
+    missing = [cid for cid, segments in needs.items() if any(books.segments.get(each) is None for each in segments)]
+    unknown = set[CID]()
+    if missing:
+        now_ms, is_recovering = paid_until_ms(books.params, books.epoch), is_open(await ledger.find(ROLLBACKS), books.epoch)
+
+        def payers() -> dict[CID, bytes]:
+            paid = {cid for cid, end in catalog.terms.ends(missing).items() if end.ends_ms > now_ms}
+            if is_recovering:  # what was to renew itself has probably done so
+                paid |= {
+                    cid for cid, each in catalog.terms.kept().items() if each.state != Ahead.ENDED and each.kept_ms > now_ms
+                }
+            notes = [note for cid in missing if cid in paid and (note := catalog.content(cid))]
+            return {note.cid: contract_of(catalog, publisher, note) for note in notes}
+
+        paying = await asyncio.to_thread(payers)
+        contracts = await find_all(ledger, CONTRACTS, list(paying.values()))
+        unknown = {cid for cid, each in zip(paying, contracts, strict=True) if each is None or each.cancelled_epoch < 0}
+    await asyncio.to_thread(catalog.terms.note_unregistered, needs, unknown)
+    return unknown
+
+
+# -- both together ----------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """A content's term. `ends_ms` None: it is not known, or over and never noted."""
+
+    ends_ms: int | None
+    end_epoch: int | None = None  # as the ledger has it now; None: it has part of the content no more, or was not asked
+    is_over: bool = False  # by the ledger's own time, or it has part of the content no more
+    is_noted: bool = False  # as the catalog remembers it: the ledger was not asked, or not about all of it
+    kept_ms: int | None = None  # about until when it goes on without anybody's doing; None: its ledger renews nothing by itself
+    in_grace: bool = False  # its repair reserve pays until `ends_ms`
+    is_unregistered: bool = False  # it was paid for until `ends_ms`, but the ledger has lost part of it
+
+    def has_ended(self, at_ms: int) -> bool:
+        """What the ledger renews by itself has ended when the ledger says so, and not when a noted date has passed."""
+        is_unsure = self.is_noted and self.kept_ms is not None
+        return self.is_over or (self.ends_ms is not None and self.ends_ms <= at_ms and not is_unsure)
+
+    @property
+    def last_ms(self) -> int | None:
+        """Its end, with the renewals that there is money for."""
+        return None if self.ends_ms is None else max(self.ends_ms, self.kept_ms or 0)
+
+    @property
+    def renews(self) -> bool | None:
+        """Whether there is money to renew it when its time ends; None: nobody knows, or its ledger renews nothing."""
+        return None if self.kept_ms is None or self.ends_ms is None or self.is_over else self.kept_ms > self.ends_ms
+
+
+@dataclass(slots=True)
+class HomeTerms:
+    """What is known of some contents of a home at one moment."""
+
+    notes: Sequence[ContentNote]
+    needs: HomeNeeds
+    books: Books | None  # None: nobody pays on this network, or the ledger does not answer
+    terms: dict[CID, Term] = field(default_factory=dict)
+    looks: Mapping[CID, Look] = field(default_factory=dict)  # how each was when its holders were asked last
+    keeps: Mapping[CID, Keep] = field(default_factory=dict)  # what the home's daemon renews
+    privates: Mapping[CID, Private] = field(default_factory=dict)
+    partials: Collection[CID] = ()  # only a part of these is stored
+    unfindable: Collection[CID] = ()  # no node had their manifest at the last look
+
+
+async def look_at_terms(
+    network: Network,
+    catalog: Catalog,
+    ledger: LedgerClient | None,
+    notes: Sequence[ContentNote],
+    patience_s: float = MANIFESTS_PATIENCE_S,
+    wanted: Collection[CID] = (),
+) -> HomeTerms:
+    """What contents need and until when that is paid, noted in the catalog too. `patience_s`, `wanted`: as in `needs_of_home`.
+
+    Raises:
+        RemoteError, UnavailableError: the ledger cannot be asked.
+    """
+    needs = await needs_of_home(network, catalog, notes, patience_s, wanted)
+    return await terms_of(catalog, ledger, network.key.public, HomeTerms(notes, needs, None), network.now_ms)
+
+
+async def terms_of(
+    catalog: Catalog, ledger: LedgerClient | None, publisher: bytes, found: HomeTerms, clock_ms: Callable[[], int]
+) -> HomeTerms:
+    """`look_at_terms` for objects whose needs are known: it asks no node."""
+    if ledger is not None:
+        books = await read_books(ledger, publisher, [segment for each in found.needs.values() for segment in each], clock_ms)
+        found = replace(found, books=books, needs=await asyncio.to_thread(_following_moves, catalog, found.needs, books))
+        await note_unregistered(ledger, catalog, publisher, found.needs, books)
+    return await asyncio.to_thread(_with_terms, catalog, found, clock_ms())
+
+
+def _following_moves(catalog: Catalog, needs: HomeNeeds, books: Books) -> HomeNeeds:
+    """Holders may have moved segments to other stripes since the needs were noted."""
+    present = {cid: {at: present_need(need, books.segments[at]) for at, need in each.items()} for cid, each in needs.items()}
+    for cid in [cid for cid in needs if present[cid] != needs[cid]]:
+        catalog.terms.set_needs(cid, present[cid])
+    return present
+
+
+def present_need(need: Need, entry: LedgerSegment | None) -> Need:
+    """A moved segment is paid for as a whole, so a need of stripes that it no longer has becomes one of all that it has."""
+    if entry is None or entry.former is None:
+        return need
+    count, shapes = rent.stripe_count(entry.stripes), {(run.k, run.k + run.m) for run in entry.stripes}
+    if not need.stripes >> count and (need.k, need.n) in shapes:
+        return need
+    return Need((1 << count) - 1 & ~entry.released, *max(shapes))
+
+
+def noted_terms(catalog: Catalog) -> HomeTerms:
+    """Every content of the home as it was noted last, for when nobody can be asked."""
+    return _with_terms(catalog, HomeTerms(all_contents(catalog), catalog.terms.needs(), None), 0)
+
+
+def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
+    found.looks, found.keeps, found.privates = catalog.care.looks(), catalog.care.kept(), catalog.care.privates()
+    found.partials, found.unfindable = catalog.care.partials(), catalog.care.unfindable()
+    noted, kept, unregistered = catalog.terms.ends(), catalog.terms.kept(), catalog.terms.unregistered()
+    ahead = None if found.books is None else looking_ahead(found.books)
+    fresh: dict[CID, int] = {}
+    for note in found.notes:
+        needs, last = found.needs.get(note.cid), noted.get(note.cid)
+        ends_ms = None if last is None else last.ends_ms
+        if note.cid in unregistered:
+            found.terms[note.cid] = Term(ends_ms, is_unregistered=True)
+            continue
+        if found.books is None or ahead is None or needs is None:
+            found.terms[note.cid] = _noted_term(ends_ms, kept.get(note.cid))
+            continue
+        stripes = {segment: need.stripes for segment, need in needs.items()}
+        end = content_end(found.books, stripes)
+        if end is None:
+            found.terms[note.cid] = _over(ends_ms, kept.get(note.cid))
+            continue
+        fresh[note.cid] = paid_until_ms(found.books.params, end)
+        kept_ms, grace = kept_until_ms(found.books, ahead, stripes), in_grace(found.books, stripes)
+        found.terms[note.cid] = Term(fresh[note.cid], end, end <= found.books.epoch, kept_ms=kept_ms, in_grace=grace)
+    if fresh:
+        catalog.terms.note_ends(fresh, now_ms)
+    if found.books is not None:
+        catalog.terms.note_kept(dict(_kept_of(found.terms, kept)))
+    return found
+
+
+def _noted_term(ends_ms: int | None, kept: Kept | None) -> Term:
+    if kept is None:
+        return Term(ends_ms, is_noted=True)
+    if kept.state == Ahead.ENDED:
+        return replace(_over(ends_ms, kept), is_noted=True)
+    return Term(ends_ms, is_noted=True, kept_ms=kept.kept_ms, in_grace=kept.state == Ahead.GRACE)
+
+
+def _over(ends_ms: int | None, kept: Kept | None) -> Term:
+    """Where it was to be renewed nobody knows how often it was: the noted end is none to tell."""
+    was_renewed = kept is not None and ends_ms is not None and kept.kept_ms > ends_ms
+    return Term(None if was_renewed else ends_ms, is_over=True)
+
+
+def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[tuple[CID, Kept]]:
+    """What is worth a note: of contents that the ledger renews by itself, and what has come of those that it did."""
+    for cid, term in terms.items():
+        if term.is_noted:
+            continue
+        if term.is_over and cid in before:
+            yield cid, Kept(before[cid].kept_ms, Ahead.ENDED)
+        elif term.kept_ms is not None:
+            yield cid, Kept(term.kept_ms, Ahead.GRACE if term.in_grace else Ahead.PAID)
+
+
+def kept_until_ms(books: Books, ahead: Books, stripes: Mapping[SegmentID, int]) -> int | None:
+    """About until when a content goes on without anybody's doing; None where its ledger renews nothing by itself."""
+    segments = [books.segments.get(segment_id) for segment_id in stripes]
+    end = content_end(ahead, stripes) if all(each is not None and is_rated(each) for each in segments) else None
+    return None if end is None else paid_until_ms(books.params, end)

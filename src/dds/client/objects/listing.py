@@ -1,0 +1,302 @@
+"""Lists a home's content, one row per object, with its health, term and cost.
+
+Terms come from the ledger (home_terms.py) and health from the nodes. Each node is queried once for all its segments, a few
+hundred per request; a node that times out counts as holding nothing for now. Unknown holders are looked up first, and a segment
+with no known holder is reported as unknown, not lost. Decides when content is at risk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, Literal
+
+from dds.client.discovery.holders import held_anywhere, holders_by_index
+from dds.client.discovery.network import Network
+from dds.client.discovery.queries import held_by
+from dds.client.objects.dependencies import stored_until
+from dds.client.objects.expiry import held_until_ms
+from dds.client.objects.home_terms import HomeTerms, Term
+from dds.client.payment.books import find_all
+from dds.client.payment.renewal_budget import budget_problem
+from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES, anchor_bytes
+from dds.ledger.records import NODES, Holding, number_key, room_of
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.money import format_tokens
+from dds.protocol.repair.policy import live_count
+from dds.protocol.terms import Books, month_rents
+from dds.runtime.dates import date_text, iso_text
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.care_notes import Look
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Need
+
+NODES_ASKED_AT_ONCE: Final = 64
+RECOVER_COMMAND: Final = "dds recover"
+RISK_PART: Final = 3  # at risk: no more than m // 3 further nodes may be lost
+
+Health = Literal["healthy", "expired", "at-risk", "lost", "no-manifest", "partial", "unknown"]
+TermState = Literal["paid", "ended", "unregistered", "unknown", "none"]  # none: nobody pays on this network
+
+
+@dataclass(frozen=True, slots=True)
+class ContentRow:
+    """One content of this home. `live` and `fragments` are of the segment that is worst off."""
+
+    content: CID
+    name: str
+    kind: str
+    class_name: str
+    size_bytes: int
+    put_ms: int
+    health: Health
+    live: int | None
+    fragments: int | None
+    term: TermState
+    paid_until: str | None  # ISO 8601, UTC; of one that has ended: until when it was
+    paid_until_ms: int | None
+    rent_month: int | None  # base units for 30 days, fee included; what several contents need is split among them
+    looked_ms: int | None  # when its holders were asked for `live`
+    kept_term: str | None  # the home's daemon renews it, for so long at a time
+    problem: str | None  # why that could not be done
+    hint: str | None
+    renews: bool | None = (
+        None  # the ledger renews it when its term ends, for there is money; None: it does not do that, or unknown
+    )
+    kept_until: str | None = None  # about until when that goes on, at the price of today; as `paid_until`
+    kept_until_ms: int | None = None
+    in_grace: bool = False  # its term is over: it is kept until `paid_until` out of its repair reserve
+    todo: str | None = None  # the command that keeps it, where nothing else does
+    held_until: str | None = None  # of one that has ended: about until when nodes keep it yet; as `paid_until`
+    held_until_ms: int | None = None
+    private: bool = False
+    live_bytes: int | None = None  # as in HomeList, of the segments that it lies in
+    paid_bytes: int | None = None
+    room: str | None = None  # "log" or "head": it reserves room for that, and has no size of its own
+    room_bytes: int | None = None  # that the log may take
+    stored_until: str | None = None  # with its renewals and its dependencies; an estimate if it is after `paid_until`
+    stored_until_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class HomeList:
+    """Soonest end first. `rent_month` is the sum of the rows'."""
+
+    contents: list[ContentRow]
+    size_bytes: int
+    rent_month: int | None
+    notes: list[str] = field(default_factory=list)
+    live_bytes: int | None = None  # what contents need of the paid bytes; both as stored, without parity
+    paid_bytes: int | None = None
+    renew_limit: int | None = None  # of the identity's renewal budget; None: it has none, or the ledger was not asked
+
+
+def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: int, *, is_paid: bool) -> HomeList:
+    """`live`: how many fragments of each segment are there now; None: as the home noted it when they were asked last."""
+    until = stored_until(found.notes, found.terms, now_ms) if is_paid else {}
+    found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
+    known = [note.cid for note in found.notes if note.cid in found.needs]
+    rents: dict[CID, int] = {}
+    if found.books is not None:
+        stripes = [{segment: need.stripes for segment, need in found.needs[cid].items()} for cid in known]
+        rents = dict(zip(known, month_rents(found.books, stripes), strict=True))
+    rows = [_row(note, found, live, rents.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
+    rows = [
+        replace(row, stored_until=iso_text(end), stored_until_ms=end) if (end := until.get(row.content)) else row
+        for row in rows
+    ]
+    names = Counter(row.name for row in rows)  # a command takes no name that several have
+    rows = [
+        replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
+        for row in rows
+    ]
+    rows.sort(key=lambda row: (*end_order(row), row.name))
+    month = sum(rents.values()) if found.books is not None else None
+    missing = len(found.notes) - len(known)
+    unread = f"the manifests of {missing} could not be read yet, so their last known terms are shown; list again to continue"
+    notes = [unread] if missing else []
+    looked = [row.looked_ms for row in rows if row.looked_ms is not None]
+    if live is None and looked:
+        notes.append(f"health was last checked on {date_text(min(looked))}")
+    budget = None if found.books is None else found.books.budget
+    if found.books is not None and budget is not None and budget.limit:
+        is_on = f"automatic renewal is on, for at most {format_tokens(budget.limit)} per month ('dds renew --auto' changes it)"
+        notes.append(budget_problem(found.books, budget) or is_on)
+    return HomeList(
+        rows, sum(row.size_bytes for row in rows), month, notes, renew_limit=None if budget is None else budget.limit
+    )
+
+
+def end_order(row: ContentRow) -> tuple[bool, int, int]:
+    end = row.stored_until_ms or row.paid_until_ms
+    return end is None, end or 0, -row.put_ms
+
+
+def _row(
+    note: ContentNote,
+    found: HomeTerms,
+    live: Mapping[SegmentID, int] | None,
+    rent_month: int | None,
+    now_ms: int,
+    *,
+    is_paid: bool,
+) -> ContentRow:
+    term, keep = found.terms[note.cid], found.keeps.get(note.cid)
+    is_kept, state = term.renews and term.kept_ms is not None, _state(term, now_ms) if is_paid else "none"
+    held_ms = None
+    if state == "ended" and found.books is not None and term.ends_ms is not None:
+        held_ms = held_until_ms(found.books.params, term.ends_ms)
+    look = found.looks.get(note.cid) if live is None else look_of(found.needs.get(note.cid), live, now_ms)
+    inside = found.privates.get(note.cid) or note
+    log_bytes = _room_bytes(note, found) if is_paid else None
+    return ContentRow(
+        content=note.cid,
+        name=note.name,
+        kind=inside.kind,
+        class_name=note.class_name,
+        size_bytes=inside.size_bytes if log_bytes is None else 0,
+        put_ms=note.put_ms,
+        health=_health(note.cid, look, found, state),
+        live=None if look is None else look.live,
+        fragments=None if look is None else look.n,
+        term=state,
+        paid_until=None if term.ends_ms is None else iso_text(term.ends_ms),
+        paid_until_ms=term.ends_ms,
+        rent_month=rent_month,
+        looked_ms=None if look is None else look.looked_ms,
+        kept_term=None if keep is None else keep.term,
+        problem=(keep.problem or None) if keep is not None else None,
+        hint=(keep.hint or None) if keep is not None else None,
+        renews=term.renews,
+        kept_until=iso_text(term.kept_ms) if is_kept and term.kept_ms is not None else None,
+        kept_until_ms=term.kept_ms if is_kept else None,
+        in_grace=term.in_grace,
+        todo=RECOVER_COMMAND if term.is_unregistered else renew_command(note.name, note.cid) if term.renews is False else None,
+        held_until=None if held_ms is None else iso_text(held_ms),
+        held_until_ms=held_ms,
+        private=note.cid in found.privates,
+        room=None if log_bytes is None else "log" if log_bytes else "head",
+        room_bytes=log_bytes or None,
+    )
+
+
+def _room_bytes(note: ContentNote, found: HomeTerms) -> int | None:
+    """Of a log; 0 for a head; None for content and filler. Where the ledger does not say, name and size do."""
+    segments = {} if found.books is None else found.books.segments
+    if entries := [entry for each in found.needs.get(note.cid, ()) if (entry := segments.get(each)) is not None]:
+        room = room_of(entries[0]) if len(entries) == 1 else None
+        return None if room is None else room.log_bytes
+    log_bytes = max(0, note.size_bytes - ROOT_DATA_BYTES) // ANCHOR_ROOMS
+    is_anchor = note.size_bytes == anchor_bytes(log_bytes) and note.name.endswith(".log" if log_bytes else ".head")
+    return log_bytes if is_anchor else None
+
+
+def _health(content: CID, look: Look | None, found: HomeTerms, state: TermState) -> Health:
+    """Enough fragments make an object healthy only if all of it can be read, and its term has not ended."""
+    health = "unknown" if look is None else health_of(Need(0, look.k, look.n), look.live)
+    if content in found.unfindable and health != "lost":
+        return "no-manifest"
+    if content in found.partials and health in ("healthy", "unknown"):
+        return "partial"
+    return "expired" if state == "ended" and health == "healthy" else health
+
+
+def renew_command(name: str, content: CID) -> str:
+    return f"dds renew {word_for(name, content)}"
+
+
+def word_for(name: str, content: CID) -> str:
+    """The content, as a command takes it."""
+    return shlex.quote(name if name.isprintable() else cid_text(content))
+
+
+def _state(term: Term, now_ms: int) -> TermState:
+    """A noted date that has passed says nothing of what the ledger may have renewed since."""
+    if term.is_unregistered:
+        return "unregistered"
+    if term.has_ended(now_ms):
+        return "ended"
+    return "unknown" if term.ends_ms is None or (term.is_noted and term.ends_ms <= now_ms) else "paid"
+
+
+def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int], now_ms: int) -> Look | None:
+    """A content is as healthy as the worst of its segments; None where nobody knows what it needs, or who holds a segment that
+    may be the worst."""
+    known = [(live[segment], need) for segment, need in (needs or {}).items() if segment in live]
+    if not known:
+        return None
+    held, need = min(known, key=lambda each: each[0] - each[1].k)
+    if len(known) < len(needs or {}) and held >= need.k:
+        return None
+    return Look(now_ms, min(need.n, held), need.k, need.n)
+
+
+def health_of(need: Need, live: int) -> Health:
+    """What `live` fragments of n mean."""
+    if live < need.k:
+        return "lost"
+    return "at-risk" if live - need.k <= (need.n - need.k) // RISK_PART else "healthy"
+
+
+# -- who holds what ---------------------------------------------------------------------------------------------------------
+
+
+async def live_fragments(
+    network: Network,
+    catalog: Catalog,
+    ledger: LedgerClient | None,
+    found: HomeTerms,
+    answers: dict[NodeID, bool] | None = None,
+) -> dict[SegmentID, int]:
+    """By segment, how many of its fragments are with nodes that answer; one is left out where nobody is known to have held it,
+    and nobody is found who does. `answers` is told of every known holder whether it answered."""
+    k = {segment: need.k for needs in found.needs.values() for segment, need in needs.items()}
+    segments = list(k)
+    asked: dict[NodeID, dict[SegmentID, None]] = {}
+    for segment_id, nodes in (await asyncio.to_thread(catalog.holders, segments)).items():
+        for node in nodes:
+            asked.setdefault(node, {})[segment_id] = None
+    if ledger is not None and found.books is not None:
+        for segment_id, node in await assigned_nodes(ledger, found.books):
+            asked.setdefault(node, {})[segment_id] = None
+    room = asyncio.Semaphore(NODES_ASKED_AT_ONCE)
+    said = await gather_all([_ask(network, room, node, list(named)) for node, named in asked.items()])
+    if answers is not None:
+        answers.update((node, bool(answer)) for node, answer in zip(asked, said, strict=True))
+    held = holders_by_index(asked, said)
+    unknown = list(set(segments).difference(*(named for named in asked.values())))
+    if unknown:  # forgotten, or ended on the ledger: nodes may have all of it
+        others = await held_anywhere(network, unknown)
+        held |= others
+        if answers is not None:
+            answers.update((node, True) for by_index in others.values() for nodes in by_index.values() for node in nodes)
+    missing = {segment_id for segment_id in unknown if segment_id not in held}
+    return {
+        segment_id: live_count(held.get(segment_id, {}), k[segment_id]) for segment_id in segments if segment_id not in missing
+    }
+
+
+async def assigned_nodes(ledger: LedgerClient, books: Books) -> list[tuple[SegmentID, NodeID]]:
+    """Whom the ledger pays for holding them: since the put some may have been replaced."""
+    held = [
+        (segment_id, assignment.node)
+        for segment_id, segment in books.segments.items()
+        if segment is not None
+        for assignment in segment.assignments
+        if assignment.state == Holding.ACTIVE
+    ]
+    numbers = sorted({number for _, number in held})
+    nodes = dict(zip(numbers, await find_all(ledger, NODES, [number_key(number) for number in numbers]), strict=True))
+    return [(segment_id, NodeID(nodes[number].node_id)) for segment_id, number in held if nodes[number] is not None]
+
+
+async def _ask(
+    network: Network, room: asyncio.Semaphore, node: NodeID, segments: Sequence[SegmentID]
+) -> dict[SegmentID, list[int]]:
+    async with room:
+        return await held_by(network.client, node, segments)

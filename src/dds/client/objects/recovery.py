@@ -1,0 +1,374 @@
+"""Registers content again that has ended, or that a restored or replaced ledger has lost, with the nodes that still hold it.
+
+Nothing is uploaded. Each object is paid for until the end that this home has noted, or for the term asked for. Segments of it
+that the ledger still has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is
+not paid again.
+Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from msgspec.structs import replace as replace_fields
+
+from dds.client.discovery.network import Network
+from dds.client.objects.adoption import PRICE_HEADROOM, Adopted, find_foreign, take_over
+from dds.client.objects.expiry import STORE_AGAIN
+from dds.client.objects.home_terms import look_at_terms, present_need
+from dds.client.objects.receipts import HeldReceipts
+from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
+from dds.client.payment.books import find_all, read_books
+from dds.client.payment.put_payment import FEES
+from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
+from dds.ledger import rent
+from dds.ledger.params import ROOMS
+from dds.ledger.records import (
+    CONTRACTS,
+    ENDED,
+    NODES,
+    NUMBERS,
+    ROLLBACKS,
+    SEGMENTS,
+    UPGRADE,
+    Contract,
+    Ended,
+    Holding,
+    Segment,
+    Upgrade,
+    contract_id,
+    number_key,
+)
+from dds.ledger.rules.recovery import is_open
+from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import ASN, storage_role
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.money import share_ppm
+from dds.protocol.quote import parse_term
+from dds.protocol.terms import PRICE_SLACK_PPM, Books, Wish, paid_until_ms, plan_segment, wishes
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Need
+from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment, TopUp
+from dds.wire.receipts import open_receipt
+
+INSTEAD: Final = STORE_AGAIN
+
+Body = RegisterHeld | ReviveSegment
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryResult(RenewalResult):
+    """`contents`: only those of which the ledger lacked a segment. `notes`: what is spread less well than it should be."""
+
+    segments: int = 0
+    notes: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Lost:
+    """An object with segments that the ledger does not know, or whose stripes it has released."""
+
+    note: ContentNote
+    needs: Mapping[SegmentID, Need]
+    missing: Mapping[SegmentID, Need]
+    contract: OpenContract  # that pays for it; opened if there is none
+    end_epoch: int
+    adopted: Adopted | None  # of another publisher's
+
+
+@dataclass(slots=True)
+class Recovering:
+    """Use `run`, once."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+    term: str = ""
+    confirm: Callable[[RenewalOffer], bool] = lambda offer: True
+    _problems: dict[CID, DDSError] = field(default_factory=dict)
+    _spent: Counter[str] = field(default_factory=Counter)  # by the name of the event
+    _notes: Counter[str] = field(default_factory=Counter)  # how many segments each is about
+    _contracts: dict[bytes, OpenContract] = field(default_factory=dict)  # that may pay, by id
+    _new: set[bytes] = field(default_factory=set)  # those of them that are still to be opened
+    _ended: dict[SegmentID, Segment] = field(default_factory=dict)  # that can be revived, with their last holders
+    _registered: int = 0
+    _renewal_max: int = 0  # base units of the accepted quote that are for segments which the ledger has
+
+    async def run(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryResult:
+        """
+        Raises:
+            InputError: no such term, too little money, or the quote was declined.
+            UnavailableError: the ledger does not allow it now. RemoteError: it does not answer.
+        """
+        found = await look_at_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
+        others = {cid: await find_foreign(self.network, self.catalog, cid) for cid in foreign}
+        needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
+        segments = [segment for each in needs.values() for segment in each]
+        books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
+        self._ended = {
+            at: each.segment for ended in (await find_revivable(self.ledger, needs)).values() for at, each in ended.items()
+        }
+        needs = {
+            cid: {at: present_need(need, books.segments[at] or self._ended.get(at)) for at, need in each.items()}
+            for cid, each in needs.items()
+        }
+        notes = [*own, *(each.note for each in others.values())]
+        wanted = await asyncio.to_thread(lambda: [self._lost(n, needs.get(n.cid, {}), books, others.get(n.cid)) for n in notes])
+        lost = [each for each in wanted if each.missing]
+        unread = UnavailableError("its manifest is currently unavailable", hint="try again later")
+        self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
+        if lost:
+            if any(each.missing.keys() - self._ended.keys() for each in lost):
+                await self._require_open(books)
+            await self._recover(books, lost)
+        return await self._result(notes, [each for each in lost if each.note.cid not in self._problems])
+
+    def _lost(self, note: ContentNote, needs: Mapping[SegmentID, Need], books: Books, adopted: Adopted | None) -> _Lost:
+        params, noted, tier = books.params, self.catalog.terms.end(note.cid), self.catalog.tier(note.cid)
+        end = 0 if noted is None or self.term else params.epoch_of(noted.ends_ms - 1) + 1
+        if end <= books.epoch:
+            end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
+        k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
+        k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
+        name = contract_class(note.class_name, k, m)
+        limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
+        missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
+        return _Lost(note, needs, missing, OpenContract(name, k, m, parse_term(TERM, params.epoch_ms), limit, 0), end, adopted)
+
+    def _is_missing(self, books: Books, segment: SegmentID, need: Need) -> bool:
+        entry = books.segments.get(segment)
+        return entry is None or (segment in self._ended and bool(need.stripes & entry.released))
+
+    async def _require_open(self, books: Books) -> None:
+        upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
+        if (version := (upgrade or Upgrade()).version) < UNATTENDED:
+            message = f"the ledger uses rules {version}; registering content again requires rules {UNATTENDED} or later"
+            raise UnavailableError(message, hint=INSTEAD)
+        if not is_open(until, books.epoch):
+            hint = f"nodes report a restore within five minutes, so try again. If there was no recent restore, {INSTEAD}"
+            raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
+
+    async def _recover(self, books: Books, lost: Sequence[_Lost]) -> None:
+        bodies = await self._bodies(books, lost)
+        for each in lost:
+            if count := len(each.missing.keys() - bodies.keys()):
+                message = f"too few nodes offer {count:,} of its segments: the holders are offline or have deleted them"
+                self._problems[each.note.cid] = UnavailableError(message, hint=f"try again later; {INSTEAD}")
+        lost = [each for each in lost if each.note.cid not in self._problems]
+        if not lost:
+            return
+        books = await self._with_contracts(books, lost)
+        asked = wishes(
+            ({at: need.stripes for at, need in each.needs.items()}, each.end_epoch, self._contract_id(each.contract))
+            for each in lost
+        )
+        paid = {at: self._paying(bodies[at], asked[at]) for each in lost for at in each.missing}
+        costs = {at: self._cost(books, body, asked[at]) for at, body in paid.items()}
+        renewals = _renewal_costs(books, {at: wish for at, wish in asked.items() if at not in paid})
+        funding = await self._agree(books, lost, [(paid[at].contract, cost) for at, cost in costs.items()], renewals)
+        for each in lost:
+            if each.adopted is not None:
+                await take_over(self.network, self.catalog, each.adopted, each.contract)
+        for body in funding:
+            await self.ledger.submit(self.network.key, body)
+        refusals = await self._register(paid, [cost.total for cost in costs.values()])
+        for each in lost:
+            if refusal := next((refusals[segment] for segment in each.missing if segment in refusals), None):
+                self._problems[each.note.cid] = refusal
+
+    def _paying(self, body: RegisterHeld, wish: Wish) -> Body:
+        """A revival pays only for the stripes that are needed: the others may be of removed objects."""
+        if body.segment.segment_id not in self._ended:
+            return body
+        return ReviveSegment(body.contract, body.epoch, body.term_epochs, body.segment, wish.stripes.to_bytes(8, "little"))
+
+    async def _with_contracts(self, books: Books, lost: Sequence[_Lost]) -> Books:
+        """With every contract that may pay, as it is or will be opened."""
+        wanted = self._contracts | {self._contract_id(each.contract): each.contract for each in lost}
+        contracts = dict(books.contracts)
+        for (identifier, new), there in zip(wanted.items(), await find_all(self.ledger, CONTRACTS, list(wanted)), strict=True):
+            if there is None or there.cancelled_epoch >= 0:
+                self._new.add(identifier)
+                there = Contract(self.network.key.public, new.class_name, new.k, new.m, new.term_epochs, new.price_max)
+            contracts[identifier] = there
+        return replace(books, contracts=contracts)
+
+    def _cost(self, books: Books, body: Body, wish: Wish) -> rent.Quote:
+        """At most, also if the price rises a little meanwhile.
+
+        Raises:
+            UnavailableError: the price is above the contract's limit.
+        """
+        contract, stripes, living = (
+            books.contracts[body.contract],
+            body.segment.stripes,
+            books.segments.get(SegmentID(body.segment.segment_id)),
+        )
+        price = books.chain.lane(storage_role(contract.class_name)).price
+        if price > contract.price_max:
+            message = f"the price is {price:,} per MiB-epoch, but the contract pays at most {contract.price_max:,}"
+            raise UnavailableError(message, hint=f"dds contract set {contract.class_name} --price-max {price * PRICE_HEADROOM}")
+        price += share_ppm(price, PRICE_SLACK_PPM)
+        if living is not None and (own := next((each for each in living.sponsors if each.contract == body.contract), None)):
+            end = max(own.end_epoch, wish.end_epoch + 1)  # an epoch may begin meanwhile
+            return rent.quote_rent(books.params, rent.more_time(living, own, own.stripes | wish.stripes, end, price)[0])
+        paid = wish.stripes if isinstance(body, ReviveSegment) else (1 << rent.stripe_count(stripes)) - 1
+        return rent.quote(books.params, [rent.sponsored_bytes(stripes, paid)], price, body.term_epochs)
+
+    def _contract_id(self, body: OpenContract) -> bytes:
+        return contract_id(self.network.key.public, body.class_name)
+
+    async def _bodies(self, books: Books, lost: Sequence[_Lost]) -> dict[SegmentID, RegisterHeld]:
+        """A segment that several objects need is paid by the contract of the one that ends last."""
+        payers = {segment: each for each in sorted(lost, key=lambda each: each.end_epoch) for segment in each.missing}
+        bodies = await self._collect(books, payers)
+        moved = {segment: await self._where_held(books, payers[segment], body) for segment, body in bodies.items()}
+        return bodies | await self._collect(books, {segment: each for segment, each in moved.items() if each is not None})
+
+    async def _where_held(self, books: Books, lost: _Lost, body: RegisterHeld) -> _Lost | None:
+        """With a contract of the other lane, if automatic tiering has moved the segment there."""
+        role = storage_role(lost.contract.class_name)
+        signers = [open_receipt(raw, self.network.name).node_id for raw in body.segment.receipts]
+        numbers = [number_key(each.number) for each in await find_all(self.ledger, NUMBERS, signers) if each is not None]
+        others = [node for node in await find_all(self.ledger, NODES, numbers) if role not in node.roles]
+        if 2 * len(others) <= len(numbers):
+            return None
+        name = "standard" if role == ASN else ARCHIVE_CLASS
+        k, m = CLASSES[name] if role == ASN else (body.segment.stripes[0].k, max(1, body.segment.stripes[0].m))
+        limit = books.chain.lane(storage_role(name)).price * PRICE_HEADROOM
+        return replace(lost, contract=replace_fields(lost.contract, class_name=name, k=k, m=m, price_max=limit))
+
+    async def _collect(self, books: Books, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, RegisterHeld]:
+        needs: dict[bytes, dict[SegmentID, Need]] = {}
+        for segment, each in payers.items():
+            needs.setdefault(self._contract_id(each.contract), {})[segment] = each.missing[segment]
+            self._contracts[self._contract_id(each.contract)] = each.contract
+        bodies, epoch = {}, books.epoch
+        for contract, wanted in needs.items():
+            holders = await self._last_holders([segment for segment in wanted if segment in self._ended])
+            entries = await HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch, holders).collect(
+                wanted
+            )
+            for segment, entry in entries.items():
+                bodies[segment] = RegisterHeld(contract, epoch, max(1, payers[segment].end_epoch - epoch - 1), entry)
+        return bodies
+
+    async def _last_holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[NodeID, int]]:
+        active = {
+            segment: {
+                each.node: index for index, each in enumerate(self._ended[segment].assignments) if each.state == Holding.ACTIVE
+            }
+            for segment in segments
+        }
+        numbers = sorted({number for each in active.values() for number in each})
+        nodes = dict(zip(numbers, await find_all(self.ledger, NODES, [number_key(each) for each in numbers]), strict=True))
+        return {at: {NodeID(nodes[number].node_id): index for number, index in each.items()} for at, each in active.items()}
+
+    async def _agree(
+        self, books: Books, lost: Sequence[_Lost], payments: Sequence[tuple[bytes, rent.Quote]], renewals: Sequence[rent.Quote]
+    ) -> list[OpenContract | TopUp]:
+        """Have the quote accepted; returns the transactions that fill the escrows for `payments`, each with its contract."""
+        funding: list[OpenContract | TopUp] = []
+        deposit = self._renewal_max = sum(cost.total for cost in renewals)
+        for identifier in dict.fromkeys(contract for contract, _ in payments):
+            there = books.contracts[identifier]
+            lacking = sum(cost.total for contract, cost in payments if contract == identifier) - there.escrow + there.reserved
+            if identifier in self._new:
+                funding.append(replace_fields(self._contracts[identifier], deposit=lacking))
+            elif lacking > 0:
+                funding.append(TopUp(identifier, lacking))
+            deposit += max(0, lacking)
+        costs = [*(cost for _, cost in payments), *renewals]
+        balance = await require_balance(self.ledger, self.network.key, deposit)
+        rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
+        term_ms = (max(each.end_epoch for each in lost) - books.epoch) * books.params.epoch_ms
+        rent_due, fee, reserve = (sum(each) for each in zip(*((c.rent, c.fee, c.reserve) for c in costs), strict=True))
+        if not self.confirm(RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance)):
+            raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
+        return funding
+
+    async def _register(self, bodies: Mapping[SegmentID, Body], costs: Sequence[int]) -> dict[SegmentID, LedgerRefused]:
+        refusals = {}
+        outcomes = await self.ledger.submit_many(self.network.key, list(bodies.values()), escrow_max=costs)
+        for segment, done in zip(bodies, outcomes, strict=True):
+            if isinstance(done, LedgerRefused):
+                refusals[segment] = done
+                continue
+            self._registered += 1
+            for event in done.events:
+                self._spent["fee" if event.name in FEES else event.name] += event.amount
+                if event.name == "segment-recovered":
+                    self._notes.update(event.detail.split("; ", 1)[1:])
+            is_joined = any(event.name == "sponsored" for event in done.events)  # its holders are as they were
+            if not is_joined and sum(event.name == "locked" for event in done.events) < rent.width(
+                bodies[segment].segment.stripes
+            ):
+                self._notes["some holders are missing or were excluded: nodes will repair this, or run 'dds repair' now"] += 1
+        return refusals
+
+    async def _result(self, notes: Sequence[ContentNote], done: Sequence[_Lost]) -> RecoveryResult:
+        """After renewing those segments of the recovered objects that the ledger had kept."""
+        renewed = RenewalResult([], 0, 0, 0)
+        if done:
+            ends = {each.note.cid: each.end_epoch for each in done}
+            found = await look_at_terms(self.network, self.catalog, self.ledger, [each.note for each in done], wanted=ends)
+            confirm = accepting_up_to(self._renewal_max, self.confirm)
+            renewal = Renewal(self.ledger, self.network.key, self.catalog, found, "", confirm, self.network.now_ms)
+            renewal.until = ends
+            renewed = await renewal.run()
+        failed = [
+            Renewed(note.cid, note.name, None, None, error.message, error.hint)
+            for note in notes
+            if (error := self._problems.get(note.cid))
+        ]
+        return RecoveryResult(
+            [*(replace(row, before_ms=None) for row in renewed.contents), *failed],
+            self._spent["rent"] + renewed.rent,
+            self._spent["fee"] + renewed.fee,
+            self._spent["repair-reserve"] + renewed.reserve,
+            self._registered,
+            [f"{count:,} of {self._registered:,} segments: {note}" for note, count in self._notes.items()],
+        )
+
+
+def _renewal_costs(books: Books, asked: Mapping[SegmentID, Wish]) -> list[rent.Quote]:
+    costs = []
+    for segment, wish in asked.items():
+        with suppress(UnavailableError):  # the renewal reports it
+            costs += [step.cost] if (step := plan_segment(books, segment, wish)) else []
+    return costs
+
+
+def accepting_up_to(amount: int, confirm: Callable[[RenewalOffer], bool]) -> Callable[[RenewalOffer], bool]:
+    """For a payment of which an accepted quote already includes `amount`."""
+    return lambda offer: offer.total <= amount or confirm(offer)
+
+
+async def find_revivable(
+    ledger: LedgerClient, needs: Mapping[CID, Mapping[SegmentID, Need]]
+) -> dict[CID, dict[SegmentID, Ended]]:
+    """For each object, the segments in which its stripes have ended, if the ledger still knows who held them all."""
+    segments = list(dict.fromkeys(at for each in needs.values() for at in each))
+    living = dict(zip(segments, await find_all(ledger, SEGMENTS, segments), strict=True))
+    lacking = {
+        cid: [
+            at
+            for at, need in each.items()
+            if (entry := living[at]) is None or present_need(need, entry).stripes & entry.released
+        ]
+        for cid, each in needs.items()
+    }
+    if not any(lacking.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < ROOMS:
+        return {}
+    gone = [at for at in segments if living[at] is None]
+    found = {at: each for at, each in zip(gone, await find_all(ledger, ENDED, gone), strict=True) if each is not None}
+    found |= {at: Ended(entry, 0, is_removed=False) for at, entry in living.items() if entry is not None and entry.sponsors}
+    return {cid: {at: found[at] for at in ended} for cid, ended in lacking.items() if ended and found.keys() >= {*ended}}

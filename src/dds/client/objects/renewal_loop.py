@@ -1,0 +1,164 @@
+"""Renews marked objects (`dds renew --keep`, an S3 store's packs) where the renewal budget cannot: under ledger rules before 8,
+or under a contract that does not renew.
+
+It prevents double payment: it queries the ledger before each payment, leaves renewals from the escrow to the ledger, and after
+an unfinished payment waits until the ledger must have settled it. It never pays for lost content or for past time.
+Source: docs/spec/lifetime.md, "Without a budget".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.objects.home_terms import HomeTerms, contract_of, look_at_terms
+from dds.client.objects.listing import health_of
+from dds.client.objects.recovery import Recovering
+from dds.client.objects.renewal import Renewal
+from dds.client.objects.segment_lock import using_segments
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError
+from dds.protocol.terms import PUT_AGAIN
+from dds.runtime.logs import event
+from dds.storage.client_state.care_notes import Keep, Look
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_notes import Ahead, End, Kept, Need
+
+DUE_PART: Final = 3  # renewed when less than a third of the term is left
+TOO_LATE_MS: Final = 24 * 3_600_000  # after its end the ledger lets a content be renewed for about an epoch
+SETTLED_MS: Final = 10 * 60_000  # by then a transaction that was sent is in a block, or lost for good
+
+_log: Final = logging.getLogger("dds.home")
+
+
+def is_due(end: End | None, now_ms: int, kept: Kept | None = None) -> bool:
+    """Whether a content that is to be kept needs a renewal now. One of which no end is known must be looked at; one that ended
+    long ago can be renewed no more. `kept`: of one that its ledger renews by itself, so that a noted end may be an old one."""
+    if end is not None and kept is not None:
+        is_near = (end.ends_ms - now_ms) * DUE_PART < end.ends_ms - end.since_ms
+        return kept.state == Ahead.GRACE or (kept.state == Ahead.PAID and is_near)
+    return end is None or (
+        end.ends_ms > now_ms - TOO_LATE_MS and (end.ends_ms - now_ms) * DUE_PART < end.ends_ms - end.since_ms
+    )
+
+
+def is_unsettled(keep: Keep, now_ms: int) -> bool:
+    """Whether a payment may still be under way that another process began and did not live to see the end of."""
+    return keep.paying_ms > 0 and abs(now_ms - keep.paying_ms) < SETTLED_MS
+
+
+@dataclass(frozen=True, slots=True)
+class Keeper:
+    """Of one home."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+
+    async def renew(self, due: Sequence[CID], now_ms: int) -> list[CID]:
+        """Pay for what of `due` the ledger, too, says is near its end; which contents were made longer.
+
+        Where the money is not enough for all, those that end first are paid for.
+
+        Raises:
+            RemoteError, UnavailableError: the ledger does not answer. The next call goes on.
+        """
+        keeps = await asyncio.to_thread(self.catalog.care.kept)
+        by_term: dict[str, list[CID]] = {}
+        for cid in due:
+            if cid in keeps and not is_unsettled(keeps[cid], now_ms):
+                by_term.setdefault(keeps[cid].term, []).append(cid)
+        done: list[CID] = []
+        async with using_segments(self.catalog):
+            for term, cids in by_term.items():
+                try:
+                    done += await self._pay(cids, term, now_ms)
+                except InputError:
+                    done += await self._pay_in_turn(cids, term, now_ms)
+        return done
+
+    async def recover(self, lost: Sequence[CID]) -> None:
+        """Register again what is to be kept and the ledger has lost. The ledger takes a segment only once."""
+        notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in lost]) if note]
+        if not notes:
+            return
+        try:
+            result = await Recovering(self.network, self.catalog, self.ledger).run(notes)
+        except DDSError as error:
+            await self._note(dict.fromkeys(lost, (error.message, error.hint or "")))
+            return
+        await self._note({row.content: (row.problem or "", row.hint or "") for row in result.contents})
+        if result.segments:
+            event(_log, logging.WARNING, "registered again after a ledger rollback", segments=result.segments)
+
+    async def _pay_in_turn(self, cids: Sequence[CID], term: str, now_ms: int) -> list[CID]:
+        done: list[CID] = []
+        ends = await asyncio.to_thread(self.catalog.terms.ends, cids)
+        for cid in sorted(cids, key=lambda cid: ends[cid].ends_ms if cid in ends else 0):
+            try:
+                done += await self._pay([cid], term, now_ms)
+            except InputError as error:
+                await self._note({cid: (error.message, error.hint or "")})
+        return done
+
+    async def _pay(self, cids: Sequence[CID], term: str, now_ms: int) -> list[CID]:
+        """
+        Raises:
+            InputError: the account has too little; nothing has changed.
+        """
+        notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in cids]) if note]
+        found = await look_at_terms(self.network, self.catalog, self.ledger, notes, wanted=cids)
+        ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept()))
+        lost = {note.cid: problem for note in notes if (problem := _lost(found.looks.get(note.cid)))}
+        due = [note for note in notes if is_due(ends.get(note.cid), now_ms, kept.get(note.cid))]
+        left = [note for note in due if note.cid not in lost and not found.terms[note.cid].renews]
+        wanted = await asyncio.to_thread(lambda: [note for note in left if not self._is_budgeted(found, note)])
+        await self._note(lost | {note.cid: ("", "") for note in notes if note.cid not in lost and note not in wanted})
+        if not wanted:
+            return []
+        await asyncio.to_thread(self.catalog.care.note_paying, [note.cid for note in wanted], now_ms)
+        try:
+            one = Renewal(self.ledger, self.network.key, self.catalog, _only(found, wanted), term, clock_ms=self.network.now_ms)
+            result = await one.run()
+        except InputError:
+            await asyncio.to_thread(self.catalog.care.note_paying, [note.cid for note in wanted], 0)
+            raise
+        await self._note({row.content: (row.problem or "", row.hint or "") for row in result.contents})
+        done = [row.content for row in result.contents if row.problem is None]
+        if done:
+            event(_log, logging.INFO, "renewed", contents=len(done), term=term, paid=result.rent + result.fee + result.reserve)
+        return done
+
+    def _is_budgeted(self, found: HomeTerms, note: ContentNote) -> bool:
+        """Then paying here would go round the budget's limit."""
+        if found.books is None or found.books.budget is None or not found.books.budget.limit:
+            return False
+        contract = found.books.contracts.get(contract_of(self.catalog, self.network.key.public, note))
+        return contract is not None and contract.renews
+
+    async def _note(self, problems: Mapping[CID, tuple[str, str]]) -> None:
+        """And log what is new: the same trouble is told once, however long it lasts."""
+        before = await asyncio.to_thread(self.catalog.care.kept)
+        for cid, (problem, hint) in problems.items():
+            if problem and cid in before and not before[cid].problem:
+                event(_log, logging.WARNING, "not renewed", content=cid_text(cid), why=problem, hint=hint)
+        await asyncio.to_thread(self.catalog.care.note_paid, problems)
+
+
+def _only(found: HomeTerms, notes: Sequence[ContentNote]) -> HomeTerms:
+    return HomeTerms(notes, found.needs, found.books, found.terms)
+
+
+def _lost(look: Look | None) -> tuple[str, str] | None:
+    """Why nothing is paid for a content that cannot be read any more."""
+    if look is None or health_of(Need(0, look.k, look.n), look.live) != "lost":
+        return None
+    return (
+        f"{look.live} of its {look.n} holders answer, but {look.k} are needed",
+        f"it will be repaired when they return; {PUT_AGAIN}",
+    )

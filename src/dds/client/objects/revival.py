@@ -1,0 +1,152 @@
+"""Revives content whose payment has ended while nodes still hold it. Nothing is uploaded.
+
+Decides which objects that applies to, and what may come back without being asked for; recovering.py collects the holders'
+receipts and pays. Source: docs/spec/ledger.md, "Reviving".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from dds.client.discovery.network import Network
+from dds.client.objects.adoption import find_foreign
+from dds.client.objects.dependencies import Dependencies
+from dds.client.objects.home_terms import needs_of_home
+from dds.client.objects.recovery import Recovering, accepting_up_to, find_revivable
+from dds.client.objects.renewal import RenewalOffer, RenewalResult, require_balance
+from dds.client.objects.segment_lock import using_segments
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.spending import quoted
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.ids import SegmentID
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_notes import Need
+
+Confirm = Callable[[RenewalOffer], bool]
+Renew = Callable[[Sequence[CID], Confirm], Awaitable[RenewalResult]]
+
+
+@dataclass(frozen=True, slots=True)
+class Reviver:
+    """Of one home. Content that the home does not list is adopted."""
+
+    network: Network
+    catalog: Catalog
+    ledger: LedgerClient
+
+    async def ended(self, contents: Sequence[CID], *, is_unasked: bool = False) -> list[CID]:
+        """Those that a revival may bring back. `is_unasked`: without what was removed, or whose contract was cancelled.
+
+        Raises:
+            RemoteError, UnavailableError: the ledger cannot be asked.
+        """
+        notes = await asyncio.to_thread(lambda: [note for cid in contents if (note := self.catalog.content(cid))])
+        needs: dict[CID, Mapping[SegmentID, Need]] = {**await needs_of_home(self.network, self.catalog, notes, wanted=contents)}
+        foreign = set(contents).difference(note.cid for note in notes)
+        for cid in foreign:
+            with suppress(DDSError):  # nobody has it
+                needs[cid] = (await find_foreign(self.network, self.catalog, cid)).needs
+        found = await find_revivable(self.ledger, needs)
+        released = await asyncio.to_thread(self.catalog.compaction.forgotten) if is_unasked and foreign else set()
+
+        def is_removed(cid: CID) -> bool:
+            return any(each.is_removed or (cid in foreign and at in released) for at, each in found[cid].items())
+
+        return [cid for cid in contents if cid in found and not (is_unasked and is_removed(cid))]
+
+    async def was_removed(self, content: CID) -> bool:
+        """Whether only an explicit renewal may revive it. Raises as `ended`."""
+        return bool(await self.ended([content])) and not await self.ended([content], is_unasked=True)
+
+    async def revive(self, contents: Sequence[CID], term: str = "", confirm: Confirm = lambda offer: True) -> RenewalResult:
+        """For servers and daemons: pay for `term` from now for those of `contents` that have ended and were not removed.
+
+        Raises:
+            As `ended`. InputError: the account has too little, or a spending limit does not allow it.
+        """
+        ended = await self.ended(contents, is_unasked=True)
+        return await self._revive(ended, term, confirm) if ended else RenewalResult([], 0, 0, 0)
+
+    async def renew(
+        self, contents: Sequence[CID], term: str, confirm: Confirm, renew: Renew, *, anchors: Mapping[CID, CID], adopt: bool
+    ) -> RenewalResult:
+        """Revive those that have ended, and `renew` the others, on one quote. `anchors`: of those that are in a log, which
+        live as long as it does. Raises as `Client.renew`."""
+        stored = list(dict.fromkeys(anchors.get(cid, cid) for cid in contents))
+        if not adopt:
+            stored = await asyncio.to_thread(
+                lambda: [cid for cid in stored if cid in anchors.values() or self.catalog.content(cid)]
+            )
+        needed = [note.cid for note in await asyncio.to_thread(Dependencies.needed_by, self.catalog, stored)]
+        ended = dict.fromkeys(await self.ended(stored))
+        hidden = await self.ended(needed, is_unasked=True) if needed else []
+        if not ended and not hidden:
+            return await renew(contents, confirm)
+        others = [cid for cid in contents if anchors.get(cid, cid) not in ended]
+        result = await self._revive_and_renew([*ended], hidden, others, term, confirm, renew)
+        rows = {row.content: row for row in result.contents}
+        for post in await asyncio.to_thread(self.catalog.posts.unpacked):
+            if anchors.get(post.cid) in ended and anchors[post.cid] in rows:
+                rows[post.cid] = replace(rows[anchors[post.cid]], content=post.cid, name=post.name)
+        unlisted = set(anchors.values()).difference(contents)
+        return replace(result, contents=[row for cid, row in rows.items() if cid not in unlisted])
+
+    async def _revive_and_renew(
+        self, ended: Sequence[CID], hidden: Sequence[CID], others: Sequence[CID], term: str, confirm: Confirm, renew: Renew
+    ) -> RenewalResult:
+        """`hidden`: the dependencies that have ended. They are reported only if they fail."""
+        other = await _quote(renew, others)
+        balance = await require_balance(self.ledger, self.network.key, 0 if other is None else other.deposit)
+        agreed = 0
+        with quoted(confirm) as limiting:
+
+            def confirm_both(offer: RenewalOffer) -> bool:
+                nonlocal agreed
+                agreed = 0 if other is None else other.total
+                offer = replace(offer, contents=[row for row in offer.contents if row.content not in hidden])
+                return limiting(offer if other is None else _together(offer, other, balance))
+
+            first = await self._revive([*hidden, *ended], term, confirm_both)
+            second = await renew(others, accepting_up_to(agreed, limiting)) if others else RenewalResult([], 0, 0, 0)
+        rows = [row for row in (*first.contents, *second.contents) if row.content not in hidden or row.problem]
+        return RenewalResult(rows, first.rent + second.rent, first.fee + second.fee, first.reserve + second.reserve)
+
+    async def _revive(self, contents: Sequence[CID], term: str, confirm: Confirm) -> RenewalResult:
+        notes = await asyncio.to_thread(lambda: {cid: self.catalog.content(cid) for cid in contents})
+        own, foreign = [note for note in notes.values() if note], [cid for cid, note in notes.items() if note is None]
+        async with using_segments(self.catalog):
+            return await Recovering(self.network, self.catalog, self.ledger, term, confirm).run(own, foreign)
+
+
+async def _quote(renew: Renew, contents: Sequence[CID]) -> RenewalOffer | None:
+    """None: they need no payment."""
+    offers: list[RenewalOffer] = []
+
+    def decline(offer: RenewalOffer) -> bool:
+        offers.append(offer)
+        return False
+
+    try:
+        if contents:
+            await renew(contents, decline)
+    except InputError:
+        if not offers:
+            raise
+    return offers[0] if offers else None
+
+
+def _together(revival: RenewalOffer, other: RenewalOffer, balance: int) -> RenewalOffer:
+    """Both may count on the same escrow, so the deposit is the most that it can be."""
+    return RenewalOffer(
+        [*revival.contents, *other.contents],
+        other.term_ms,
+        revival.rent + other.rent,
+        revival.fee + other.fee,
+        revival.reserve + other.reserve,
+        min(revival.total + other.deposit, revival.deposit + other.total),
+        balance,
+    )

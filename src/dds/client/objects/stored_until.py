@@ -1,0 +1,53 @@
+"""The date "stored until" in words: the only wording, for commands, the gateway's page and the S3 server.
+
+dependencies.py computes the date. Source: docs/spec/lifetime.md, "Stored until".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from dds.runtime.dates import about_date, date_text
+
+if TYPE_CHECKING:
+    from dds.client.objects.listing import ContentRow
+    from dds.client.results import ContentStat
+
+
+def until_text(item: ContentRow | ContentStat, now_ms: int) -> str:
+    """What follows "stored until". A prepaid date is exact, and one that depends on renewals is shown as an estimate."""
+    if item.term == "none":
+        return "no expiry"
+    if item.term == "unregistered":
+        return "NOT ON LEDGER"
+    if item.term == "ended":
+        return "ENDED" if item.paid_until_ms is None else f"ENDED {date_text(item.paid_until_ms)}"
+    if (until_ms := item.stored_until_ms) is None:
+        return "?"
+    if until_ms <= now_ms:
+        return f"? was {date_text(until_ms)}"
+    if is_estimate(item):
+        return about_date(until_ms, now_ms)
+    return f"GRACE {date_text(until_ms)}" if item.in_grace else date_text(until_ms)
+
+
+def earliest_text(item: ContentRow, now_ms: int, count: int) -> str:
+    """The same of `count` objects, of which `item` ends first."""
+    text = until_text(item, now_ms)
+    return f"{text} or later" if count > 1 and not text.startswith("after") else text
+
+
+def is_estimate(item: ContentRow | ContentStat) -> bool:
+    """Whether the date counts on renewals that have not been paid yet."""
+    return (item.stored_until_ms or 0) > (item.paid_until_ms or 0)
+
+
+def first_to_end(rows: Iterable[ContentRow]) -> ContentRow | None:
+    """The row whose date stands for all of them; None if none has a term."""
+    return min((row for row in rows if row.term != "none"), key=lambda row: row.stored_until_ms or 0, default=None)
+
+
+def until_fields(item: ContentRow | ContentStat | None) -> dict[str, object]:
+    """The date as JSON results have it."""
+    return {"stored_until": item and item.stored_until, "stored_until_ms": item and item.stored_until_ms}

@@ -1,1 +1,0 @@
-"""Payments for storage and reads, and the terms of a home's content."""

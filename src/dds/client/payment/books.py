@@ -1,0 +1,93 @@
+"""Reads the ledger entries that pay for segments: contracts, endowments and the renewal budget."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from dds.erasure.geometry import built_in_contracts
+from dds.ledger.params import ROOMS
+from dds.ledger.records import (
+    ACCOUNTS,
+    CHAIN,
+    CONTRACTS,
+    ENDOWMENTS,
+    PARAMS,
+    RENEWAL_BUDGETS,
+    SEGMENTS,
+    UPGRADE,
+    Contract,
+    Table,
+    Upgrade,
+    contract_id,
+)
+from dds.ledger.rules.rates import is_rated, told_in_epochs
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import SegmentID
+from dds.protocol.terms import Books, Budget
+from dds.runtime.tasks import gather_all
+from dds.storage.disk.clock import wall_clock_ms
+from dds.wire.ledger_api import ENTRIES_PER_QUERY_MAX
+
+QUERIES_AT_ONCE: Final = 4
+ENTRIES_AT_ONCE: Final = ENTRIES_PER_QUERY_MAX - 2  # segments come with what their epochs are told by
+
+
+async def find_all(ledger: LedgerClient, table: Table[Any], identifiers: Sequence[bytes]) -> list[Any]:
+    """Entries of one table in the order asked, some requests at a time."""
+    room = asyncio.Semaphore(QUERIES_AT_ONCE)
+
+    async def find(part: Sequence[bytes]) -> list[Any]:
+        async with room:
+            return await ledger.find_many([(table, identifier) for identifier in part])
+
+    starts = range(0, len(identifiers), ENTRIES_AT_ONCE)
+    answers = await gather_all([find(identifiers[at : at + ENTRIES_AT_ONCE]) for at in starts])
+    return [entry for answer in answers for entry in answer]
+
+
+async def read_books(
+    ledger: LedgerClient, publisher: bytes, segments: Iterable[SegmentID], clock_ms: Callable[[], int] = wall_clock_ms
+) -> Books:
+    """What the ledger has of these segments, and of all contracts of `publisher` that pay for any of them.
+
+    Raises:
+        RemoteError, UnavailableError: the ledger cannot be asked.
+    """
+    wanted = list(dict.fromkeys(segments))
+    found = await find_all(ledger, SEGMENTS, wanted)
+    payers = dict.fromkeys(entry.contract for segment in found if segment is not None for entry in segment.sponsors)
+    contracts = await find_all(ledger, CONTRACTS, list(payers))
+    params, chain, upgrade = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b"")])
+    if params is None or chain is None:
+        raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
+    own = {
+        identifier: contract
+        for identifier, contract in zip(payers, contracts, strict=True)
+        if contract is not None and contract.publisher == publisher
+    }
+    endowed = {name: each for name, each in zip(payers, contracts, strict=True) if each is not None and each.publisher == name}
+    renewing = [*own, *endowed] if any(each is not None and is_rated(each) for each in found) else []
+    pools = zip(renewing, await find_all(ledger, ENDOWMENTS, renewing), strict=True)
+    endowments = {identifier: each.pool for identifier, each in pools if each is not None and each.pool}
+    epoch = max(chain.epoch, params.epoch_of(clock_ms()))
+    # Epochs that pass without a block count for nobody where rent is paid by rate: the ends move with them.
+    later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
+    budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
+    return Books(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments, endowed, budget)
+
+
+def has_budgets(upgrade: Upgrade | None) -> bool:
+    return upgrade is not None and upgrade.version >= ROOMS
+
+
+async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[bytes, Contract]) -> Budget | None:
+    """The ledger cannot list an account's contracts. Those of built-in classes are looked up, and `known` has the others."""
+    found, account = await ledger.find_many([(RENEWAL_BUDGETS, publisher), (ACCOUNTS, publisher)])
+    if found is None:
+        return None
+    names = [contract_id(publisher, name) for name in built_in_contracts()] if found.limit else []
+    contracts = {name: each for name, each in zip(names, await find_all(ledger, CONTRACTS, names), strict=True) if each}
+    return Budget(found.limit, 0 if account is None else account.balance, {**known, **contracts})

@@ -1,0 +1,43 @@
+"""Tracks the escrow funds that the concurrent puts of one session rely on.
+
+Funds that one put found or deposited, but has not reserved yet, must not be counted by another put or withdrawn by a failing
+one. Only the ledger knows the actual balance. Puts from other programs are not tracked here and show up as ledger refusals
+(put_payment.py).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(slots=True, eq=False)
+class Claim:
+    """One put's, in base units."""
+
+    amount: int = 0  # agreed on, and not reserved yet
+    unsent: int = 0  # of it: not in the escrow yet
+
+    @property
+    def in_escrow(self) -> int:
+        return max(0, self.amount - self.unsent)
+
+
+class EscrowClaims:
+    """By contract; one of these a session."""
+
+    def __init__(self) -> None:
+        self._claims: dict[bytes, list[Claim]] = {}
+        self.swept: dict[bytes, int] = {}  # an epoch in which no reservation had expired; none does before the next
+
+    def enter(self, contract: bytes, claim: Claim) -> None:
+        self._claims.setdefault(contract, []).append(claim)
+
+    def leave(self, contract: bytes, claim: Claim) -> None:
+        """Of no effect for one that is not there."""
+        left = [each for each in self._claims.pop(contract, ()) if each is not claim]
+        if left:
+            self._claims[contract] = left
+
+    def of_others(self, contract: bytes, own: Claim) -> int:
+        """What is in the contract's escrow, and others count on."""
+        return sum(each.in_escrow for each in self._claims.get(contract, ()) if each is not own)

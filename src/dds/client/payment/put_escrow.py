@@ -1,0 +1,148 @@
+"""One put's deposits into its contract's escrow, sent together with the transactions that spend them.
+
+Puts of one contract share its escrow. Puts of one session coordinate through escrow_claims.py. If another program spends the
+funds first, the ledger refuses, and the reservation is sent again together with another top-up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.client.payment.escrow_claims import Claim, EscrowClaims
+from dds.client.payment.offers import Offer, Spent
+from dds.client.payment.put_terms import NO_TERMS, PutTerms
+from dds.erasure.geometry import Geometry
+from dds.ledger.records import (
+    CONTRACTS,
+    Contract,
+)
+from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.spending import discount_deposit
+from dds.primitives.errors import LedgerRefused
+from dds.primitives.keys import SigningKey
+from dds.wire.ledger import (
+    AnyBody,
+    OpenContract,
+    Reencode,
+    RegisterSegments,
+    Reserve,
+    SetContract,
+    Sponsor,
+    TopUp,
+)
+
+CONTRACT_EXISTS: Final = "contract-exists"
+NO_ESCROW: Final = "insufficient-escrow"
+COVER_ATTEMPTS_MAX: Final = 8  # for one reservation, while others use up what is put into the escrow
+
+
+@dataclass(slots=True)
+class PutEscrow:
+    ledger: LedgerClient
+    key: SigningKey
+    class_name: str
+    geometry: Geometry
+    claims: EscrowClaims
+    spent: Spent
+    terms: PutTerms = NO_TERMS
+    claim: Claim = field(default_factory=Claim)
+    _agreed: list[AnyBody] = field(default_factory=list)  # not sent yet
+    _taken: int = 0  # of this put's deposits, by other programs
+    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # escrow is looked at and topped up by one segment at a time
+
+    def agree(self, contract: Contract | None, offer: Offer, claimed: int) -> None:
+        """What the ledger is told with the first thing that is paid for: a put that stores nothing moves nothing."""
+        k, m = self.geometry
+        if contract is None:
+            self._agreed = [OpenContract(self.class_name, k, m, self.terms.drawn_epochs, offer.price_max, offer.deposit)]
+        else:
+            if (contract.term_epochs, contract.price_max) != (self.terms.drawn_epochs, offer.price_max):
+                self._agreed.append(SetContract(self.terms.contract, self.terms.drawn_epochs, offer.price_max))
+            if offer.deposit:
+                self._agreed.append(TopUp(self.terms.contract, offer.deposit))
+        self.claim.amount, self.claim.unsent = max(0, claimed), offer.deposit
+        self.claims.enter(self.terms.contract, self.claim)
+
+    def free(self, contract: Contract) -> int:
+        """Of the escrow, without what is reserved and what other puts of this session count on."""
+        return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
+
+    async def restating(self, body: AnyBody) -> list[AnyBody]:
+        """What goes before `body` in the same request. The ledger charges for the contract's term, and another put may have
+        set that back to the usual one since this put shortened it."""
+        terms = self.terms
+        if terms.drawn_epochs == terms.usual_epochs or not isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
+            return []
+        if not isinstance(body, Reserve):  # with a nonce that another program has used, `body` alone would be applied
+            await self.ledger.find_before_signing(self.key, [])
+        return [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
+
+    async def _send(self, body: AnyBody, before: Sequence[AnyBody], needed: int) -> TxDone:
+        """`body`, behind what was agreed on and not sent yet, and behind `before`.
+
+        Raises:
+            LedgerRefused: of what stands before it only where `body` was refused too.
+        """
+        agreed, self._agreed = self._agreed, []
+        for terms in [each for each in agreed if isinstance(each, SetContract)]:
+            await self.ledger.submit(self.key, terms)  # alone: nothing may be reserved by the old ones
+        first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
+        bodies = [*first, *await self.restating(body), body]
+        *outcomes, done = await self.ledger.submit_many(self.key, bodies, escrow_max=[0] * (len(bodies) - 1) + [needed])
+        moved = sum(_deposit_of(each) for each, outcome in zip(first, outcomes, strict=False) if isinstance(outcome, TxDone))
+        self.spent.deposited += moved
+        self.claim.unsent = 0
+        refusals = [each for each in outcomes if isinstance(each, LedgerRefused)]
+        if any(refusal.refusal == CONTRACT_EXISTS for refusal in refusals):  # another put has just opened it
+            owed = _deposit_of(first[0])
+            top_up: list[AnyBody] = [TopUp(self.terms.contract, owed)] if owed else []
+            if isinstance(done, LedgerRefused):
+                return await self._send(body, top_up, needed)
+            self._agreed, self.claim.unsent = top_up, owed
+            return done
+        if isinstance(done, LedgerRefused):
+            raise refusals[0] if refusals else done
+        return done
+
+    async def pay(self, needed: int, body: AnyBody) -> TxDone:
+        """Send what takes at most `needed` from the escrow, and as much into the escrow as that lacks.
+
+        Where a put of another program has used up what was there, the escrow gets the whole of it with the same request.
+        """
+        async with self._one:
+            for attempt in range(COVER_ATTEMPTS_MAX):
+                try:
+                    done = await self._send(body, await self._cover(needed, whole=attempt > 1), needed)
+                except LedgerRefused as refusal:
+                    if refusal.refusal != NO_ESCROW or attempt + 1 == COVER_ATTEMPTS_MAX:
+                        raise
+                    self.claim.amount = 0
+                    taken = max(0, self.spent.deposited - self.spent.total - self._taken)
+                    discount_deposit(taken)
+                    self._taken += taken
+                else:
+                    self.claim.amount = max(0, self.claim.amount - needed)
+                    return done
+        raise AssertionError("unreachable")
+
+    async def _cover(self, needed: int, *, whole: bool) -> list[AnyBody]:
+        """What puts into the escrow what a segment may take: for a stream, and what is reused, nothing was agreed."""
+        if needed <= self.claim.amount:
+            return []
+        contract = None if whole else await self.ledger.find(CONTRACTS, self.terms.contract)
+        missing = needed - self.claim.unsent - (self.free(contract) if contract is not None else 0)
+        return [TopUp(self.terms.contract, missing)] if missing > 0 else []
+
+
+def _deposit_of(body: AnyBody) -> int:
+    """What goes into the escrow with it."""
+    match body:
+        case OpenContract():
+            return body.deposit
+        case TopUp():
+            return body.amount
+        case _:
+            return 0

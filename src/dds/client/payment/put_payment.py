@@ -1,0 +1,495 @@
+"""Manages the payment for one put: quote, escrow, reservations, registration, and the refund after a failure.
+
+Decides which ledger requests to send and when. The ledger's rules set prices and select nodes, the caller's `confirm` accepts
+the quote, and stored_share.py works out what an existing segment still needs. Nothing is uploaded before the ledger has
+selected its nodes, and a segment counts as stored only when the ledger has its receipts.
+
+    quote -> confirm -> escrow covers it -> per segment: reserve -> [upload] -> register with receipts
+                                            reused segments: sponsor
+    on failure: reservations cancelled, this put's unspent deposit withdrawn, but not what others of this session count on
+    on interruption: what nodes have got much for stays reserved until it expires; the same put goes on there
+    what a killed put left reserved: the same, and cancelled by the next put under the contract once it has expired
+
+Source: docs/spec/ledger.md, "Contracts", "Segments, assignments, sponsors".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Coroutine, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeVar
+
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
+from dds.client.payment.put_escrow import NO_ESCROW, PutEscrow
+from dds.client.payment.put_terms import PutTerms, settle_terms
+from dds.client.payment.sealed_share import SEALED_ALREADY, require_seals, seals_owed
+from dds.client.payment.stored_share import Reused, Share, merged, shares_owed, sizes_of, unpaid
+from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
+from dds.client.results import Payment, PutOptions
+from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, class_geometry, contract_class
+from dds.ledger.records import (
+    CONTRACTS,
+    PARAMS,
+    RENEWAL_BUDGETS,
+    RESERVATIONS,
+    SEGMENTS,
+    Contract,
+    Reservation,
+    contract_id,
+    reservation_id,
+)
+from dds.ledger.rent import quote
+from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.prefetch import Prefetch, Wanted
+from dds.ledger_client.spending import amount_left, require_within
+from dds.placement.draw import Draw
+from dds.placement.roles import more_nodes, storage_role
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
+from dds.primitives.hashing import sha256
+from dds.primitives.ids import SegmentID
+from dds.primitives.keys import SigningKey
+from dds.primitives.money import format_tokens
+from dds.primitives.units import GIB
+from dds.protocol.quote import reserved_shapes, segments_of, sizes_by_index
+from dds.protocol.terms import paid_until_ms
+from dds.runtime.logs import TOLD
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.disk.clock import wall_clock_ms
+from dds.wire.ledger import (
+    AnyBody,
+    CancelReservations,
+    Reencode,
+    RegisterSegments,
+    Reserve,
+    SegmentEntry,
+    WithdrawEscrow,
+    stripe_runs,
+)
+from dds.wire.segment import EncodingRecord, StripeShape
+
+T = TypeVar("T")
+told = logging.getLogger(TOLD)
+
+TICKET_RENEWED_S: Final = 120.0  # nodes take one for ten minutes (node/keep/admission.py)
+SEGMENT_EXISTS: Final = "segment-exists"
+NO_RESERVATION: Final = "no-such-reservation"
+FEES: Final = ("fee", "fee-burned")
+NO_NODES: Final = "not-enough-nodes"
+GIVE_BACK_ATTEMPTS_MAX: Final = 4
+GIVE_BACK_S: Final = 15.0  # the longest that a put which failed waits for the ledger
+
+
+@dataclass(slots=True)
+class PutPayment:
+    """Use: `begin` once, then `reserve`, `register`, `reuse` as the put goes; `fail` if it ends otherwise than well."""
+
+    ledger: LedgerClient
+    key: SigningKey
+    class_name: str
+    geometry: Geometry
+    term: str  # "30d", or a number of epochs; empty: what is usual for the contract
+    price_max: int | None  # per MiB-epoch; None: the contract's, or a multiple of the price quoted
+    confirm: Confirm
+    claims: EscrowClaims = field(default_factory=EscrowClaims)  # of all puts of this session
+    standing: StandingTerms | None = None  # of this home's contracts
+    segments: list[list[StripeShape]] | None = None  # what will be stored, where that is known: then the quote is exact
+    spent: Spent = field(default_factory=Spent)
+    sealed: bool = False  # whether all that the put stores or relies on is to be
+    until_ms_min: int = 0  # the term is lengthened to reach it
+    cost_max: int = 0  # known from `begin` on: the quote, or less if that is all that the spending limits leave
+    has_budget: bool = False  # the identity has a renewal budget; known from `offer` or `begin` on
+    _paid_price: int = 0  # of the last segment
+    _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
+    _escrow: PutEscrow = field(init=False)
+    _absent: SegmentID | None = None  # from the ledger at the time of the quote
+    _reservations: int = 0  # made under the contract, as far as known: the next one's id follows from it
+    _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
+    _left: UnusedReservations = field(default_factory=UnusedReservations)  # by earlier puts
+    _under_way: set[asyncio.Task[Any]] = field(default_factory=set)  # at the ledger, whoever waits for it
+
+    def __post_init__(self) -> None:
+        self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.geometry, self.claims, self.spent)
+
+    @property
+    def terms(self) -> PutTerms:
+        """What this put pays by. Known from `offer` or `begin` on."""
+        return self._escrow.terms
+
+    async def offer(self, data_bytes: int | None) -> Offer:
+        """What a put of `data_bytes` costs at most, and how it would be paid. Nothing is changed by asking.
+
+        Raises:
+            InputError: the price is above the limit, or the account has too little.
+        """
+        return (await self._look(data_bytes))[0]
+
+    async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> None:
+        """Quote, ask, and see to the escrow. `data_bytes` None: a stream, which is paid for segment by segment. `uploads`: who
+        got the segments that an interrupted run of the same put had begun to send. `segment`: the one that the put
+        expects to store, looked up with the quote (`was_absent`).
+
+        Raises:
+            InputError: the quote was declined, or cannot be paid.
+        """
+        offer, contract = await self._look(data_bytes, uploads, segment)
+        if not self.confirm(offer):
+            raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+        self.cost_max = amount_left(offer.total)
+        if self.cost_max < offer.total:  # an earlier quote was accepted: what the price has risen since comes out of the slack
+            price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
+            self._escrow.terms = replace(self.terms, price=price)
+            offer = replace(offer, deposit=max(0, self.cost_max - offer.escrow))
+        if (
+            self.standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs
+        ):  # else the next put would inherit it
+            await asyncio.to_thread(self.standing.note, self.terms.contract, self.terms.usual_epochs)
+        self._escrow.agree(contract, offer, self.cost_max - self._left.earmarked)
+        try:
+            await self._cancel(self._left.expired)
+        except BaseException:
+            self.end()
+            raise
+
+    def storing_cost(self, packed_bytes: int) -> int:
+        """The most that so many bytes cost in new segments, at the present price."""
+        return self.terms.cost(list(segments_of(self.geometry, packed_bytes)), self.terms.price_now, sealed=self.sealed).total
+
+    def was_absent(self, segment: SegmentID) -> bool:
+        """Whether the quote came with a proof that the ledger lacks this segment. Holds once; `register` handles a race."""
+        absent, self._absent = self._absent, None
+        return absent == segment
+
+    async def _cancel(self, reservations: Iterable[bytes]) -> None:
+        """One by one: one that is closed already must not keep the others open."""
+        ids = sorted(reservations)
+        await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in ids])
+        self._open.difference_update(ids)
+
+    async def _look(
+        self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
+    ) -> tuple[Offer, Contract | None]:
+        identifier = contract_id(self.key.public, self.class_name)
+        wanted: list[Wanted] = [(PARAMS, b""), (CONTRACTS, identifier), (RENEWAL_BUDGETS, self.key.public)]
+        if segment is not None:
+            wanted += [(SEGMENTS, segment), *self.ledger.numbers.ahead()]
+        chain, account, params, contract, budget, *rest = await self.ledger.find_before_signing(self.key, wanted)
+        self.has_budget = budget is not None and budget.limit > 0
+        self._absent = segment if rest and rest[0] is None else None
+        self._reservations = 0 if contract is None else contract.reservations
+        if params is None or chain is None:
+            raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
+        self.sealed &= self.class_name != ARCHIVE_CLASS  # that is sealed unasked
+        if self.sealed:
+            await require_seals(self.ledger)
+        if contract is not None and contract.cancelled_epoch >= 0:
+            contract = None
+        standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
+        found = params, chain, contract
+        self._escrow.terms = settle_terms(
+            identifier,
+            self.class_name,
+            found,
+            now_ms=wall_clock_ms(),
+            term=self.term,
+            standing_epochs=standing,
+            price_max=self.price_max,
+            until_ms_min=self.until_ms_min,
+        )
+        escrow = 0
+        if contract is not None:
+            if uploads or self.claims.swept.get(identifier) != chain.epoch:
+                self._left = await left_reservations(self.ledger, identifier, contract, chain.epoch, uploads)
+            if not self._left.expired:
+                self.claims.swept[identifier] = chain.epoch
+            escrow = self._escrow.free(contract) + self._left.earmarked
+        segments = segments_of(self.geometry, data_bytes or 0) if self.segments is None else map(reserved_shapes, self.segments)
+        balance = 0 if account is None else account.balance
+        offer = self.terms.offer(list(segments), data_bytes or 0, escrow, balance, sealed=self.sealed)
+        if data_bytes is None:
+            rate = self.terms.cost(list(segments_of(self.geometry, GIB)), self.terms.price, sealed=self.sealed)
+            offer = replace(offer, per_gib=rate.total)
+        return offer, contract
+
+    async def _to_the_end(self, work: Coroutine[Any, Any, T]) -> T:
+        """What is at the ledger goes on when the put is cancelled, so that `fail` knows what came of it."""
+        task = asyncio.create_task(work)
+        self._under_way.add(task)
+        task.add_done_callback(self._under_way.discard)
+        return await asyncio.shield(task)
+
+    # -- new segments -----------------------------------------------------------------------------------------------------
+
+    async def reserve(self, width: int, m: int, fragment_bytes_max: int, begun: Holders = ()) -> Reserved:
+        """Nodes for one segment of which each keeps at most `fragment_bytes_max` bytes; the nodes `begun`, which have got some
+        of it, where they are still reserved for it.
+
+        Raises:
+            LedgerRefused: not enough nodes, or above the price limit.
+        """
+        ahead = Prefetch(
+            [*self._ticket_entries(reservation_id(self.terms.contract, self._reservations)), *self.ledger.numbers.ahead()]
+        )
+        try:
+            identifier = self._take_up(m, fragment_bytes_max, begun)
+            if identifier is None:
+                self._reservations += 1
+                with ahead.riding(self.ledger.prefetches):
+                    identifier = await self._to_the_end(self._reserve(width, m, fragment_bytes_max))
+        except LedgerRefused as refusal:
+            hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
+            raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
+        reservation, ticket = await self._prove(identifier, ahead)
+        if reservation is None:
+            raise UnavailableError("the reservation no longer exists on the ledger", hint="run the same put again")
+        if reservation.price > self.terms.price:
+            raise UnavailableError("the price has risen above the quote", hint="run the same put again for a new quote")
+        ids = await self.ledger.node_ids([*reservation.chosen, *reservation.spares])
+        draw = Draw(tuple(ids[:width]), tuple(ids[width:]), ())
+        return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(reservation.bends))
+
+    def _take_up(self, m: int, fragment_bytes_max: int, begun: Holders) -> bytes | None:
+        """An interrupted put's reservation, if it will do for the same segment now."""
+        identifier, made = self._left.begun.get(begun, (b"", None))
+        if (
+            made is None
+            or made.loss_tolerance != m
+            or made.fragment_bytes_max < fragment_bytes_max
+            or made.price > self.terms.price
+        ):
+            return None
+        self._open.add(identifier)
+        return identifier
+
+    async def _reserve(self, width: int, m: int, fragment_bytes_max: int) -> bytes:
+        needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
+        require_within(needed)  # the signer would refuse only the registration, after the upload
+        done = await self._escrow.pay(needed, Reserve(self.terms.contract, 1, width, m, fragment_bytes_max))
+        identifier = next(event.evidence for event in done.events if event.name == "reserved")
+        self._open.add(identifier)
+        return identifier
+
+    async def release(self, reserved: Reserved) -> None:
+        """Give a reservation back that nothing will be stored under."""
+        await self._to_the_end(self._cancel([reserved.id]))
+
+    async def ticket(self, reserved: Reserved) -> bytes:
+        """A ticket that is young enough for the nodes, however long the upload took."""
+        if _now_s() - reserved.proven_s < TICKET_RENEWED_S:
+            return reserved.ticket
+        return (await self._prove(reserved.id))[1]
+
+    def _ticket_entries(self, identifier: bytes) -> list[Wanted]:
+        return [(RESERVATIONS, identifier), (CONTRACTS, self.terms.contract)]
+
+    async def _prove(self, identifier: bytes, ahead: Prefetch | None = None) -> tuple[Reservation | None, bytes]:
+        wanted = self._ticket_entries(identifier)
+        (reservation, _), ticket = (ahead and ahead.proven(wanted)) or await self.ledger.proven(wanted)
+        return reservation, ticket
+
+    async def register(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> bool:
+        """Close the reservation with the nodes' receipts, by ascending index: from the next epoch on they are audited and paid.
+
+        Returns:
+            whether they are; False: somebody has just registered the same segment with other nodes, and this put has joined
+            in paying for that one.
+
+        Raises:
+            LedgerRefused
+            UnavailableError: the segment is there already, and cannot be paid for.
+        """
+        entry, everything = _entry(reserved, record, payload, receipts), set(range(len(record.stripes)))
+        try:
+            done = await self._to_the_end(self._close(reserved, record, RegisterSegments([entry])))
+        except LedgerRefused as refusal:
+            if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # the latter: the same put ran twice, and shared it
+                raise
+            await self._cancel([reserved.id])
+            await self.reuse(record.segment_id, record, everything)
+            return False
+        agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
+        if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter: its own, or by a put at the same time
+            await self._pay_shares([(record, everything)])
+        else:
+            self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
+        await self._seal(record.segment_id, everything)
+        return True
+
+    async def reencode(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> None:
+        """Put a stored segment's new encoding into the place of its old one; every index has its receipt.
+
+        Raises:
+            LedgerRefused: the old encoding stays what it is.
+        """
+        await self._to_the_end(self._close(reserved, record, Reencode(_entry(reserved, record, payload, receipts))))
+        await self._seal(record.segment_id, set(range(len(record.stripes))))
+
+    async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> TxDone:
+        sizes, first = sizes_by_index(list(record.stripes)), await self._escrow.restating(body)
+        cost = quote(self.terms.params, sizes, reserved.price, self.terms.drawn_epochs).total
+        *_, done = await self.ledger.submit_many(self.key, [*first, body], escrow_max=[0] * len(first) + [cost])
+        if isinstance(done, LedgerRefused):
+            raise done
+        self._open.discard(reserved.id)
+        self.spent.segments += 1
+        self._charge(done, reserved.price)
+        return done
+
+    def payment(self) -> Payment:
+        spent = self.spent
+        return Payment(
+            contract=self.terms.contract,
+            price=self._paid_price,
+            term_epochs=self.terms.epochs,
+            rent=spent.rent,
+            fee=spent.fee,
+            reserve=spent.reserve,
+            segments=spent.segments,
+            sponsored=spent.sponsored,
+            until_ms=paid_until_ms(self.terms.params, min(self._ends)) if self._ends else self.terms.until_ms,
+        )
+
+    def _charge(self, done: TxDone, price: int) -> None:
+        """What the ledger says that it took."""
+        self._paid_price = price
+        for event in done.events:
+            if event.contract == self.terms.contract:
+                self.spent.rent += event.amount * (event.name == "rent")
+                self.spent.fee += event.amount * (event.name in FEES)
+                self.spent.reserve += event.amount * (event.name == "repair-reserve")
+
+    # -- segments that are there already ----------------------------------------------------------------------------------
+
+    async def reuse(self, segment_id: SegmentID, record: EncodingRecord, stripes: set[int]) -> None:
+        """Pay for the stripes of a stored segment that this put relies on, or extend what is paid for already.
+
+        Raises:
+            UnavailableError: it cannot be paid for, so that nobody would keep that part of the content.
+        """
+        assert segment_id == record.segment_id
+        await self.reuse_all([(record, stripes)])
+
+    async def reuse_all(self, reused: Sequence[Reused]) -> None:
+        """The same for several segments, with one request to the ledger where nothing is owed."""
+        self.spent.sponsored += await self._pay_shares(reused)
+        for record, stripes in reused:
+            await self._seal(record.segment_id, stripes)
+
+    async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
+        if self.sealed and (share := await seals_owed(self.ledger, self.terms, segment_id, stripes)):
+            try:
+                await self._to_the_end(self._take_part(share))
+            except LedgerRefused as refusal:
+                if refusal.refusal != SEALED_ALREADY:  # by a put at the same time
+                    raise
+
+    async def _pay_shares(self, reused: Sequence[Reused]) -> int:
+        """For how many anything was owed. Who joins for the contract's term may have to extend after that."""
+        is_longer, owing = self.terms.epochs > self.terms.drawn_epochs, 0
+        for _ in range(1 + is_longer):
+            owed = await shares_owed(self.ledger, self.terms, reused)
+            self._ends.update(each for each in owed if isinstance(each, int))
+            reused = [segment for segment, each in zip(reused, owed, strict=True) if isinstance(each, Share)]
+            if not reused:
+                return owing
+            owing = owing or len(reused)
+            try:
+                for share in merged([each for each in owed if isinstance(each, Share)]):
+                    await self._to_the_end(self._take_part(share))
+            except LedgerRefused as refusal:
+                raise unpaid(refusal) from None
+        self._ends.add(self.terms.end_epoch)
+        return owing
+
+    async def _take_part(self, share: Share) -> None:
+        self._charge(await self._escrow.pay(share.needed, share.body), share.price)
+
+    # -- the end ----------------------------------------------------------------------------------------------------------
+
+    async def fail(self, keep: Collection[bytes] = ()) -> None:
+        """Take back what the put did not use. To be called when nothing of the put is under way any more. `keep`: reservations
+        under which the same put will go on.
+
+        Where the ledger does not answer in time, the deposit stays in the contract's escrow, and a later put under the same
+        contract uses it; reservations expire, and that put cancels them.
+        """
+        try:
+            async with asyncio.timeout(GIVE_BACK_S):
+                await self._give_back(keep)
+        except (DDSError, TimeoutError) as error:
+            told.warning(
+                "the put's unused funds remain in the contract's escrow (%s): the next put will use them, or withdraw them "
+                "with 'dds contract withdraw'",
+                error or "the ledger does not answer",
+            )
+        finally:
+            self.end()
+
+    def end(self) -> None:
+        """Count on nothing in the escrow any more. To be called however the put ends; `fail` does."""
+        self.claims.leave(self.terms.contract, self._escrow.claim)
+
+    async def _give_back(self, keep: Collection[bytes]) -> None:
+        """What others of this session count on stays, whoever moved it there."""
+        await asyncio.gather(*self._under_way, return_exceptions=True)
+        await self._cancel(self._open.difference(keep))
+        for _ in range(GIVE_BACK_ATTEMPTS_MAX):
+            contract = await self.ledger.find(CONTRACTS, self.terms.contract)
+            if contract is None:
+                return
+            if keep:
+                told.warning(
+                    "%s remain reserved for this put: run it again to resume. Otherwise the next put or 'dds contract "
+                    "withdraw' releases them after %d epochs",
+                    format_tokens(contract.reserved),
+                    self.terms.params.reservation_epochs,
+                )
+            free = contract.withdrawable - self.claims.of_others(self.terms.contract, self._escrow.claim)
+            unspent = min(self.spent.deposited - self.spent.total, free)
+            if unspent <= 0:
+                return
+            try:
+                await self.ledger.submit(self.key, WithdrawEscrow(self.terms.contract, unspent))
+            except LedgerRefused as refusal:
+                if refusal.refusal != NO_ESCROW:  # another put has just reserved some of it
+                    raise
+            else:
+                self.spent.deposited -= unspent
+                return
+
+
+def _amount_of(done: TxDone, name: str) -> int:
+    return sum(event.amount for event in done.events if event.name == name)
+
+
+def _entry(reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> SegmentEntry:
+    return SegmentEntry(
+        reservation=reserved.id,
+        segment_id=record.segment_id,
+        segment_root=record.root(),
+        encoding_hash=sha256(payload),
+        stripes=stripe_runs(record.stripes),
+        receipts=list(receipts),
+    )
+
+
+def open_desk(
+    ledger: LedgerClient,
+    key: SigningKey,
+    options: PutOptions,
+    confirm: Confirm,
+    claims: EscrowClaims,
+    standing: StandingTerms | None = None,
+) -> PutPayment:
+    """The desk of one put. `ledger` and `claims` are those of all puts of the session."""
+    geometry = class_geometry(options.class_name, options.k, options.m)
+    name = contract_class(options.class_name, *geometry)
+    desk = PutPayment(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
+    desk.sealed, desk.until_ms_min = options.sealed, options.until_ms_min
+    return desk
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()

@@ -1,0 +1,133 @@
+"""Sets and reads an identity's renewal budget on the ledger (rules 8). The ledger does the renewing.
+
+Source: docs/spec/lifetime.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dds.client.payment.books import find_all, has_budgets, read_books
+from dds.erasure.geometry import CUSTOM_CLASS, contract_class
+from dds.ledger.months import month_price
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, contract_id
+from dds.ledger.rent import quote_rent
+from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import storage_role
+from dds.primitives.keys import SigningKey
+from dds.primitives.money import AMOUNT_MAX, format_tokens, short_tokens
+from dds.primitives.units import GIB
+from dds.protocol.outlook import budget_outlook
+from dds.protocol.terms import MONTH_MS, Books, Budget
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.ledger import SetRenewalBudget
+
+SHORT_MS: Final = 2 * MONTH_MS  # a balance that lasts less is reported
+AMPLE_BYTES_MIN: Final = 256 * GIB  # of fragments: a limit that the user has not chosen covers at least their rent
+AMPLE_FACTOR: Final = 4  # and so many times the busiest month, since data and prices grow while the user is away
+
+
+@dataclass(frozen=True, slots=True)
+class Funded:
+    """The state of automatic renewal. Money in base units."""
+
+    month_cost: int
+    deposited: int  # into escrow; only before rules 8
+    covered_ms: int | None  # how long the money renews everything at today's price
+    not_renewing: list[str]  # contracts that the ledger does not renew; they get nothing
+    problem: str = ""
+    budget: int | None = None  # the limit on the ledger; None: its rules have no budgets
+
+
+async def is_supported(ledger: LedgerClient) -> bool:
+    return has_budgets(await ledger.find(UPGRADE))
+
+
+async def set_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
+    """Raises LedgerRefused, RemoteError."""
+    if await budget_limit(ledger, key) != limit:
+        await ledger.submit(key, SetRenewalBudget(limit))
+
+
+async def ensure_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
+    """Only if the identity never had one: what a home remembers must not undo what its owner has decided elsewhere."""
+    if await budget_limit(ledger, key) is None:
+        await ledger.submit(key, SetRenewalBudget(limit))
+
+
+async def provide_budget(ledger: LedgerClient, key: SigningKey, catalog: Catalog, replacing: int | None = None) -> Funded:
+    """Give the identity an ample limit if it never had one, or if its limit is `replacing` and is no longer ample.
+
+    Raises:
+        LedgerRefused, RemoteError, UnavailableError
+    """
+    books = await read_budget_books(ledger, key, catalog)
+    if books.budget is None or books.budget.limit == replacing == 0:  # its contracts are read only once it is on
+        await set_budget(ledger, key, replacing := _ample_limit(books))
+        books = await read_budget_books(ledger, key, catalog)
+    assert books.budget is not None
+    if books.budget.limit == replacing and (limit := _ample_limit(books)) > replacing:
+        await set_budget(ledger, key, limit)
+        books = replace(books, budget=replace(books.budget, limit=limit))
+    return budget_state(books)
+
+
+async def budget_limit(ledger: LedgerClient, key: SigningKey) -> int | None:
+    """None if the identity has never set one."""
+    found = await ledger.find(RENEWAL_BUDGETS, key.public)
+    return None if found is None else found.limit
+
+
+def _ample_limit(books: Books) -> int:
+    """A power of ten."""
+    least = month_price(max(lane.price for lane in books.chain.lanes), AMPLE_BYTES_MIN, books.params)
+    needed = max(least, AMPLE_FACTOR * budget_outlook(books, books.budget).limit_needed if books.budget else 0)
+    return min(AMOUNT_MAX, int(10 ** len(str(needed))))
+
+
+async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Catalog) -> Books:
+    """Without segments, but with the contracts of the home's custom geometries."""
+    books = await read_books(ledger, key.public, ())
+    if books.budget is None:
+        return books
+    shapes = sorted(await asyncio.to_thread(catalog.geometries))
+    names = [
+        contract_id(key.public, name) for name in (CUSTOM_CLASS, *(contract_class(CUSTOM_CLASS, *each) for each in shapes))
+    ]
+    custom = {name: each for name, each in zip(names, await find_all(ledger, CONTRACTS, names), strict=True) if each}
+    return replace(books, budget=replace(books.budget, contracts={**books.budget.contracts, **custom}))
+
+
+def budget_state(books: Books) -> Funded:
+    budget = books.budget or Budget(0, 0, {})
+    used = [each for each in budget.contracts.values() if each.cancelled_epoch < 0 and each.rent_bytes]
+    cost = _month_cost(books, budget)
+    covered = max(0, budget_outlook(books, budget).horizon - books.epoch) * books.params.epoch_ms if cost else None
+    skipped = [each.class_name for each in used if not each.renews]
+    return Funded(cost, 0, covered, skipped, budget_problem(books, budget), budget.limit)
+
+
+def budget_problem(books: Books, budget: Budget) -> str:
+    """Why a budget that is on will not keep everything; empty if it will."""
+    if not budget.limit or not (cost := _month_cost(books, budget)):
+        return ""
+    found = budget_outlook(books, budget)
+    if found.limit_needed > budget.limit:
+        return (
+            f"renewing everything may take {short_tokens(found.limit_needed, up=True)} in one month, more than the limit of "
+            f"{format_tokens(budget.limit)}: raise it with 'dds renew --auto AMOUNT', or remove something"
+        )
+    if (found.horizon - books.epoch) * books.params.epoch_ms < SHORT_MS:
+        return f"the account has too little to keep everything renewed, which costs {short_tokens(cost)} a month: add tokens"
+    return ""
+
+
+def _month_cost(books: Books, budget: Budget) -> int:
+    rent = sum(
+        month_price(books.chain.lane(storage_role(each.class_name)).price, each.rent_bytes, books.params)
+        for each in budget.contracts.values()
+        if each.renews and each.cancelled_epoch < 0
+    )
+    return replace(quote_rent(books.params, rent), reserve=0).total

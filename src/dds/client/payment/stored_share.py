@@ -1,0 +1,141 @@
+"""Computes what a put's contract must pay to keep the stripes that it reuses from an existing segment.
+
+Decides whether the contract must become a sponsor, extend its sponsorship or pay nothing, and the maximum cost. Only reads the
+ledger; put_payment.py manages the escrow and sends the transactions.
+Source: docs/spec/ledger.md, "Segments, assignments, sponsors"; docs/spec/deduplication.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dds.client.payment.put_terms import PutTerms
+from dds.ledger import rent
+from dds.ledger.params import Params
+from dds.ledger.records import CHAIN, SEGMENTS, Chain, Segment, SponsorEntry
+from dds.ledger.rent import quote, quote_rent
+from dds.ledger.rules.rates import is_rated
+from dds.ledger.rules.settlement import carried
+from dds.ledger.seals import first_term_price
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import LedgerRefused, UnavailableError
+from dds.protocol.terms import settled_before
+from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, Sponsor
+from dds.wire.segment import EncodingRecord
+
+UNPAID_HINT: Final = "put it again with --dedup off, or wait for the next epoch"
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    """What is to be sent for it."""
+
+    body: AnyBody
+    price: int  # per MiB-epoch
+    needed: int  # the most that it takes from the escrow
+
+
+Reused = tuple[EncodingRecord, set[int]]  # a stored segment, and the stripes that a put needs
+
+
+async def shares_owed(ledger: LedgerClient, terms: PutTerms, reused: Sequence[Reused]) -> list[Share | int]:
+    """For each segment, what the contract must do to keep its stripes for the term; where it does so already, the first epoch
+    that it does not pay.
+
+    Raises:
+        UnavailableError: the ledger does not know a segment, so nobody is paid for it.
+    """
+    chain, *segments = await ledger.find_many([(CHAIN, b""), *((SEGMENTS, record.segment_id) for record, _ in reused)])
+    return [_share_owed(terms, chain, segment, *each) for segment, each in zip(segments, reused, strict=True)]
+
+
+def merged(shares: Sequence[Share]) -> list[Share]:
+    """Extensions by the same number of epochs as one transaction. The segments of a site end together, or nearly."""
+    found: list[Share] = []
+    extensions: dict[tuple[bytes, int], list[tuple[bytes, Share]]] = {}
+    for share in shares:
+        if isinstance(share.body, ExtendSegments):
+            extensions.setdefault((share.body.contract, share.body.epochs), []).append((share.body.segments[0], share))
+        else:
+            found.append(share)
+    for (contract, epochs), group in extensions.items():
+        for at in range(0, len(group), BATCH_MAX):
+            part = dict(group[at : at + BATCH_MAX])
+            price, needed = max(each.price for each in part.values()), sum(each.needed for each in part.values())
+            found.append(Share(ExtendSegments(contract, sorted(part), epochs), price, needed))
+    return found
+
+
+def _share_owed(
+    terms: PutTerms, chain: Chain, segment: Segment | None, record: EncodingRecord, stripes: set[int]
+) -> Share | int:
+    segment_id = record.segment_id
+    if segment is None:
+        raise UnavailableError(
+            "a previously stored segment is not registered on the ledger, so its storage is unpaid", hint=UNPAID_HINT
+        )
+    wanted, ours = _wanted(segment, record, stripes), _ours(terms, segment)
+    end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
+    if ours is None or wanted & ~ours.stripes:
+        body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
+        return Share(body, max(segment.price, today), _joining_cost(terms, chain, segment, wanted, terms.drawn_epochs))
+    if ours.end_epoch >= end:
+        without_block = max(0, terms.epoch - chain.epoch)  # such epochs count for nobody
+        return ours.end_epoch + (without_block if is_rated(segment) else 0)
+    longer = ExtendSegments(terms.contract, [segment_id], end - ours.end_epoch)
+    return Share(longer, max(ours.price, today), _cost_until(terms.params, segment, ours, ours.stripes, end, today))
+
+
+def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *, sealed: bool) -> int:
+    """What it costs to keep the reused stripes for the put's whole term: joining, extending and sealing together."""
+    wanted, ours = _wanted(segment, *reused), _ours(terms, segment)
+    end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
+    if ours is None or wanted & ~ours.stripes:
+        cost = _joining_cost(terms, chain, segment, wanted, terms.epochs)
+    else:
+        cost = 0 if ours.end_epoch >= end else _cost_until(terms.params, segment, ours, ours.stripes, end, today)
+    if sealed:
+        size = rent.sponsored_bytes(segment.stripes, wanted & ~(0 if ours is None else ours.sealed))
+        cost += quote(terms.params, [size], first_term_price(today, terms.epochs) - today, terms.epochs).total
+    return cost
+
+
+def _wanted(segment: Segment, record: EncodingRecord, stripes: set[int]) -> int:
+    """The stripes as bits; all of them if the segment has moved during the put."""
+    if segment.former is not None and segment.segment_root != record.root():
+        return (1 << rent.stripe_count(segment.stripes)) - 1 & ~segment.released
+    return sum(1 << stripe for stripe in stripes)
+
+
+def _ours(terms: PutTerms, segment: Segment) -> SponsorEntry | None:
+    return next((sponsor for sponsor in segment.sponsors if sponsor.contract == terms.contract), None)
+
+
+def _joining_cost(terms: PutTerms, chain: Chain, segment: Segment, wanted: int, epochs: int) -> int:
+    """A contract has one end for all its stripes of a segment: added ones are paid until then, and the others extended."""
+    ours, today = _ours(terms, segment), chain.lane(segment.role).price
+    price = today if is_rated(segment) else max(segment.price, today)
+    if ours is None:
+        return quote(terms.params, [rent.sponsored_bytes(segment.stripes, wanted)], price, epochs).total
+    end = max(ours.end_epoch, chain.epoch + 1 + epochs)
+    return _cost_until(terms.params, segment, ours, ours.stripes | wanted, end, price)
+
+
+def _cost_until(params: Params, segment: Segment, ours: SponsorEntry, stripes: int, end: int, today: int) -> int:
+    """What the ledger takes to have a sponsorship paid for `stripes` until `end`."""
+    if is_rated(segment):
+        return quote_rent(params, rent.more_time(segment, ours, stripes, end, today)[0]).total
+    size, since = rent.sponsored_bytes(segment.stripes, stripes), settled_before(segment, ours)
+    due = rent.rent(size, max(ours.price, today), end - since) + carried(ours) - ours.prepaid
+    return quote_rent(params, max(0, due)).total
+
+
+def unpaid(refusal: LedgerRefused) -> UnavailableError:
+    return UnavailableError(f"cannot pay for a previously stored segment: {refusal.message}", hint=UNPAID_HINT)
+
+
+def sizes_of(record: EncodingRecord, stripes: set[int]) -> list[int]:
+    """What each fragment holds of these stripes."""
+    return [sum(part.size for stripe, part in record.fragments_of(index) if stripe in stripes) for index in range(record.width)]

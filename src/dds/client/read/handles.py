@@ -1,0 +1,245 @@
+"""Caches block locations between reads of content that is read repeatedly.
+
+Each block comes from the source that served last, with the others as fallbacks; every block is verified, so any source will do.
+Decides when to search for sources again and how much to cache; evicted entries are rediscovered by the next read. sources.py
+orders the sources.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any, Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Resolver
+from dds.client.discovery.retry import RETRY_DEADLINE_S, Retry
+from dds.client.read.content_blocks import Kept
+from dds.client.read.dag_host import Fetch
+from dds.client.read.disk_cache import DiskCache
+from dds.client.read.edge_blocks import BlockSource
+from dds.client.read.fetcher import Fetcher, PieceCache
+from dds.client.read.hedged import as_named_by
+from dds.client.read.memory_cache import MemoryCache
+from dds.client.read.own_parts import OwnParts
+from dds.client.read.read_ahead import ReadAhead
+from dds.client.read.sources import Sources
+from dds.content.block import Ref
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import (
+    DDSError,
+    FormatError,
+    InputError,
+    LongBlockError,
+    NotEnoughFragments,
+    NotFoundError,
+    UnavailableError,
+)
+from dds.primitives.ids import NodeID
+from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.catalog import Catalog
+
+log = logging.getLogger(__name__)
+
+CONTENTS_HELD_MAX: Final = 1024
+KEPT: Final = Kept(segments=64, entries=16_384)  # of one content: some 10 MB at most
+ANEW_S: Final = 10.0  # what fails after that is looked for anew, before anybody is told
+
+
+class ContentHandles:
+    """Of one client; `close` ends it."""
+
+    def __init__(self, network: Network, hints: Callable[[CID], Sequence[NodeID]], catalog: Catalog | None = None) -> None:
+        """`hints`: nodes that this home remembers as holders of a content. `catalog`: by which parts of its own are found."""
+        self.own = None if catalog is None else OwnParts(catalog)
+        self.network, self.hints = network, hints
+        self.shelf, self.pieces = MemoryCache(), PieceCache()
+        self.disk: DiskCache | None = None  # behind the shelf
+        self.kept = KEPT._replace(ahead=ReadAhead(self.shelf))
+        self.under_way: set[asyncio.Task[None]] = set()  # what is fetched ahead, for streams that nobody may ever read on
+        self.is_closed = False
+        self._held: dict[CID, ContentHandle] = {}  # read last at the end
+
+    def of(self, content: CID) -> ContentHandle:
+        held = self._held.pop(content, None) or ContentHandle(self, content)
+        self._held[content] = held
+        while len(self._held) > CONTENTS_HELD_MAX:
+            self._held.pop(next(iter(self._held))).rest()
+        return held
+
+    async def close(self) -> None:
+        self.is_closed = True
+        await cancel_all(self.under_way)
+        held, self._held = self._held, {}
+        for each in held.values():
+            await each.close()
+        if self.disk is not None:
+            await self.disk.close()
+
+
+class ContentHandle:
+    """One content. Its `fetch` is what every read of it stands on."""
+
+    def __init__(self, held: ContentHandles, content: CID) -> None:
+        self.root, self.shelf, self.own = Ref(content, 0), held.shelf, held.own
+        self._held = held
+        self._search: _Search | None = None
+        self._resting: set[asyncio.Task[None]] = set()
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        """Verified bytes of the blocks, in order.
+
+        Raises:
+            InputError: the client is closed.
+            NotFoundError, UnavailableError: nobody has them. LongBlockError: they are longer than their references say.
+            FormatError: no manifest gives what the ContentID says.
+        """
+        self._check_open()
+        return await self.shelf.fetch(refs, partial(self._cached, self._from_sources))
+
+    async def block(self, cid: CID) -> bytes:
+        """A block of this content that only its CID is known of.
+
+        Raises:
+            NotFoundError: the manifest that the content is read by does not name it.
+        """
+        self._check_open()
+        return (await self.shelf.fetch([Ref(cid, None)], partial(self._cached, self._from_one)))[0]
+
+    def _check_open(self) -> None:
+        if self._held.is_closed:
+            raise InputError("the client that opened this content is closed")
+
+    def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run what ends with the client at the latest."""
+        task = asyncio.create_task(work)
+        self._held.under_way.add(task)
+        task.add_done_callback(self._held.under_way.discard)
+        return task
+
+    def rest(self) -> None:
+        """Keep nothing; the next read finds out again. Reads under way go on."""
+        search, self._search = self._search, None
+        if search is not None:
+            search.is_over = True
+            if not search.users:
+                task = asyncio.create_task(search.close())
+                self._resting.add(task)
+                task.add_done_callback(self._resting.discard)
+
+    async def close(self) -> None:
+        self.rest()
+        await asyncio.gather(*self._resting)
+
+    async def _cached(self, fetch: Fetch, refs: Sequence[Ref]) -> list[bytes]:
+        disk = self._held.disk
+        return await fetch(refs) if disk is None else (await disk.fetch(self.root.cid, refs, fetch))[0]
+
+    async def _from_sources(self, refs: Sequence[Ref]) -> list[bytes]:
+        return await self._searching(lambda search: search.fetch(refs))
+
+    async def _from_one(self, refs: Sequence[Ref]) -> list[bytes]:
+        return await self._searching(lambda search: search.fetch_from_one(refs))
+
+    async def _searching(self, use: Callable[[_Search], Awaitable[list[bytes]]]) -> list[bytes]:
+        while True:
+            search = self._search = self._search or _Search(self._held, self.root.cid)
+            search.users += 1
+            try:
+                return await use(search)
+            except (FormatError, UnavailableError) as error:
+                if isinstance(error, LongBlockError) or (search.has_served and not search.is_old):
+                    raise
+                if search is self._search:
+                    self.rest()
+                if not search.has_served:  # it may be put at any moment
+                    raise
+            finally:
+                search.users -= 1
+                if search.is_over and not search.users:
+                    await search.close()
+
+
+class _Search:
+    """One way through a content's sources, as far as it was needed."""
+
+    def __init__(self, held: ContentHandles, content: CID) -> None:
+        self.users, self.is_over, self.has_served = 0, False, False
+        self._began = asyncio.get_running_loop().time()
+        self._content, self._network = content, held.network
+        self._resolver = Resolver(held.network)
+        fetcher = Fetcher(held.network, Retry(RETRY_DEADLINE_S), pieces=held.pieces)
+        sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, held.kept)
+        self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
+        self._next: asyncio.Task[BlockSource | None] | None = None
+        self._found: list[BlockSource] = []
+        self._best = 0  # which of them served last
+
+    @property
+    def is_old(self) -> bool:
+        """Whether the content may have moved since it began."""
+        return asyncio.get_running_loop().time() > self._began + ANEW_S
+
+    async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        """From the first source that has all of them, the one that served last first."""
+        best = self._best
+        order, tried = [best, *(at for at in range(best) if at != best)], 0
+        last: DDSError | None = None
+        while True:
+            at = order[tried] if tried < len(order) else tried
+            try:
+                source = await self._source(at)
+            except UnavailableError as error:
+                last = last or error
+                break
+            if source is None:
+                break
+            try:
+                blocks = await source.fetch(as_named_by(source, refs))
+            except LongBlockError:
+                raise
+            except (FormatError, NotFoundError, NotEnoughFragments) as error:
+                log.info("a source of %s failed: %s", cid_text(self._content), error.message)
+                last = last if isinstance(last, NotEnoughFragments) else error
+                tried += 1
+            else:
+                self._best, self.has_served = at, True
+                return blocks
+        assert last is not None  # without any source there was an error
+        purse = self._network.purse
+        last.hint = (purse.hint() if purse is not None else None) or last.hint
+        raise last
+
+    async def fetch_from_one(self, refs: Sequence[Ref]) -> list[bytes]:
+        """From the source that served last: it need not be doubted for a block that it does not name."""
+        source = await self._source(self._best)
+        assert source is not None
+        return await source.fetch(as_named_by(source, refs))
+
+    async def _source(self, at: int) -> BlockSource | None:
+        """The source at a place in their order; None: there are not so many.
+
+        Raises:
+            NotFoundError, UnavailableError: there is none at all.
+        """
+        while at >= len(self._found):
+            looking = self._next = self._next or asyncio.create_task(_next(self._further))
+            source = await asyncio.shield(looking)  # who reads may be cancelled, and others wait for the same
+            if source is None:
+                return None
+            if looking is self._next:
+                self._next = None
+                self._found.append(source)
+        return self._found[at]
+
+    async def close(self) -> None:
+        if self._next is not None:
+            await cancel_all([self._next])
+        await self._further.aclose()
+        self._resolver.close()
+
+
+async def _next(sources: AsyncGenerator[BlockSource, None]) -> BlockSource | None:
+    return await anext(sources, None)

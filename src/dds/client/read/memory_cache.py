@@ -1,0 +1,93 @@
+"""An in-memory cache of verified blocks, shared by all reads of a client and used for read-ahead.
+
+Concurrent requests for a block share one fetch. The least recently used block is evicted first and fetched again if needed, so
+a slow reader pins nothing. Callers supply the block source.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from dds.client.read.dag_host import Fetch
+from dds.content.block import Ref
+from dds.primitives.cid import CID
+from dds.primitives.units import MIB
+
+SHELF_BYTES_MAX: Final = 64 * MIB
+
+
+class MemoryCache:
+    def __init__(self, bytes_max: int = SHELF_BYTES_MAX) -> None:
+        self.streams = 0  # for which something is fetched ahead now
+        self._bytes_max, self._bytes = bytes_max, 0
+        self._blocks: dict[CID, bytes] = {}  # asked for last at the end
+        self._in_hand: dict[CID, tuple[int, bytes]] = {}  # by how many streams
+        self._coming: dict[CID, asyncio.Future[Mapping[CID, bytes]]] = {}
+
+    def share_bytes(self) -> int:
+        """How much one more stream may have fetched ahead: a half of the room stays for what is read again."""
+        return self._bytes_max // 2 // (self.streams + 1)
+
+    def has(self, cid: CID) -> bool:
+        """Whether the block is here, or on its way."""
+        return cid in self._blocks or cid in self._coming or cid in self._in_hand
+
+    def take_in_hand(self, cid: CID, block: bytes) -> None:
+        """A stream is at this block, and keeps it for as long as its reader is busy: others need none of their own."""
+        self._in_hand[cid] = self._in_hand.get(cid, (0, block))[0] + 1, block
+
+    def let_go(self, cid: CID) -> None:
+        count, block = self._in_hand.pop(cid)
+        if count > 1:
+            self._in_hand[cid] = count - 1, block
+
+    async def fetch(self, refs: Sequence[Ref], fetch: Fetch) -> list[bytes]:
+        """The blocks, in order; what is not here comes by `fetch`.
+
+        Raises:
+            Whatever `fetch` raises.
+        """
+        got: dict[CID, bytes] = {}
+        while True:
+            got |= {ref.cid: block for ref in refs if ref.cid not in got and (block := self._take(ref.cid)) is not None}
+            missing = {ref.cid: ref for ref in refs if ref.cid not in got}
+            if not missing:
+                return [got[ref.cid] for ref in refs]
+            if own := [ref for ref in missing.values() if ref.cid not in self._coming]:
+                got |= await self._bring(own, fetch)
+                continue
+            done, _ = await asyncio.wait({self._coming[cid] for cid in missing}, return_when=asyncio.FIRST_COMPLETED)
+            for arrival in done:  # empty where it failed, or was given up: then it is ours to fetch
+                got |= {cid: block for cid, block in arrival.result().items() if cid in missing}
+
+    async def _bring(self, refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]:
+        arrival: asyncio.Future[Mapping[CID, bytes]] = asyncio.get_running_loop().create_future()
+        self._coming |= {ref.cid: arrival for ref in refs}
+        blocks: dict[CID, bytes] = {}
+        try:
+            blocks = dict(zip((ref.cid for ref in refs), await fetch(refs), strict=True))
+            for cid, block in blocks.items():
+                self._keep(cid, block)
+            return blocks
+        finally:
+            for ref in refs:
+                del self._coming[ref.cid]
+            arrival.set_result(blocks)
+
+    def _take(self, cid: CID) -> bytes | None:
+        block = self._blocks.pop(cid, None)
+        if block is not None:
+            self._blocks[cid] = block
+        elif cid in self._in_hand:
+            block = self._in_hand[cid][1]
+            self._keep(cid, block)
+        return block
+
+    def _keep(self, cid: CID, block: bytes) -> None:
+        self._blocks[cid] = block
+        self._bytes += len(block)
+        while self._bytes > self._bytes_max:
+            oldest = next(iter(self._blocks))
+            self._bytes -= len(self._blocks.pop(oldest))

@@ -1,0 +1,111 @@
+"""Storing and renewing the anchor of a head. To the rest of DDS it is ordinary content: listed, repaired, renewed, removed.
+
+Source: docs/spec/heads.md, "The anchor".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, Protocol
+
+from dds.client.discovery.network import Network
+from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
+from dds.client.replicated.heads.keys import HeadKey
+from dds.client.results import PutOptions, PutResult
+from dds.content.anchors import find_anchor
+from dds.erasure.geometry import CUSTOM_CLASS
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import UnavailableError
+from dds.protocol.log_anchor import is_anchor_size
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.wire.heads import ANCHOR_BYTES
+from dds.wire.rooms import Room
+
+if TYPE_CHECKING:
+    from dds.client.objects.renewal import RenewalResult
+
+ANCHOR_ENDING: Final = ".head"  # of its name in the catalog, after the label
+
+
+class Payer(Protocol):
+    """The methods of client.py that store and pay."""
+
+    async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult: ...
+
+    async def renew(self, contents: Sequence[CID], term: str = "", *, adopt: bool = False) -> RenewalResult: ...
+
+
+def is_anchor(note: ContentNote) -> bool:
+    """Such content must stay alone in its segment: readers compute the segment's id from the name. Other content of the
+    same size counts too, since an adopted anchor may have any name."""
+    return note.size_bytes == ANCHOR_BYTES or is_anchor_size(note.size_bytes)
+
+
+class Anchors:
+    def __init__(self, network: Network, catalog: Catalog, payer: Payer) -> None:
+        self._network, self._catalog, self._payer = network, catalog, payer
+
+    async def keep(self, key: HeadKey, like: PutOptions, until_ms: int | None) -> None:
+        """See `Heads.keep`."""
+        ledger, anchor = self._network.configured_ledger(), key.anchor
+        if ledger is None:
+            poll = Poll(self._network, anchor.segment, key.signer.public)
+            await poll.search(lambda: poll.claimed is not None)
+            if poll.claimed is None:
+                await self._put(key, like)
+        elif await ledger_group(ledger, anchor.segment) is None:
+            if not await self.revive(key.label + ANCHOR_ENDING, Room(key.signer.public), like.term, until_ms):
+                await self._put(key, like)
+        else:
+            await self.extend(key.label, anchor.content, like.term, until_ms)
+
+    async def revive(self, name: str, room: Room, term: str, until_ms: int | None = None) -> bool:
+        """Pay again for an anchor whose payment ran out, so that its holders go on with what they have. False: it has not
+        ended, was removed, or too few nodes still offer it. `name`: for the catalog.
+
+        Raises:
+            As `Reviver.revive`.
+        """
+        ledger, anchor = self._network.configured_ledger(), await asyncio.to_thread(find_anchor, room)
+        if ledger is None or not await has_lapsed(ledger, anchor.segment):
+            return False
+        from dds.client.objects.revival import Reviver
+
+        if until_ms is not None and (left_ms := until_ms - self._network.now_ms()) > 0:
+            term = f"{-(-left_ms // 1000)}s"
+        rows = (await Reviver(self._network, self._catalog, ledger).revive([anchor.content], term)).contents
+        if is_revived := any(row.problem is None for row in rows):
+            await asyncio.to_thread(self._catalog.rename, anchor.content, name)
+        return is_revived
+
+    async def extend(self, label: str, content: CID, term: str, until_ms: int | None, ending: str = ANCHOR_ENDING) -> None:
+        """Renew an anchor, anybody's, unless this home has paid for it until `until_ms`."""
+        end = await asyncio.to_thread(self._catalog.terms.end, content)
+        if end is not None and end.ends_ms >= (until_ms or 0):
+            return
+        if await self.was_removed(content):
+            raise UnavailableError(
+                f"the anchor of {label} was removed", hint=f"to bring it back: dds renew {cid_text(content)}"
+            )
+        (row,) = (await self._payer.renew([content], term, adopt=True)).contents
+        if row.after_ms is None:
+            raise UnavailableError(
+                f"the anchor of {label} cannot be renewed: {row.problem}",
+                hint="try again later: an expired anchor is stored again once the ledger has released it",
+            )
+        await asyncio.to_thread(self._catalog.rename, content, label + ending)
+
+    async def was_removed(self, content: CID) -> bool:
+        """Then a renewal that nobody asked for must not revive it."""
+        from dds.client.objects.revival import Reviver
+
+        ledger = self._network.configured_ledger()
+        return ledger is not None and await Reviver(self._network, self._catalog, ledger).was_removed(content)
+
+    async def _put(self, key: HeadKey, like: PutOptions) -> None:
+        options = PutOptions(term=like.term, price_max=like.price_max, dedup="off", private=False)
+        if like.class_name == CUSTOM_CLASS:  # on a network too small for the default, and without a ledger to say so
+            options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
+        await self._payer.put_anchor(key.label + ANCHOR_ENDING, Room(key.signer.public), options)

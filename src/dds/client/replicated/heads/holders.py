@@ -1,0 +1,222 @@
+"""Finding the holders of a head and asking them side by side. Readers, writers and new holders all use this.
+
+Every reply is verified; a node that sends a forgery, or lacks the route, counts as silent. What the answers prove is decided in
+protocol/heads.py. Source: docs/spec/heads.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Coroutine, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from dds.client.discovery.holders import NODES_ASKED_MAX, find_addresses, referred_holders
+from dds.client.discovery.network import Network
+from dds.ledger.params import ROOMS
+from dds.ledger.records import ENDED, SEGMENTS, UPGRADE, Holding, Upgrade
+from dds.primitives.errors import DDSError, IntegrityError
+from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.group import Group, claimed_group, is_heard, is_sure, registered_group
+from dds.protocol.heads import EMPTY, Replica, is_read, merged, write_quorum
+from dds.runtime.tasks import gather_all
+from dds.wire.heads import (
+    HEADS_PATH,
+    MESSAGE_BYTES_MAX,
+    NOTHING,
+    FullHeadReply,
+    HeadRequest,
+    Numbered,
+    anchor_of,
+    verify_promise,
+    verify_record,
+)
+from dds.wire.providers import segment_key
+from dds.wire.standing import Query
+
+if TYPE_CHECKING:
+    from dds.ledger_client.client import LedgerClient
+
+log = logging.getLogger(__name__)
+
+TIMEOUT_S: Final = 15.0
+HEARING_S: Final = 5.0  # for the other nodes, before anything is decided that cannot be undone
+SAMPLED_FIRST: Final = 8  # known nodes, where the provider index did not suffice
+LINGER_S: Final = 0.3  # for the other nodes once enough have answered: fast liars must not drown out honest holders
+
+
+async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
+    """The holders now; None if the ledger proves that it has no such anchor.
+
+    Raises:
+        DDSError: the ledger cannot be read.
+    """
+    entry = await ledger.find(SEGMENTS, anchor)
+    if entry is None:
+        return None
+    numbers = [each.node for each in entry.assignments if each.state == Holding.ACTIVE]
+    return registered_group(entry, dict(zip(numbers, await ledger.node_ids(numbers), strict=True)))
+
+
+async def has_lapsed(ledger: LedgerClient, anchor: SegmentID) -> bool:
+    """Whether its payment ran out so recently that nodes may still hold it. Raises as `ledger_group`."""
+    if (await ledger.find(UPGRADE) or Upgrade()).version < ROOMS:  # older hosts know no such table
+        return False
+    ended = await ledger.find(ENDED, anchor)
+    return ended is not None and not ended.is_removed
+
+
+async def wait_until(
+    pending: Collection[asyncio.Task[None]], is_enough: Callable[[], bool], timeout_s: float | None = None
+) -> None:
+    """Or until all these requests have ended, or the time is over."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while (running := [task for task in pending if not task.done()]) and not is_enough():
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+
+
+class Poll:
+    """One offer to the holders of one anchor, and their answers. `key` is empty until a holder has named it.
+
+    A holder without a vote is asked again, to compare with the others first; unless the sender `is_holder` itself.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        anchor: SegmentID,
+        key: bytes,
+        offer: Replica = EMPTY,
+        query: Query = Query(),  # noqa: B008 - immutable
+        *,
+        is_holder: bool = False,
+    ) -> None:
+        self.key = key
+        self.answers: dict[NodeID, Replica] = {}
+        self.asked: set[NodeID] = set()
+        self._network, self._anchor, self._query, self._is_holder = network, anchor, query, is_holder
+        self._group: Group | None = None
+        self._request = HeadRequest(anchor, key, offer.promise.raw, offer.record.raw)
+        self._claims: dict[NodeID, tuple[int, bytes]] = {}  # of all that replied, holders or not
+        self._promises = {b"": NOTHING, offer.promise.raw: offer.promise}  # verified: most holders send the same bytes
+        self._records = {b"": NOTHING, offer.record.raw: offer.record}
+        self._pending: list[asyncio.Task[None]] = []
+        self._waited_for: set[NodeID] = set()  # their first answers are under way
+        self._urged: set[NodeID] = set()  # to compare
+        self._is_heard = False
+
+    @property
+    def newest(self) -> Numbered:
+        return merged(self.answers.values()).record
+
+    @property
+    def claimed(self) -> Group | None:
+        return claimed_group(self._claims)
+
+    @property
+    def silent(self) -> int:
+        return len(self.asked - self._claims.keys())
+
+    def has_quorum(self) -> bool:
+        """Of the nodes that claim to be holders."""
+        return (group := self.claimed) is not None and is_read(group, self.answers)
+
+    def has_record(self) -> bool:
+        return self.newest != NOTHING and self.has_quorum()
+
+    def add_own(self, node: NodeID, replica: Replica, claim: tuple[int, bytes]) -> None:
+        """Of the holder that asks. `claim`: the anchor's width, and its shares."""
+        self.asked.add(node)
+        self.answers[node], self._claims[node] = replica, claim
+
+    async def ask(self, nodes: Iterable[NodeID], is_enough: Callable[[], bool]) -> None:
+        """Ask those that were not asked yet. Returns when all have answered or failed, or LINGER_S after `is_enough`."""
+        for node in [each for each in dict.fromkeys(nodes) if each not in self.asked][:NODES_ASKED_MAX]:
+            self.asked.add(node)
+            self._waited_for.add(node)
+            self._is_heard = False
+            self._start(self._ask(node, self._query))
+        for node in self.answers:
+            self._urge(node)
+        wait_s = self._network.connections.wait_s
+        await wait_until(self._pending, is_enough, wait_s(HEARING_S) if self._is_holder else None)
+        await wait_until(self._pending, lambda: False, wait_s(LINGER_S))
+
+    async def hear(self) -> None:
+        """Wait for the nodes that were asked, up to HEARING_S: those that have answered may have been put back unawares."""
+
+        def is_enough() -> bool:
+            if (group := self._group or self.claimed) is None or self._is_holder:
+                return not self._waited_for
+            late = self._waited_for if self._group is None else self._waited_for.intersection(group.nodes)
+            return not late or is_heard(write_quorum(group.width), group.width - len(group.voters(self.answers)))
+
+        if not self._is_heard:
+            await wait_until(self._pending, is_enough, self._network.connections.wait_s(HEARING_S))
+        self._is_heard = True
+
+    def _start(self, request: Coroutine[Any, Any, None]) -> None:
+        self._pending.append(task := asyncio.create_task(request))
+        self._network.connections.detach(task)
+
+    def _urge(self, node: NodeID) -> None:
+        answer, group = self.answers[node], self._group
+        lacks_vote = (
+            (not is_sure(answer) and bool(self._claims[node][1])) if group is None else group.should_compare(node, answer)
+        )
+        if lacks_vote and not self._is_holder and node not in self._urged:
+            self._urged.add(node)
+            self._start(self._ask(node, self._query._replace(compare=True)))
+
+    async def tell(self, nodes: Iterable[NodeID]) -> None:
+        """Make the offer, and wait for every answer."""
+        await gather_all([self._ask(node, self._query) for node in nodes])
+
+    async def ask_group(self, group: Group, is_enough: Callable[[], bool]) -> None:
+        self._group = group
+        await find_addresses(self._network, [node for node in group.nodes if node not in self.asked])
+        await self.ask(group.nodes, is_enough)
+
+    async def search(self, is_enough: Callable[[], bool]) -> None:
+        """Find holders without the ledger, by ever costlier means until `is_enough`."""
+        network = self._network
+        if network.is_small:
+            await self.ask(network.storing_nodes(), is_enough)
+        if not is_enough():
+            search = network.search_providers(segment_key(self._anchor))
+            await search.finish()
+            await self.ask((node for _, node in search.fragment_holders()), is_enough)
+        for count in (SAMPLED_FIRST, NODES_ASKED_MAX):
+            if not is_enough():
+                await self.ask(network.storing_nodes()[:count], is_enough)
+        if not is_enough() and self.answers:
+            await self.ask((node for _, node in await referred_holders(network, self._anchor, list(self.answers))), is_enough)
+
+    async def _ask(self, node: NodeID, query: Query) -> None:
+        timeout_s = self._network.connections.wait_s(TIMEOUT_S)
+        try:
+            reply = await self._network.client.call(
+                node, HEADS_PATH + query.text, self._request, FullHeadReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=timeout_s
+            )
+            if reply.width:
+                self.answers[node] = self._verified(reply)
+            self._claims[node] = reply.width, reply.indices
+            if reply.width:
+                self._urge(node)
+        except DDSError as error:
+            log.debug("node %s gives no head: %s", id_text(node), error.message)
+        finally:
+            self._waited_for.discard(node)
+
+    def _verified(self, reply: FullHeadReply) -> Replica:
+        if reply.key and not self.key:
+            if anchor_of(reply.key).segment != self._anchor:
+                raise IntegrityError("the key does not belong to this anchor")
+            self.key = reply.key
+        if reply.promise not in self._promises:
+            self._promises[reply.promise] = verify_promise(self.key, self._network.name, reply.promise)
+        if reply.record not in self._records:
+            self._records[reply.record] = verify_record(self.key, reply.record)
+        return Replica(self._promises[reply.promise], self._records[reply.record], reply.joined, reply.standing)

@@ -1,0 +1,108 @@
+"""Resolving a name: ask the holders, take the highest sequence, write it back and remember it.
+
+Needs neither the ledger nor the publisher. Decides when an absence is certain. Source: docs/spec/heads.md, "Reading".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from dds.client.discovery.holders import LEDGER_TIMEOUT_S
+from dds.client.discovery.network import Network
+from dds.client.replicated.heads.holders import Poll, ledger_group
+from dds.primitives.errors import ConfigError, DDSError, StorageError, UnavailableError
+from dds.primitives.ipns_names import ed25519_key, key_text
+from dds.protocol.heads import Replica, is_read
+from dds.storage.node_state.head_store import HeadStore
+from dds.wire.heads import NOTHING, Numbered, anchor_of, verify_record
+
+if TYPE_CHECKING:
+    from dds.ledger_client.client import LedgerClient
+
+log = logging.getLogger(__name__)
+
+REMEMBERED_MAX: Final = 4096  # names; those whose record changed longest ago are forgotten
+SILENT_SHARE_MAX: Final = 8  # without a ledger, one in so many nodes may be silent about a head that counts as absent
+
+
+class Resolver:
+    """One session's. `memory` is the home's: a name never goes back behind what the home has seen."""
+
+    def __init__(self, network: Network, memory: HeadStore) -> None:
+        self._network, self._memory = network, memory
+
+    async def resolve(self, key: bytes, *, allow_stale: bool, thorough: bool = False) -> Numbered:
+        """NOTHING if the head certainly has no record. See `Heads.resolve`.
+
+        Raises:
+            UnavailableError: too few holders answer; with `allow_stale` only if no record is known at all.
+        """
+        await self._network.keep_current()
+        poll = Poll(self._network, anchor_of(key).segment, key)
+        is_certain = await self._find(poll)
+        if is_certain and poll.answers and (thorough or poll.newest == NOTHING):
+            await poll.hear()
+        if is_certain and not poll.answers:  # never created, or expired
+            return NOTHING
+        remembered = await self.remembered(key)
+        newest = max(poll.newest, remembered)
+        if not is_certain and (newest == NOTHING or not allow_stale):
+            raise UnavailableError(
+                f"cannot resolve {key_text(ed25519_key(key))}: too few of the nodes that may hold it answer",
+                hint="check the name, or try again later; 'dds doctor' checks the connection",
+            )
+        if newest != remembered:
+            await self.remember(key, newest)
+        if behind := [node for node, replica in poll.answers.items() if replica.record < newest]:
+            self._network.in_background(Poll(self._network, anchor_of(key).segment, key, Replica(record=newest)).tell(behind))
+        return newest
+
+    async def _find(self, poll: Poll) -> bool:
+        """Ask until the poll's newest record, or its lack of one, is certain. Whether it is."""
+
+        def seems_absent() -> bool:
+            return not poll.answers and 2 * poll.silent < len(poll.asked)
+
+        ledger = self._network.configured_ledger()
+        if ledger is None:
+            await poll.search(poll.has_record)
+            return poll.has_quorum() or (seems_absent() and poll.silent <= len(poll.asked) // SILENT_SHARE_MAX)
+        await poll.search(lambda: poll.has_quorum() or seems_absent())
+        if poll.has_record() or await self._confirm(poll, ledger):
+            return True
+        await poll.search(poll.has_record)
+        return poll.has_record()
+
+    async def _confirm(self, poll: Poll, ledger: LedgerClient) -> bool:
+        """Ask the holders that the ledger names. Whether the poll is certain then."""
+        try:
+            async with asyncio.timeout(self._network.connections.wait_s(LEDGER_TIMEOUT_S)):
+                group = await ledger_group(ledger, anchor_of(poll.key).segment)
+        except (DDSError, TimeoutError) as error:
+            log.debug("the ledger names no holders of a head: %s", error)
+            return False
+        if group is None:  # a restored ledger may have forgotten an anchor that nodes still have
+            return 2 * poll.silent < len(poll.asked)
+        await poll.ask_group(group, lambda: is_read(group, poll.answers))
+        return is_read(group, poll.answers)
+
+    async def remembered(self, key: bytes) -> Numbered:
+        """A read-only or damaged home remembers nothing."""
+        with suppress(DDSError):
+            return verify_record(key, (await asyncio.to_thread(self._memory.get, anchor_of(key).segment)).replica.record.raw)
+        return NOTHING
+
+    async def remember(self, key: bytes, record: Numbered) -> None:
+        def write(now_ms: int) -> None:
+            anchor = anchor_of(key).segment
+            self._memory.merge(anchor, key, Replica(record=record), now_ms)
+            self._memory.schedule(anchor, now_ms)
+            self._memory.keep_latest(REMEMBERED_MAX)
+
+        try:
+            await asyncio.to_thread(write, self._network.now_ms())
+        except (StorageError, ConfigError) as error:
+            log.info("the newest record of a name is not remembered: %s", error.message)

@@ -1,0 +1,130 @@
+"""Reading a log's records from its holders. Source: docs/spec/log.md, "Reading"."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dds.client.replicated.log.holders import Answers, Holders
+from dds.primitives.errors import LogIncomplete
+from dds.protocol.log import Tail, marks_of, outvoted, partial_chain, tail_of
+from dds.wire.log import Mark, Point, Post, Report, VerifiedBatch
+
+ATTEMPTS_MAX: Final = 3  # a truncation may overtake a reader, and a holder may fail during a read
+
+
+class Logged(NamedTuple):
+    position: int
+    data: bytes
+    post: Post | None = None  # also None if every holder that answers withholds it
+
+
+class Replay(NamedTuple):
+    start: int
+    end: int
+    note: bytes
+    records: list[Logged]
+
+
+class Salvage(NamedTuple):
+    """What is left of a log."""
+
+    start: int
+    end: int
+    note: bytes
+    records: list[Logged]  # one just before a gap may never have been acknowledged
+    gaps: list[range]  # the positions that no holder gave, in order
+    silent: int  # holders that did not answer. Unless it is 0, what is missing may come back
+
+
+class Chain(NamedTuple):
+    tail: Tail
+    mark: Mark  # the truncation
+    batches: list[VerifiedBatch]
+    gaps: list[range]
+    silent: int
+
+    @property
+    def salvage(self) -> Salvage:
+        start = self.mark.start
+        return Salvage(
+            start.position, self.tail.end.position, self.mark.note, records_of(self.batches, start), self.gaps, self.silent
+        )
+
+    def whole(self) -> Chain:
+        """
+        Raises:
+            LogIncomplete
+        """
+        if self.gaps:
+            raise LogIncomplete("no holder that answers has a part of the log", hint="try again when more nodes are online")
+        return self
+
+
+async def read_log(holders: Holders) -> Replay:
+    """Every acknowledged record, and perhaps a last batch that was not.
+
+    Raises:
+        NotEnoughNodes: too few holders answer. LogIncomplete: none of them gives one of the batches.
+    """
+    return Replay(*(await read_chain(holders)).whole().salvage[:4])
+
+
+async def read_batches(holders: Holders, tail: Tail, start: Point) -> list[VerifiedBatch]:
+    """Raises as `read_log`."""
+    return (await read_chain(holders, (tail, Mark(0, 0, tail.parent, start, tail.end, b"")))).whole().batches
+
+
+async def read_unconfirmed(holders: Holders) -> list[Logged]:
+    """What the holders that answer have, whether or not they count. Records may be missing, or long truncated."""
+    answers = await holders.survey(Report.LISTING, is_enough=bool)
+    return (
+        await _chain(holders, answers, tail_of(answers.values()), marks_of(answers.values()).truncation.value)
+    ).salvage.records
+
+
+async def read_chain(holders: Holders, known: tuple[Tail, Mark] | None = None, *, thorough: bool = False) -> Chain:
+    """`known`: a writer's tail and truncation. Before a batch counts as missing, every holder has had its time to answer.
+
+    Raises:
+        NotEnoughNodes
+    """
+    if known is not None and known[1].start.position >= known[0].end.position:
+        return Chain(*known, [], [], 0)
+    for attempt in range(ATTEMPTS_MAX):
+        if attempt == 1:
+            holders.forget_lateness()
+        answers = await listings(holders, thorough=thorough or known is not None or attempt > 0)
+        tail, mark = known or (tail_of(answers.values()), marks_of(answers.values()).truncation.value)
+        if not (found := await _chain(holders, answers, tail, mark)).gaps:
+            break
+    return found
+
+
+def records_of(batches: list[VerifiedBatch], start: Point) -> list[Logged]:
+    numbered = (each for batch in batches for each in enumerate(batch.records, batch.header.begin.position))
+    return [
+        Logged(position, record.data, record.post if isinstance(record.post, Post) else None)
+        for position, record in numbered
+        if position >= start.position
+    ]
+
+
+async def listings(holders: Holders, *, thorough: bool = False) -> Answers:
+    answers = await holders.survey(Report.LISTING, thorough=thorough)
+    if not holders.has_quorum(answers) and await holders.find(thorough=True):
+        answers = await holders.survey(Report.LISTING, thorough=thorough)
+    if not holders.has_quorum(answers):
+        raise holders.too_few(answers)
+    return answers
+
+
+async def _chain(holders: Holders, answers: Answers, tail: Tail, mark: Mark) -> Chain:
+    losers = outvoted(answers)
+    listed = {
+        node: [each for each in replica.listing - losers.get(node, set()) if each.first < tail.end.position]
+        for node, replica in answers.items()
+    }
+    batches = {each.header: each async for page in holders.fetch(listed, losers) for each in page}
+    headers, gaps = partial_chain(batches, tail, mark.start)
+    silent = len(holders.group.holders) - len(holders.group.voters(answers))
+    return Chain(tail, mark, [batches[each] for each in headers], gaps, silent)

@@ -1,0 +1,289 @@
+"""Synchronizes a home's catalog with the one on the network: read, merge, update the head, then see to the money.
+
+Every step can be interrupted and repeated. One synchronization or release runs in a home at a time. protocol/catalog.py merges,
+and schedule.py decides when. Source: docs/spec/catalog.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.client.discovery.network import Network
+from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
+from dds.client.objects.segment_lock import only_sync
+from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
+from dds.client.replicated.heads.holders import ledger_group
+from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
+from dds.client.stores.catalog.reinstating import reinstate
+from dds.client.write.storing import Storing
+from dds.ledger_client.spending import separately
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, HeadConflict, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.money import format_tokens
+from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
+from dds.runtime.logs import TOLD
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_notes import SyncNotes
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+from dds.storage.homes.home import Home
+from dds.wire.catalog import CONTENT_KEY, SALT_BYTES, Changes, Pack, Root, decode_entry, open_pack, open_root, seal
+from dds.wire.ipns import Record
+
+LABEL: Final = "catalog"
+GENERATION_BYTES: Final = 8
+ATTEMPTS_MAX: Final = 8  # of an update, while other homes get in first
+RETRY_PAUSE_S: Final = 0.2  # at most, times the attempts so far
+LOCK_WAIT_S: Final = 60.0
+READ_LOCK_WAIT_S: Final = 5.0  # where somebody only wants to look
+UNATTENDED_S_MAX: Final = 120.0  # that a command waits for a synchronization that it did not ask for
+SYNC_HINT: Final = "run 'dds catalog sync'"
+REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
+
+told = logging.getLogger(TOLD)
+
+
+@dataclass(frozen=True, slots=True)
+class SyncResult:
+    received: int  # objects that were added, changed or removed here
+    sent: int  # changes
+    spent: int  # base units of rent and fees for the catalog itself
+    notes: list[str] = field(default_factory=list)
+
+
+class CatalogSync:
+    """One session's."""
+
+    def __init__(self, network: Network, catalog: Catalog, home: Home, heads: Heads, storing: Storing) -> None:
+        self._network, self._catalog, self._home, self._heads = network, catalog, home, heads
+        self._key, self._notes = heads.key(LABEL), SyncNotes(catalog.database)
+        self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
+
+    async def is_on(self) -> bool:
+        """Turns it on in an undecided home whose identity has a catalog. That takes one request to the ledger."""
+        mode, ledger = catalog_mode(self._home), self._network.configured_ledger()
+        if mode == CatalogMode.UNSET and ledger is not None and await ledger_group(ledger, self._key.anchor.segment):
+            mode = CatalogMode.RESTORING
+            await asyncio.to_thread(set_catalog_mode, self._home, mode)
+        return mode.is_on
+
+    async def pending(self) -> int:
+        """How many changes only this home has."""
+        return len(await asyncio.to_thread(self._notes.pending))
+
+    async def pull(self) -> None:
+        """Merge what other homes have written. Writes nothing to the network.
+
+        Raises:
+            UnavailableError: it cannot be read now, or the home is busy. FormatError. ConfigError: the home is read-only.
+        """
+        async with self._locked(READ_LOCK_WAIT_S):
+            await self._pull()
+
+    async def glimpse(self) -> None:
+        """For a restored home that cannot `pull`: merge the newest catalog that any holder shows. It may be out of date, so the
+        home stays in restoring mode. Raises as `pull`."""
+        async with self._locked(READ_LOCK_WAIT_S):
+            if (record := await self._heads.resolve(self._key.name, allow_stale=True)) is not None:
+                await self._merge(record)
+
+    async def sync(self, *, rebuild: bool = False) -> SyncResult:
+        """When it returns, the network has everything that this home listed when it was called. `rebuild`: start a new catalog
+        from this home's and from the parts of the old one that can be read.
+
+        Raises:
+            As `pull`, `Client.put` and `Heads.update`.
+        """
+        async with self._locked(LOCK_WAIT_S):
+            return await self._sync(rebuild=rebuild)
+
+    async def sync_unattended(self) -> None:
+        """After a change, which stands whatever happens here. Tells the user of a failure and of any cost."""
+        async with _reporting_failure():
+            _report(await self.sync())
+
+    @asynccontextmanager
+    async def releasing(self) -> AsyncIterator[None]:
+        """Around whatever ends the rent of segments: inside, the catalog lists what the other homes need.
+
+        Raises:
+            As `pull`; the block has not run then.
+        """
+        if not await self.is_on():
+            yield
+            return
+        async with self._locked(LOCK_WAIT_S):
+            try:
+                await self._pull(thorough=True)
+            except (UnavailableError, RemoteError) as error:
+                message = f"nothing was released, because other homes with this key may need it: {error.message}"
+                raise UnavailableError(message, hint=error.hint) from None
+            yield
+            async with _reporting_failure():
+                _report(await self._sync())
+
+    def _locked(self, wait_s: float) -> AbstractAsyncContextManager[None]:
+        self._catalog.check_writable()
+        return only_sync(self._catalog, wait_s)
+
+    # -- reading ----------------------------------------------------------------------------------------------------------
+
+    async def _pull(self, *, skip_unreadable: bool = False, thorough: bool = False) -> Record | None:
+        try:
+            record = await self._heads.resolve(self._key.name, thorough=thorough)
+        except UnavailableError:
+            message = "cannot read the catalog on the network: too few of its holders answer"
+            raise UnavailableError(message, hint="try again later; 'dds doctor' checks the connection") from None
+        await asyncio.to_thread(self._catalog.rename, self._key.anchor.content, ANCHOR_NAME)  # adopted by an interrupted run
+        if record is None:  # certainly: it was never stored, or has expired
+            await asyncio.to_thread(self._notes.reset)
+        else:
+            await self._merge(record, skip_unreadable=skip_unreadable)
+        if catalog_mode(self._home) == CatalogMode.RESTORING:
+            await asyncio.to_thread(set_catalog_mode, self._home, CatalogMode.ON)
+        return record
+
+    async def _merge(self, record: Record, *, skip_unreadable: bool = False) -> None:
+        root, known = open_root(self._key.signer.seed, record.note), await asyncio.to_thread(self._notes.root)
+        unread = [] if root == known else unread_packs(root, known)
+        layers = await self._read(unread, skip_unreadable=skip_unreadable)
+        if len(layers) < len(unread):
+            await asyncio.to_thread(self._notes.reset)  # what is missing was not removed
+        is_complete = root != known and len(unread) == len(root.packs)
+        changes = overlay([*layers, root.tail], is_complete=is_complete)
+        own = {CID(pack.content): pack.entry for pack in root.packs}
+        own |= {self._key.anchor.content: root.anchor} if root.anchor else {}
+        self._received += await asyncio.to_thread(self._notes.apply, root, changes, own, is_complete=is_complete)
+
+    async def _read(self, packs: Sequence[Pack], *, skip_unreadable: bool = False) -> list[Changes]:
+        layers = []
+        for pack in packs:
+            try:
+                sealed = await self._packs.read(pack)
+            except UnavailableError as error:
+                if skip_unreadable:
+                    continue
+                message = f"cannot read a part of the catalog on the network: {error.message}"
+                raise UnavailableError(message, hint=REBUILD_HINT) from None
+            layers.append(await asyncio.to_thread(open_pack, self._key.signer.seed, sealed))
+        return layers
+
+    # -- writing ----------------------------------------------------------------------------------------------------------
+
+    async def _sync(self, *, rebuild: bool = False) -> SyncResult:
+        with separately():  # the catalog serves all objects, and its cost is reported by itself
+            return await self._push_and_pay(rebuild=rebuild)
+
+    async def _push_and_pay(self, *, rebuild: bool) -> SyncResult:
+        self._received = self._packs.spent = 0
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            try:
+                sent = await self._push(await self._pull(skip_unreadable=rebuild), rebuild=rebuild)
+                break
+            except HeadConflict:
+                if attempt == ATTEMPTS_MAX:
+                    raise
+                await asyncio.sleep(random.SystemRandom().uniform(0, attempt * RETRY_PAUSE_S))
+        notes = await self._reinstate()
+        try:
+            await self._packs.keep_paid(self._key.anchor)
+        except DDSError as error:
+            notes.append(f"the catalog may expire before your objects do: {error.message}; {SYNC_HINT} again")
+        return SyncResult(self._received, sent, self._packs.spent, notes)
+
+    async def _push(self, record: Record | None, *, rebuild: bool) -> int:
+        if rebuild:
+            await asyncio.to_thread(self._notes.reset)
+        changes, known = await self._changes(), await asyncio.to_thread(self._notes.root)
+        is_due = rebuild or await asyncio.to_thread(lambda: self._notes.is_unconfirmed() or bool(self._unused(known)))
+        if not changes and (record is None or not is_due):
+            return 0
+        if record is None:
+            await self._packs.create_anchor(self._key)
+        else:
+            await self._packs.revive(self._key.anchor.content)
+        writer = await asyncio.to_thread(self._notes.writer)
+        root, note = await self._fit(next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes))
+        await asyncio.to_thread(self._notes.begin, changes)
+        try:
+            await self._heads.update(self._key, record, f"/ipfs/{cid_text(self._key.anchor.content)}", note=note)
+        except NotFoundError:
+            hint = "after a ledger restore run 'dds recover'; an expired catalog is stored again once nodes have deleted it"
+            raise UnavailableError("the ledger does not know the catalog on the network", hint=hint) from None
+        await asyncio.to_thread(self._notes.commit, root, changes)
+        if unused := await asyncio.to_thread(self._unused, root):  # only now can no earlier update bring them back
+            await self._packs.release(unused)
+        return len(changes)
+
+    async def _changes(self) -> Changes:
+        """With the segments of each object where its manifest can be read: other homes release nothing without them."""
+        changes = await asyncio.to_thread(self._notes.pending)
+        entries = ((CID(key[1:]), raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY))
+        unknown = [cid for cid, raw in entries if decode_entry(raw).needs is None]
+        if not unknown:
+            return changes
+        notes = await asyncio.to_thread(lambda: [note for cid in unknown if (note := self._catalog.content(cid))])
+        await needs_of_home(self._network, self._catalog, notes, LIST_PATIENCE_S)
+        return await asyncio.to_thread(self._notes.pending)
+
+    def _unused(self, root: Root | None) -> set[CID]:
+        return self._notes.own().keys() - {
+            self._key.anchor.content,
+            *(CID(each.content) for each in (root.packs if root else ())),
+        }
+
+    async def _fit(self, root: Root) -> tuple[Root, bytes]:
+        """The root and its note. A tail that does not fit becomes a pack, together with the smaller packs."""
+        own = await asyncio.to_thread(self._notes.own)
+        packs = [replace(pack, entry=own.get(CID(pack.content), pack.entry)) for pack in root.packs]
+        root = replace(root, packs=packs, anchor=own.get(self._key.anchor.content))
+        if len(note := await self._seal(root)) <= NOTE_BYTES_MAX:
+            return root, note
+        kept = packs_kept(packs, len(root.tail))
+        merged = overlay([*await self._read(packs[kept:]), root.tail], is_complete=not kept)
+        packs = packs[:kept]
+        if merged:
+            content = await self._packs.store(await self._seal(merged))
+            packs.append(Pack(content, len(merged), (await asyncio.to_thread(self._notes.own))[content]))
+        root = replace(root, packs=packs, tail={})
+        return root, await self._seal(root)
+
+    async def _seal(self, value: Root | Changes) -> bytes:
+        return await asyncio.to_thread(seal, self._key.signer.seed, os.urandom(SALT_BYTES), value)
+
+    async def _reinstate(self) -> list[str]:
+        entries, ledger = await asyncio.to_thread(self._notes.unchecked), self._network.configured_ledger()
+        if not entries:
+            return []
+        rows = [] if ledger is None else (await reinstate(self._network, self._catalog, ledger, entries)).contents
+        await asyncio.to_thread(self._notes.note_checked, entries)
+        return [
+            f"{row.name} shares data with an object that another home removed, and "
+            + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
+            for row in rows
+        ]
+
+
+@asynccontextmanager
+async def _reporting_failure() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(UNATTENDED_S_MAX):
+            yield
+    except (DDSError, TimeoutError) as error:
+        why = error.message if isinstance(error, DDSError) else "it took too long"
+        told.warning("the catalog on the network may lack this change (%s); %s", why, SYNC_HINT)
+
+
+def _report(result: SyncResult) -> None:
+    if result.spent:
+        told.warning("keeping the catalog on the network cost %s", format_tokens(result.spent))
+    for note in result.notes:
+        told.warning("%s", note)

@@ -1,0 +1,1 @@
+"""Small objects: acknowledged from an append log, and packed into a segment later."""

@@ -1,0 +1,76 @@
+"""Posts that are still in the log, as the home lists them. Asks nobody. Source: docs/spec/log.md, "Posts"."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from dds.client.objects.home_terms import noted_terms
+from dds.client.objects.listing import ContentRow, HomeList, end_order, list_rows
+from dds.client.stores.posts.choice import noted_anchor
+from dds.runtime.dates import iso_text
+from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.post_notes import PostRow
+from dds.wire.log import LOGGED_CLASS
+
+
+def notes_of_posts(rows: Iterable[PostRow]) -> list[ContentNote]:
+    return [ContentNote(row.cid, row.name, row.size_bytes, LOGGED_CLASS, row.kind, row.put_ms) for row in rows]
+
+
+def noted_list(catalog: Catalog, now_ms: int, *, is_paid: bool) -> HomeList:
+    """The home's list as it was last recorded."""
+    return with_posts(list_rows(noted_terms(catalog), None, now_ms, is_paid=is_paid), catalog, now_ms)
+
+
+def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
+    """A post is as healthy as the log's anchor, and is kept as long."""
+    if not (posts := catalog.posts.unpacked()):
+        return found
+    content, privates = noted_anchor(catalog), catalog.care.privates()
+    anchor = next((row for row in found.contents if row.content == content), None)
+    rows = [
+        replace(
+            anchor or _promised(post, now_ms),
+            content=post.cid,
+            name=post.name,
+            kind=(inside := privates.get(post.cid) or post).kind,
+            class_name=LOGGED_CLASS,
+            size_bytes=inside.size_bytes,
+            put_ms=post.put_ms,
+            rent_month=0,
+            private=post.cid in privates,
+            live_bytes=None,
+            paid_bytes=None,
+            room=None,
+            room_bytes=None,
+        )
+        for post in posts
+    ]
+    contents = sorted([*found.contents, *rows], key=end_order)
+    return replace(found, contents=contents, size_bytes=found.size_bytes + sum(row.size_bytes for row in rows))
+
+
+def _promised(post: PostRow, now_ms: int) -> ContentRow:
+    """In a home that does not list the anchor."""
+    return ContentRow(
+        content=post.cid,
+        name=post.name,
+        kind=post.kind,
+        class_name=LOGGED_CLASS,
+        size_bytes=post.size_bytes,
+        put_ms=post.put_ms,
+        health="unknown",
+        live=None,
+        fragments=None,
+        term="paid" if post.ends_ms > now_ms else "unknown",
+        paid_until=iso_text(post.ends_ms),
+        paid_until_ms=post.ends_ms,
+        stored_until=iso_text(post.ends_ms),
+        stored_until_ms=post.ends_ms,
+        rent_month=0,
+        looked_ms=None,
+        kept_term=None,
+        problem=None,
+        hint=None,
+    )

@@ -1,0 +1,158 @@
+"""The log that holds an identity's posts, as one session uses it. All homes and processes of the identity share it, and take it
+from each other as they need it. Source: docs/spec/log.md, "Posts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
+from typing import Any, Final, NamedTuple, TypeVar
+
+from dds.client.replicated.log.logs import Logs
+from dds.client.replicated.log.replay import Logged, Salvage
+from dds.client.replicated.log.writer import Log
+from dds.client.stores.posts.choice import LABEL, ROOM_BYTES
+from dds.primitives.cid import CID
+from dds.primitives.errors import LogBehind, LogFenced
+from dds.runtime.tasks import cancel_all
+from dds.storage.client_state.post_notes import PostRow
+from dds.wire.log import Post
+from dds.wire.posts import SALT_BYTES, Entry, Note, open_note, seal_note
+
+T = TypeVar("T")
+ATTEMPTS_MAX: Final = 6  # while other processes keep taking the log
+RETRY_PAUSE_S: Final = 0.1  # at most, times the attempts so far
+POSITION_BYTES: Final = 8
+
+
+class LoggedPost(NamedTuple):
+    position: int
+    content: CID
+    entry: Entry
+    post: Post | None  # None: its holders withhold it
+
+    @property
+    def row(self) -> PostRow:
+        entry = self.entry
+        return PostRow(
+            self.content,
+            self.position,
+            entry.name,
+            entry.tree.content_bytes,
+            entry.kind,
+            entry.put_ms,
+            entry.ends_ms,
+            entry.class_name,
+            entry.k,
+            entry.m,
+        )
+
+
+class PostLog:
+    """Methods raise as `Logs.open` and `Log.append` do."""
+
+    def __init__(self, logs: Logs) -> None:
+        self.logs, self.key = logs, logs.key(LABEL, ROOM_BYTES)
+        self._log: Log | None = None
+        self._opening = asyncio.Lock()
+
+    async def open(self) -> Log:
+        async with self._opening:
+            if self._log is None or not self._log.is_open:
+                self._log = await self.logs.open(self.key, settle=False)
+            return self._log
+
+    async def close(self) -> None:
+        """The next use opens it again."""
+        if self._log is not None:
+            await self._log.close()
+
+    async def append(
+        self,
+        content: CID,
+        entry: Entry | None = None,
+        post: Post | None = None,
+        check: Callable[[Log], Coroutine[Any, Any, object]] | None = None,
+    ) -> tuple[int, Log]:
+        """Its position, and the log that took it. Without an entry the record removes the post. `check` runs beside the write,
+        once that log is open, and may raise."""
+        data = seal_note(self.key.signer.seed, os.urandom(SALT_BYTES), Note(content, entry))
+
+        async def append(log: Log) -> tuple[int, Log]:
+            if check is None:
+                return await log.append(data, post), log
+            checking = asyncio.create_task(check(log))
+            try:
+                position = await log.append(data, post)
+                await checking
+            finally:
+                await cancel_all([checking])
+            return position, log
+
+        return await self._using(append)
+
+    async def records(self) -> list[Logged]:
+        """All that were acknowledged before this call."""
+
+        async def replay(log: Log) -> list[Logged]:
+            await log.check()
+            return await log.replay()
+
+        return await self._using(replay)
+
+    async def salvage(self) -> Salvage:
+        """As `records`, with gaps instead of an error where batches are missing."""
+
+        async def salvage(log: Log) -> Salvage:
+            await log.check()
+            return await log.salvage()
+
+        return await self._using(salvage)
+
+    async def packing_end(self) -> int:
+        """The position before which the last packing ended, if the log was not truncated since; otherwise 0."""
+        return int.from_bytes((await self.open()).note, "big")
+
+    async def note_packing(self, end: int) -> None:
+        """The posts before this position are about to be stored together."""
+        await self._using(lambda log: log.truncate(log.start, end.to_bytes(POSITION_BYTES, "big")))
+
+    async def drop(self, records: Collection[Logged], given_up: Collection[range] = ()) -> int:
+        """Truncate the log up to its first record that is not among these, or its first gap that is not `given_up`. Returns
+        where it starts then."""
+        known = {each.data for each in records}
+
+        async def truncate(log: Log) -> int:
+            found = await log.salvage()
+            stops = [each.position for each in found.records if each.data not in known]
+            stops += [gap.start for gap in found.gaps if gap not in given_up]
+            await log.truncate(max(min(stops, default=found.end), log.start))
+            return log.start
+
+        return await self._using(truncate)
+
+    def posts_in(self, records: Iterable[Logged]) -> list[LoggedPost]:
+        """Those that are not removed, each once.
+
+        Raises:
+            FormatError: a newer release has written to the log.
+        """
+        found: dict[bytes, LoggedPost] = {}
+        for record in records:
+            note = open_note(self.key.signer.seed, record.data)
+            found.pop(note.content, None)
+            if note.entry is not None:
+                found[note.content] = LoggedPost(record.position, CID(note.content), note.entry, record.post)
+        return list(found.values())
+
+    async def _using(self, action: Callable[[Log], Awaitable[T]]) -> T:
+        attempt = 0
+        while True:
+            try:
+                return await action(await self.open())
+            except (LogFenced, LogBehind):
+                if (attempt := attempt + 1) == ATTEMPTS_MAX:
+                    raise
+            await asyncio.sleep(random.SystemRandom().uniform(0, (attempt - 1) * RETRY_PAUSE_S))

@@ -1,0 +1,398 @@
+"""The posts of a session that are still in the log: `client.posts`. Lists, removes and packs them; posting.py puts them.
+
+Packing stores the posts in one segment, gives each its manifest and its place in the catalog, uploads the catalog, and only
+then truncates the log. Any step can be killed and repeated, by any home of the identity. Source: docs/spec/log.md, "Posts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from dds.client.discovery.network import Network
+from dds.client.objects.removal import RemovalPlan
+from dds.client.objects.segment_lock import only_packing
+from dds.client.replicated.log.holders import count_denials
+from dds.client.replicated.log.logs import Logs
+from dds.client.replicated.log.replay import Logged, Salvage
+from dds.client.results import PutOptions, PutResult
+from dds.client.stores.posts.choice import ABANDONED, noted_anchor
+from dds.client.stores.posts.listing import notes_of_posts
+from dds.client.stores.posts.post_format import PostBlocks
+from dds.client.stores.posts.post_log import LoggedPost, PostLog
+from dds.client.stores.posts.posting import Posting
+from dds.client.write.dedup import HOME, OFF
+from dds.client.write.put import KeptPack, KeptSource, Packed
+from dds.erasure.geometry import Geometry, class_geometry
+from dds.ledger_client.spending import separately
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, InputError, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, UnavailableError
+from dds.primitives.hashing import tagged_hash
+from dds.runtime.logs import TOLD
+from dds.runtime.tasks import gather_all
+from dds.storage.client_state.care_notes import Private
+from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.storage.client_state.post_notes import PostRow
+
+if TYPE_CHECKING:
+    from dds.client.stores.catalog.sync import CatalogSync
+    from dds.client.write.storing import Storing
+
+LOCK_WAIT_S: Final = 600.0  # for another process that packs a full log
+MANIFESTS_AT_ONCE: Final = 8
+NAMES_SHOWN_MAX: Final = 5
+GAP_HINT: Final = "try again when all nodes are online; if it stays missing, give it up with: dds repair posts.log"
+
+RemoveStored = Callable[[Sequence[CID], Callable[[RemovalPlan], bool]], Awaitable[RemovalPlan]]
+
+told = logging.getLogger(TOLD)
+
+
+class Posts:
+    """`changed` hears that the catalog has changed."""
+
+    def __init__(
+        self, network: Network, catalog: Catalog, logs: Logs, sync: CatalogSync, storing: Storing, changed: Callable[[], object]
+    ) -> None:
+        self._network, self._catalog, self._storing, self._sync = network, catalog, storing, sync
+        self._log = PostLog(logs)
+        self.posting = Posting(network, catalog, self._log, self.pack, changed, self._default_geometry)
+
+    async def _default_geometry(self, size: int) -> Geometry:
+        options = await self._storing.in_default_class(size, PutOptions())
+        return class_geometry(options.class_name, options.k, options.m)
+
+    async def anchor(self) -> CID:
+        return await asyncio.to_thread(lambda: self._log.key.anchor.content)
+
+    async def refresh(self, *, is_synced: bool) -> list[str]:
+        """Learn what other homes have put, removed and packed. `is_synced`: the catalog on the network is read afterwards.
+        Returns notes for the user.
+
+        Raises:
+            As `Logs.salvage`.
+        """
+        logs, key, known = self._log.logs, self._log.key, await asyncio.to_thread(self._catalog.posts.unpacked)
+        try:
+            found = None if (replay := await logs.read(key)) is None else Salvage(*replay, [], 0)
+        except LogIncomplete:
+            found = await logs.salvage(key)
+        except NotEnoughNodes:
+            if is_synced:  # list what can be seen, and forget nothing; the next reading with a quorum corrects it
+                await self._note_glimpsed(await logs.glimpse(key), known)
+            raise
+        if found is None and is_synced:  # a restored home must list what it can revive
+            await self._note_glimpsed(await logs.glimpse_lapsed(key), known)
+        if found is None or not found.end:
+            return []  # never written, or expired: the home goes on listing what it knows
+        posts = self._log.posts_in(found.records)
+        await asyncio.to_thread(self._note, found.start, found.end, posts, is_synced, known, found.gaps)
+        return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
+
+    async def _note_glimpsed(self, records: Sequence[Logged], known: Sequence[PostRow]) -> None:
+        listed = {row.cid for row in known}
+        if seen := [each for each in self._log.posts_in(records) if each.content not in listed]:
+            await asyncio.to_thread(self._note, 0, 0, seen, is_synced=True)
+
+    async def repair(self) -> str | None:
+        """Give up the records that no holder has, and pack the others. Returns the problem if they may yet come back.
+
+        Raises:
+            As `pack`.
+        """
+        if (found := await self._log.logs.salvage(self._log.key)) is None or not found.gaps:
+            return None
+        if found.silent:
+            known = await asyncio.to_thread(self._catalog.posts.unpacked)
+            return f"{_missing(found.gaps, known)}, and {found.silent} of its holders do not answer"
+        await self.pack(gives_up=lambda gap, silent: not silent)
+        return None
+
+    async def forget_abandoned(self) -> list[str]:
+        """Call this after reading the catalog on the network. The home that removed the anchor packed the log first, so a post
+        that the catalog lacks was removed too, or never acknowledged. Returns notes for the user.
+
+        Raises:
+            DDSError: the ledger cannot be read.
+        """
+        catalog, now_ms = self._catalog, self._network.now_ms()
+        rows = [row for row in await asyncio.to_thread(catalog.posts.unpacked) if row.ends_ms > now_ms]
+        if not rows or await asyncio.to_thread(noted_anchor, catalog) is not None or await self._log.logs.exists(self._log.key):
+            return []
+        await asyncio.to_thread(catalog.posts.replace, 0, (), rows)
+        return [f"{row.name} is no longer listed: {ABANDONED}" for row in rows]
+
+    def _note(
+        self,
+        start: int,
+        end: int,
+        posts: Sequence[LoggedPost],
+        is_synced: bool,
+        known: Sequence[PostRow] = (),
+        gaps: Sequence[range] = (),
+    ) -> None:
+        """`known`: listed before the log was read. Those that it lacks are gone, even if they lay beyond its `end`, unless they
+        lie in its `gaps`."""
+        catalog, now_ms = self._catalog, self._network.now_ms()
+        missing = _rows_in(gaps, catalog.posts.unpacked()) if gaps else []
+        for row in [] if is_synced else catalog.posts.unpacked():
+            if row.position < start and row.ends_ms > now_ms:  # another home has packed it, and nothing else would tell us
+                note = ContentNote(row.cid, row.name, row.size_bytes, row.class_name, row.kind, row.put_ms)
+                catalog.posts.note_packed_elsewhere(row.cid)
+                catalog.add_content(note, TierNote(row.k, row.m))
+        privates = catalog.care.privates() if any(each.entry.private for each in posts) else {}
+        for each in posts:
+            if each.entry.private is not None and (content := each.content) not in privates:
+                catalog.care.note_private(content, Private(*each.entry.private))
+                for name in (each.entry.name, cid_text(content)):
+                    catalog.care.guard(name)
+        catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
+
+    async def remove(
+        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
+    ) -> RemovalPlan:
+        """See `Client.remove`. Removing the anchor packs what the log still has."""
+        if await self.anchor() not in contents:
+            return await self._remove(contents, confirm, remove_stored)
+        if (found := await self._log.logs.salvage(self._log.key)) is not None and found.gaps and found.silent:
+            raise LogIncomplete(_missing(found.gaps, []), hint=GAP_HINT)
+        with suppress(NotFoundError):  # it has expired
+            await self.pack()
+        try:
+            plan = await self._remove(contents, confirm, remove_stored)
+        finally:
+            self.posting.forget_term()
+        with suppress(NotFoundError):
+            await self.pack()  # what was put while the user was asked; holders keep the log until the epoch ends
+        return plan
+
+    async def _remove(
+        self, contents: Sequence[CID], confirm: Callable[[RemovalPlan], bool], remove_stored: RemoveStored
+    ) -> RemovalPlan:
+        def look() -> tuple[list[PostRow], list[ContentNote]]:
+            rows = [row for content in dict.fromkeys(contents) if (row := self._catalog.posts.get(content))]
+            return rows, notes_of_posts(row for row in rows if self._catalog.content(row.cid) is None)
+
+        rows, logged = await asyncio.to_thread(look)
+
+        def whole(plan: RemovalPlan) -> RemovalPlan:
+            return replace(plan, contents=[*logged, *plan.contents])
+
+        plan = RemovalPlan([], 0, 0, 0, 0, None, [], [])
+        if stored := [content for content in contents if content not in {note.cid for note in logged}]:
+            plan = await remove_stored(stored, lambda plan: confirm(whole(plan)))
+        elif not confirm(whole(plan)):
+            raise InputError("nothing was removed", hint="pass --yes to confirm")
+        if rows and not await self._withdraw(rows):
+            plan = replace(plan, in_log=len(rows))
+        if packed := await asyncio.to_thread(lambda: [note.cid for note in logged if self._catalog.content(note.cid)]):
+            await remove_stored(packed, lambda plan: True)  # by another process, meanwhile
+        return whole(plan)
+
+    async def _withdraw(self, rows: Sequence[PostRow]) -> bool:
+        """They will not be packed. Holders serve them until the log is packed next, or has no other posts; True if that is now.
+
+        Raises:
+            As `Log.append`, or `pack` if the log is full.
+        """
+        positions = {row.position for row in rows}
+
+        def is_removed(gap: range, _silent: int) -> bool:
+            return positions.issuperset(gap)
+
+        is_gone = True
+        try:
+            async with only_packing(self._catalog, LOCK_WAIT_S):
+                with suppress(NotFoundError):  # the log has expired
+                    await gather_all([self._log.append(row.cid) for row in rows])
+                    is_gone = False
+        except LogFull:
+            await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
+        for row in rows:
+            await asyncio.to_thread(self._forget, row.cid)
+        if not await asyncio.to_thread(self._catalog.posts.unpacked, 1):  # then nothing would ever pack it
+            with suppress(DDSError):  # they are removed all the same
+                if not self._log.posts_in((found := await self._log.salvage()).records):
+                    await self._log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
+                    is_gone = True
+        return is_gone
+
+    def _forget(self, content: CID) -> None:
+        self._catalog.posts.forget(content)
+        if self._catalog.content(content) is None:
+            self._catalog.forget_content(content)
+
+    async def pack(
+        self,
+        *,
+        without: Collection[CID] = (),
+        only_store: bool = False,
+        gives_up: Callable[[range, int], bool] = lambda gap, silent: False,
+    ) -> int:
+        """Move all posts into a segment, and empty the log. Returns what that cost, in base units. With `only_store`, a failure
+        to empty the log is only reported. It is emptied only up to a gap, unless `gives_up` says so of the gap and the number
+        of holders that do not answer.
+
+        Raises:
+            NotFoundError: the anchor has expired. As `Logs.open`, `put` and `CatalogSync.sync`.
+        """
+        async with only_packing(self._catalog, LOCK_WAIT_S):
+            known = await asyncio.to_thread(self._catalog.posts.unpacked)
+            try:
+                found, is_synced = await self._log.salvage(), await self._sync.is_on()
+                begun_end = await self._log.packing_end()
+            except NotFoundError:
+                hint = (
+                    "'dds renew --all' may still revive it, and 'dds rm' forgets them; after a ledger restore run 'dds recover'"
+                )
+                raise NotFoundError("the log of small objects has expired", hint=hint) from None
+            if is_synced:
+                await self._sync.pull()  # another home may have been cut off before it emptied the log
+            records, given_up = found.records, [gap for gap in found.gaps if gives_up(gap, found.silent)]
+            gaps = [gap for gap in found.gaps if gap not in given_up]
+            posts = [each for each in self._log.posts_in(records) if each.content not in without]
+            if records:
+                await asyncio.to_thread(self._note, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
+            waiting = await asyncio.to_thread(lambda: [each for each in posts if not self._is_packed(each)])
+            with separately():  # each post's quote included its rent
+                spent, refused = await self._store_all(waiting, begun_end)
+            kept = await self._give_up(refused, must_empty=bool(without))
+            if gaps and without:
+                raise LogIncomplete(_missing(gaps, known), hint=GAP_HINT)
+            if gaps:
+                told.warning("%s; %s", _missing(gaps, known), GAP_HINT)
+            try:
+                if is_synced:
+                    await self._sync.sync()
+                start = await self._log.drop([each for each in records if not kept or each.position < min(kept)], given_up)
+            except DDSError as error:
+                if not only_store:
+                    raise
+                told.warning("the log of small objects was packed, but not emptied: %s", error.message)
+            else:
+                await asyncio.to_thread(self._note_emptied, start, found.gaps, posts, is_synced, known, without)
+        return spent
+
+    def _note_emptied(
+        self,
+        start: int,
+        gaps: Sequence[range],
+        posts: Sequence[LoggedPost],
+        is_synced: bool,
+        known: Sequence[PostRow],
+        removed: Collection[CID],
+    ) -> None:
+        """The log now begins at `start`. The gaps before that were given up."""
+        for row in _rows_in([gap for gap in gaps if gap.stop <= start], self._catalog.posts.unpacked()):
+            self._forget(row.cid)
+            if row.cid not in removed:
+                told.warning("%s (%s) is lost: no holder of the log has it; put it again", row.name, cid_text(row.cid))
+        self._note(start, start, [each for each in posts if each.position >= start], is_synced, known, gaps)
+
+    def _is_packed(self, post: LoggedPost) -> bool:
+        """Or put again since, for at least the term that the post was promised."""
+        note, end = self._catalog.content(post.content), self._catalog.terms.end(post.content)
+        return note is not None and note.put_ms >= post.entry.put_ms and (end is None or end.ends_ms >= post.entry.ends_ms)
+
+    async def _give_up(self, refused: Sequence[LoggedPost], *, must_empty: bool) -> list[int]:
+        """Forget those that m + 1 holders of the log have on their denylists. Fewer may be lying, or others may be offline
+        that would serve it. Returns the positions of the posts that therefore stay.
+
+        Raises:
+            UnavailableError: with `must_empty`, one stays.
+        """
+        kept = []
+        for post in refused:
+            holders, name = (await self._log.open()).holders, post.entry.name
+            if await count_denials(self._network, holders.group.nodes, post.content) >= holders.copies:
+                await asyncio.to_thread(self._forget, post.content)
+                told.warning(
+                    "%s (%s) is no longer stored: its holders have it on their denylists", name, cid_text(post.content)
+                )
+                continue
+            problem = f"{name} cannot be packed, and keeps the log from being emptied: the holders that answer refuse it"
+            hint = f"try again when more nodes are online, or give it up: dds rm {cid_text(post.content)}"
+            if must_empty:
+                raise UnavailableError(problem, hint=hint)
+            told.warning("%s; %s", problem, hint)
+            kept.append(post.position)
+        return kept
+
+    async def _store_all(self, waiting: Sequence[LoggedPost], begun_end: int) -> tuple[int, list[LoggedPost]]:
+        """What it cost, and the posts that nodes withhold or refuse. An interrupted packing of the posts before `begun_end`
+        may have registered its segment. Storing them apart from the later ones gives the same segment, and so uses it."""
+        spent, refused = await self._store([each for each in waiting if each.position < begun_end])
+        if not (later := [each for each in waiting if each.position >= begun_end]):
+            return spent, refused
+        with suppress(DDSError):  # the note only saves rent after a kill
+            await self._log.note_packing(later[-1].position + 1)
+        spent_later, refused_later = await self._store(later)
+        return spent + spent_later, [*refused, *refused_later]
+
+    async def _store(self, waiting: Sequence[LoggedPost]) -> tuple[int, list[LoggedPost]]:
+        """In one segment. Returns as `_store_all`."""
+        posts, refused = [each for each in waiting if each.post], [each for each in waiting if not each.post]
+        if not posts:
+            return 0, refused
+        anchor = await asyncio.to_thread(self._catalog.terms.end, await self.anchor())  # listings show the posts with its term
+        until_ms = max(0 if anchor is None else anchor.ends_ms, *(each.entry.ends_ms for each in posts))
+        blocks = [PostBlocks(each.post, each.entry.tree) for each in posts if each.post]
+        size, options = sum(each.packed_bytes for each in blocks), PutOptions(dedup=HOME, until_ms_min=until_ms)
+        spent, refused_now = await self._storing.with_default_class(size, options, partial(self._store_pack, posts, blocks))
+        return spent, [*refused, *refused_now]
+
+    async def _store_pack(
+        self, posts: Sequence[LoggedPost], blocks: Sequence[PostBlocks], options: PutOptions
+    ) -> tuple[int, list[LoggedPost]]:
+        size, refused = sum(each.packed_bytes for each in blocks), list[LoggedPost]()
+        geometry = bytes(class_geometry(options.class_name, options.k, options.m))
+        key = tagged_hash(b"dds/post-pack/v1", self._network.key.public, geometry, *(each.content for each in posts))
+        pack = self._storing.new_put(options)
+        packed = await pack.run_pack(KeptPack(blocks, key), size) if len(posts) > 1 else None
+        spent = 0 if pack.desk is None else pack.desk.spent.total
+        room = asyncio.Semaphore(MANIFESTS_AT_ONCE)
+
+        async def put(post: LoggedPost, source: PostBlocks) -> int:
+            entry = post.entry
+            own = replace(options, chunker=entry.chunker, archive_after_days=entry.archive_after_days)
+            kept = KeptSource(source, entry.name, tagged_hash(b"dds/post-put/v1", key, post.content), source.packed_bytes)
+            async with room:
+                result = await self._put_packed(post.content, kept, own, packed)
+            refused.extend([post] if result is None else [])
+            return 0 if result is None or result.payment is None else result.payment.total
+
+        spent += sum(await gather_all([put(*each) for each in zip(posts, blocks, strict=True)]))
+        for note in await self._storing.fund_renewals():
+            told.warning("%s", note)
+        return spent, refused
+
+    async def _put_packed(self, content: CID, kept: KeptSource, options: PutOptions, packed: Packed | None) -> PutResult | None:
+        """A lone post, or one that holders of the pack have on their denylists, gets a segment of its own, for which spares
+        replace the nodes that refuse it. None: too few nodes take it."""
+        put = self._storing.new_put(options)
+        try:
+            return await (put.run(kept, None, kept.packed_bytes) if packed is None else put.run_packed(kept, packed))
+        except NotEnoughNodes:
+            places = (await asyncio.to_thread(self._catalog.lookup, [content])).values()
+            holders = await asyncio.to_thread(self._catalog.holders, [place.segment_id for place in places])
+            if not await count_denials(self._network, chain(*holders.values()), content):
+                raise
+        with suppress(NotEnoughNodes):
+            return await self._storing.new_put(replace(options, dedup=OFF)).run(kept, None, kept.packed_bytes)
+        return None
+
+
+def _rows_in(gaps: Sequence[range], rows: Sequence[PostRow]) -> list[PostRow]:
+    return [row for row in rows if any(row.position in gap for gap in gaps)]
+
+
+def _missing(gaps: Sequence[range], known: Sequence[PostRow]) -> str:
+    names = [row.name for row in _rows_in(gaps, known)]
+    shown = ", ".join([*names[:NAMES_SHOWN_MAX], *(["..."] if len(names) > NAMES_SHOWN_MAX else [])])
+    return f"the log of small objects lacks {sum(map(len, gaps))} of its records" + (f" ({shown})" if names else "")

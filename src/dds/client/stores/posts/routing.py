@@ -1,0 +1,159 @@
+"""Decides whether an operation of the client involves the log of posts, and does the log's part of it.
+
+Most operations do not, and the home alone tells that. So the rest of this package is loaded only when it is needed.
+Source: docs/spec/log.md, "Posts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from dds.client.stores.posts.choice import ABANDONED, may_share, noted_anchor, wants_anchor
+from dds.client.write.anchor_source import has_rooms
+from dds.ledger_client.outage import surviving_outages
+from dds.primitives.errors import DDSError, NotFoundError
+from dds.storage.homes.catalog_mode import catalog_mode
+from dds.wire.log import LOGGED_CLASS
+
+if TYPE_CHECKING:
+    from dds.client.discovery.network import Network
+    from dds.client.maintenance.repair.results import RepairResult
+    from dds.client.objects.renewal import Renewed
+    from dds.client.results import ContentStat, PutOptions
+    from dds.client.stores.posts.posts import Posts
+    from dds.client.write.storing import ExplainPost, PutPost
+    from dds.primitives.cid import CID
+    from dds.storage.client_state.catalog import Catalog
+    from dds.storage.homes.home import Home
+
+
+class PostRouting:
+    """One session's."""
+
+    def __init__(self, network: Network, catalog: Catalog, home: Home, posts: Callable[[], Posts]) -> None:
+        self._network, self._catalog, self._home, self._posts = network, catalog, home, posts
+
+    async def putting(self, options: PutOptions) -> PutPost | None:
+        """None: this put does not use the log."""
+        may_use, may_pay = await self._may_post(options)
+        return partial(self._posts().posting.put, may_pay=may_pay) if may_use else None
+
+    async def explaining(self, options: PutOptions) -> ExplainPost | None:
+        may_use, may_pay = await self._may_post(options)
+        return partial(self._posts().posting.explain, may_pay=may_pay) if may_use else None
+
+    async def _may_post(self, options: PutOptions) -> tuple[bool, bool]:
+        """Whether the put may use the log, and whether it may pay for the anchor."""
+        catalog, network = self._catalog, self._network
+        if not may_share(options) or network.configured_ledger() is None:
+            return False, False
+
+        wants = partial(wants_anchor, catalog, self._home, options, network.now_ms())
+
+        def look() -> tuple[bool, bool, bool]:
+            may_pay = wants(is_distant=False)
+            is_too_slow = may_pay and network.connections.is_distant and not wants(is_distant=True)
+            return may_pay, is_too_slow, noted_anchor(catalog) is not None
+
+        may_pay, is_too_slow, is_noted = await asyncio.to_thread(look)
+        if is_too_slow:  # to upload filler; a room has none
+            with surviving_outages():
+                may_pay = await has_rooms(network.configured_ledger())
+        return may_pay or is_noted, may_pay
+
+    async def logged(self, contents: Sequence[CID] | None = None) -> set[CID]:
+        """Those of `contents`, or all, that are only in the log."""
+        logged = {row.cid for row in await asyncio.to_thread(self._catalog.posts.unpacked)}
+        return logged if contents is None else logged.intersection(contents)
+
+    async def involves(self, contents: Sequence[CID]) -> bool:
+        """Whether one of them is the log's anchor, or has a record in the log."""
+        catalog = self._catalog
+        return await asyncio.to_thread(lambda: noted_anchor(catalog) in contents or any(map(catalog.posts.get, contents)))
+
+    async def with_anchor(self, contents: Sequence[CID]) -> list[CID]:
+        """The log's anchor in place of those that are in the log: its new holders copy them."""
+        if not (logged := await self.logged(contents)):
+            return [*contents]
+        anchor = await self._posts().anchor()
+        return list(dict.fromkeys(anchor if each in logged else each for each in contents))
+
+    async def repair(self, result: RepairResult) -> RepairResult:
+        """`result`, after the log itself has been seen to if its anchor is among the contents."""
+        anchor = await asyncio.to_thread(noted_anchor, self._catalog)
+        if self._catalog.refusal or all(row.content != anchor for row in result.contents):
+            return result
+        try:
+            problem, hint = await self._posts().repair(), "try again when they are online, or have been replaced"
+        except DDSError as error:
+            problem, hint = error.message, error.hint or "try again later"
+        rows = [
+            replace(row, state="waiting", problem=problem, hint=hint)
+            if problem and not row.problem and row.content == anchor
+            else row
+            for row in result.contents
+        ]
+        return replace(result, contents=rows)
+
+    async def with_term(self, found: ContentStat) -> ContentStat:
+        """An object in this home's log is kept as long as the log's anchor."""
+        from dds.client.objects.term import paid_until
+
+        if found.class_name == LOGGED_CLASS and await self.logged([found.content]):
+            with suppress(DDSError):  # then it has the term that its put promised
+                if (ends_ms := await self._posts().posting.anchor_ends_ms()) > self._network.now_ms():
+                    return paid_until(found, ends_ms)
+        return found
+
+    async def refresh(self) -> list[str]:
+        """Learn what other homes have done with the log. Returns notes for the user."""
+        is_synced = catalog_mode(self._home).is_on
+        if self._catalog.refusal or self._network.configured_ledger() is None:
+            return []
+        try:
+            if is_synced or await asyncio.to_thread(noted_anchor, self._catalog) is not None:
+                return await self._posts().refresh(is_synced=is_synced)
+        except DDSError as error:
+            return [f"small objects from other homes may be missing: {error.message}"]
+        return []
+
+    async def forget_abandoned(self) -> list[str]:
+        """See `Posts.forget_abandoned`."""
+        return await self._posts().forget_abandoned() if await self.logged() else []
+
+    async def pack(self, contents: Sequence[CID] | None = None) -> None:
+        """See `Client.pack`."""
+        if await self.logged(contents):
+            await self._posts().pack(only_store=True)
+
+    async def pack_to_compact(self) -> int:
+        """How many objects were packed."""
+        logged = await self.logged()
+        with suppress(NotFoundError):  # the log has expired
+            await self.pack()
+        return await asyncio.to_thread(lambda: sum(self._catalog.content(each) is not None for each in logged))
+
+    async def pack_to_renew(self, contents: Sequence[CID], refresh_catalog: Callable[[], Awaitable[object]]) -> list[Renewed]:
+        """Those that stay in the log, or have vanished from it. They must not keep the others from being renewed; if packing
+        fails and there are no others, this raises."""
+        from dds.client.objects.renewal import Renewed
+
+        wanted = set(contents)
+        rows = [row for row in await asyncio.to_thread(self._catalog.posts.unpacked) if row.cid in wanted]
+        await refresh_catalog()
+        problem, hint, failure = ABANDONED, None, None
+        try:
+            await self.pack(contents)
+        except DDSError as error:
+            problem, hint, failure = error.message, error.hint, error
+        rows = await asyncio.to_thread(lambda: [row for row in rows if self._catalog.content(row.cid) is None])
+        if failure is not None and len(rows) == len(wanted):
+            raise failure
+        staying = set() if failure else await self.logged()
+        said = ("its record in the log is missing, or its holders refuse it", "run: dds repair posts.log")
+        return [Renewed(row.cid, row.name, None, None, *(said if row.cid in staying else (problem, hint))) for row in rows]

@@ -1,0 +1,50 @@
+"""Stores a manifest on one node, separately from any commit."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.retry import is_transient
+from dds.client.transfer.share import REPLY_BYTES_MAX
+from dds.primitives.errors import DDSError, LinkDown, PeerRefused
+from dds.primitives.ids import NodeID, id_text
+from dds.transport.flow import Flow
+from dds.transport.link import Transfer
+from dds.wire.api import ManifestReply, ManifestRequest
+
+MANIFEST_TIMEOUT_S: Final = 10.0
+
+log = logging.getLogger(__name__)
+
+
+async def takes_manifest(network: Network, node: NodeID, raw: bytes, silent: set[NodeID] | None = None) -> bool:
+    """Offer a signed manifest to a holder of a segment that it names; whether the node holds this very one now. One that
+    says neither yes nor no is added to `silent`.
+
+    Raises:
+        LinkDown
+    """
+
+    async def offer(flow: Flow) -> ManifestReply:
+        return await network.client.call(
+            node,
+            "/v1/manifests",
+            ManifestRequest(raw),
+            ManifestReply,
+            max_bytes=REPLY_BYTES_MAX,
+            timeout_s=MANIFEST_TIMEOUT_S,
+            flow=flow,
+        )
+
+    try:
+        reply = await network.client.link.run(Transfer(node, len(raw), is_upload=True), offer)
+    except LinkDown:
+        raise
+    except DDSError as error:
+        log.info("manifest not accepted by %s: %s", id_text(node), error)
+        if silent is not None and (is_transient(error) or not isinstance(error, PeerRefused)):
+            silent.add(node)
+        return False
+    return reply.kept

@@ -1,0 +1,242 @@
+"""Chooses a put's storage class. This comes first, because the contract, the nodes and resumption depend on it.
+
+This is the only place where "auto" becomes a class. It also explains the choice without storing anything (`dds put --explain`).
+The rules are in placement/policy.py and storage/homes/policy_file.py.
+Source: docs/spec/policy.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from dds.client.payment.offers import Confirm, Offer, accept
+from dds.client.payment.put_payment import NO_NODES
+from dds.client.results import PutOptions
+from dds.client.write.private import encrypted_dag_max, name_of
+from dds.erasure.geometry import SMALL_CLASS, STANDARD, WIDE_CLASS, Geometry, class_geometry, loss_probability
+from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
+from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
+from dds.placement.sizing import NODES_MIN, class_within, default_geometry
+from dds.primitives.errors import InputError, LedgerRefused
+from dds.protocol.nines import stated_nines
+from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
+from dds.storage.homes.policy_file import is_built_in
+from dds.storage.trees.source import SourceOptions, measure_dag
+from dds.storage.trees.source_facts import STREAM, look_at
+
+NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # for which an explanation says how likely a loss of data is
+ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """`options` names a class; `decision` is None where the creator did."""
+
+    options: PutOptions
+    facts: Facts
+    decision: Decision | None
+    where: str  # the rule file, or who chose
+    said: tuple[str, ...] = ()  # of the source: what its content will not have
+    sized: str = ""  # what it survives, where the network's size chose the geometry
+    is_narrowed: bool = False  # below the network's default
+
+    @property
+    def notes(self) -> list[str]:
+        """What a put's result says of both."""
+        return [*filter(None, (self.note, self.sized)), *self.said]
+
+    @property
+    def note(self) -> str | None:
+        """Of the class: something, where it is not simply standard."""
+        chosen = self.decision
+        if chosen is None or (chosen.class_name == FALLBACK_CLASS and not chosen.refused_class):
+            return None
+        return f"class {chosen.class_name} by rule {chosen.rule} ({chosen.label or 'no label'}) of {self.where}: {chosen.why}"
+
+    def warning(self, confirm: Confirm) -> Confirm:
+        """`confirm`, whose quote says so if the put is narrowed."""
+        if not self.is_narrowed or confirm is accept:
+            return confirm
+        return lambda offer: confirm(replace(offer, narrowed=self.sized))
+
+    @property
+    def is_default(self) -> bool:
+        """Whether the creator named no class, neither for this put nor in a rule of their own."""
+        chosen = self.decision
+        return chosen is not None and chosen.class_name == FALLBACK_CLASS and (not chosen.rule or is_built_in(chosen.label))
+
+
+@dataclass(frozen=True, slots=True)
+class LossChance:
+    node_loss: float  # of each node
+    segment: float  # that one segment is lost
+    content: float  # that anything of the content is
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """What a put of this source would be; sizes in bytes, before deduplication and compression, which can only save."""
+
+    facts: Facts
+    class_name: str
+    k: int
+    m: int
+    rules: str  # the file that they are from; empty: the creator chose
+    rule: int
+    label: str
+    why: str
+    passed_over: tuple[PassedOver, ...]
+    term: str
+    archive_after_days: int | None
+    content_bytes: int
+    block_bytes: int
+    packed_bytes: int  # of the blocks and their rows in segments: what the quote is made for
+    stored_bytes: int  # by all nodes together
+    segments: int
+    nodes_per_segment: int
+    losses_survived: int  # nodes of any segment
+    loss_chances: tuple[LossChance, ...]
+    assumption: str
+    offer: Offer | None = None  # where the network is paid
+    no_offer: str = ""  # why there is none, where it is
+    notes: tuple[str, ...] = ()  # what of the source would not be stored
+
+
+async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, policy: Policy, *, has_archive: bool) -> Choice:
+    """`options` with a class in place of "auto"; the same source under the same rules always gets the same one.
+
+    `source`: also what is known of one that is no file here. `has_archive`: the network has enough archive nodes for one
+    segment.
+
+    Raises:
+        InputError: the source cannot be read.
+    """
+    facts, said = source if isinstance(source, Facts) else STREAM, list[str]()
+    if isinstance(source, Path):
+        facts, said = await asyncio.to_thread(look_at, source, SourceOptions.of(options))
+    if options.class_name != AUTO:
+        return Choice(options, facts, None, "", tuple(said))
+    decision = where_archive_fits(decide(facts, policy.rules), has_archive=has_archive)
+    chosen = replace(
+        options,
+        class_name=decision.class_name,
+        k=decision.k,
+        m=decision.m,
+        term=options.term or decision.term,
+        archive_after_days=decision.archive_after_days,
+    )
+    choice = Choice(chosen, facts, decision, policy.where, tuple(said))
+    return replace(choice, options=replace(chosen, by_default=choice.is_default))
+
+
+async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int) -> Choice:
+    """The choice on a network that has registered so many nodes of its class's role. Only the default is ever changed.
+
+    Raises:
+        LedgerRefused: the class cannot fit, or no default does; the same refusal as a reservation's.
+    """
+    options = choice.options
+    geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
+    width = geometry.n if nodes >= geometry.n else await _width(source, choice, geometry)
+    if nodes >= ((width or geometry.n) if choice.is_default else geometry.m + 1):  # a source may compress to m + 1 copies
+        return choice
+    small = default_geometry(nodes) if choice.is_default else None
+    if small is None:
+        what, needed = (
+            ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
+        )
+        advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "omit the class to use the best one that fits"
+        raise LedgerRefused(
+            NO_NODES,
+            f"{what} needs {needed} {role} nodes, but the network has {nodes}",
+            hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
+            needed=needed,
+            known=nodes,
+            role=role,
+        )
+    sized = (
+        f"class {SMALL_CLASS} ({small}) survives the loss of any {small.m} nodes; the network has {nodes} of the {STANDARD.n} "
+        "that class standard needs. As it grows, the home's daemon or 'dds tier upgrade' re-encodes the content"
+    )
+    return replace(choice, options=replace(options, class_name=SMALL_CLASS, k=small.k, m=small.m), sized=sized)
+
+
+def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) -> Choice:
+    """A default that came to class standard, on a network of `nodes` of which `available` can take data now."""
+    usual, (name, geometry) = class_within(nodes, nodes, data_bytes), class_within(nodes, available, data_bytes)
+    if geometry != usual.geometry:
+        nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual.geometry))
+        sized = (
+            f"{geometry} instead of {usual.geometry}, because too few nodes can take data now: a segment has {nines} nines a "
+            f"year instead of {usual_nines}"
+        )
+        choice = replace(choice, sized=sized, is_narrowed=True)
+    if name != WIDE_CLASS:
+        return choice
+    return replace(choice, options=replace(choice.options, class_name=name, k=geometry.k, m=geometry.m))
+
+
+async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:
+    """The most nodes that a segment of this put takes; None if that is not known beforehand."""
+    if isinstance(source, Path):
+        width = (await explain_put(source, choice)).nodes_per_segment
+        return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
+    return None
+
+
+async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
+    """What would be stored, and how safely, without storing it.
+
+    Raises:
+        InputError, SourceChangedError: about the source.
+    """
+    if not isinstance(source, Path):
+        raise InputError("cannot explain a put from standard input: its size is unknown", hint="write it to a file first")
+    options = choice.options
+    tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+    geometry = class_geometry(options.class_name, options.k, options.m)
+    block_bytes, blocks = tree.root.tsize, tree.blocks
+    if options.private or options.key_of is not None:
+        block_bytes, blocks = encrypted_dag_max(block_bytes, blocks, name_of(source))
+    packed_bytes = packed_bytes_max(geometry, block_bytes, blocks)
+    sizes = [sizes_by_index(shapes) for shapes in segments_of(geometry, packed_bytes)]
+    widths = [len(each) for each in sizes]
+    decision = choice.decision
+    return Explanation(
+        facts=choice.facts,
+        class_name=options.class_name,
+        k=geometry.k,
+        m=geometry.m,
+        rules=choice.where,
+        rule=decision.rule if decision is not None else 0,
+        label=decision.label if decision is not None else "",
+        why=decision.why if decision is not None else "you specified it",
+        passed_over=decision.passed_over if decision is not None else (),
+        term=options.term,
+        archive_after_days=decision.archive_after_days if decision is not None else None,
+        content_bytes=tree.content_bytes,
+        block_bytes=block_bytes,
+        packed_bytes=packed_bytes,
+        stored_bytes=sum(map(sum, sizes)),
+        segments=len(widths),
+        nodes_per_segment=max(widths),
+        losses_survived=geometry.m,
+        loss_chances=loss_chances(geometry, widths),
+        assumption=ASSUMPTION,
+        notes=(*filter(None, [choice.sized]), *choice.said),
+    )
+
+
+def loss_chances(geometry: Geometry, widths: Sequence[int]) -> tuple[LossChance, ...]:
+    """For segments of so many nodes each: a binomial tail for one, and that any of them goes, drawn independently."""
+    rows = []
+    for node_loss in NODE_LOSSES:
+        each = [loss_probability(Geometry(width - geometry.m, geometry.m), node_loss) for width in widths]
+        content = -math.expm1(sum(math.log1p(-chance) for chance in each))
+        rows.append(LossChance(node_loss, max(each), content))
+    return tuple(rows)

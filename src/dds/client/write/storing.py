@@ -1,0 +1,420 @@
+"""Prepares a put: chooses its class, encryption and quote, and whether this process or the home's daemon uploads it. The
+methods of the same names in session.py document the behaviour; write/put.py uploads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final, TypeVar
+
+from dds.client.discovery.network import Network
+from dds.client.links import link_text
+from dds.client.payment.auto_renewal import fund_renewals
+from dds.client.payment.escrow_claims import EscrowClaims
+from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.put_payment import NO_NODES, PutPayment, open_desk
+from dds.client.payment.registry import NodeCounts, Supply
+from dds.client.results import Progress, PutOptions, PutResult, on_network
+from dds.client.write.anchor_source import Filler, has_rooms
+from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, widen
+from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
+from dds.client.write.origin_client import own_daemon
+from dds.client.write.partial_import import stored_already
+from dds.client.write.preview import is_small_file
+from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of
+from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
+from dds.client.write.renaming import renaming_notes
+from dds.client.write.stoppable_input import read_ahead
+from dds.client.write.stored_segments import Mend
+from dds.content.anchors import anchor_bytes, find_anchor
+from dds.content.builder import FILE_LINKS_MAX, Sink
+from dds.content.private import Keys
+from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, SMALL_CLASS, STANDARD, WIDE_CLASS, WIDE_LADDER, class_geometry
+from dds.ledger_client.outage import surviving_outages
+from dds.ledger_client.spending import quoted, separately
+from dds.placement.policy import AUTO, FALLBACK_CLASS, Facts
+from dds.placement.roles import storage_role
+from dds.placement.sizing import WIDE_BYTES_MIN, widest_geometry
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
+from dds.primitives.ids import ID_BYTES
+from dds.primitives.money import format_tokens
+from dds.protocol.quote import packed_bytes_max
+from dds.storage.client_state.care_notes import Private
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.standing_terms import StandingTerms
+from dds.storage.homes.home import Home
+from dds.storage.homes.policy_file import load_policy
+from dds.storage.trees.car_file import CarDag
+from dds.storage.trees.source import BuiltTree, SourceOptions, build_stream, measure_dag
+from dds.wire.log import POST_BYTES_MAX
+from dds.wire.rooms import Room
+
+OUTAGE_HINT: Final = (
+    "the default class is not lowered during an outage: repeat the put when the nodes are back, or choose a geometry with "
+    "--class custom -k K -m M"
+)
+
+WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"
+
+T = TypeVar("T")
+PutPost = Callable[[Path | KeptSource, PutOptions, PutPayment, Confirm, Private | None], Awaitable[PutResult | None]]
+ExplainPost = Callable[[Path, PutOptions, PutPayment, Explanation], Awaitable[Explanation]]
+
+
+@dataclass(frozen=True, slots=True)
+class _Bytes:
+    data: bytes
+    options: SourceOptions = field(default_factory=SourceOptions)
+
+    def replay(self, sink: Sink) -> BuiltTree:
+        return build_stream(io.BytesIO(self.data), self.options, sink)
+
+
+class Storing:
+    def __init__(
+        self,
+        network: Network,
+        catalog: Catalog,
+        home: Home,
+        claims: EscrowClaims,
+        standing: StandingTerms,
+        repair: Mend | None = None,
+    ) -> None:
+        """`repair` lets a put reuse an earlier segment that lacks holders; without it, its blocks are uploaded again."""
+        self.network, self._catalog, self._home = network, catalog, home
+        self._claims, self._standing = claims, standing
+        self._repair = repair
+        self._counts = NodeCounts(network.now_ms)
+
+    async def put(
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+        salt: bytes,
+        post: PutPost | None = None,
+    ) -> PutResult:
+        """`salt`: of the content that `options.key_of` names. `post` may take a put of the default class into the log."""
+        self._catalog.check_writable()
+        put = partial(self._put, progress=progress, total_bytes=total_bytes, confirm=confirm, salt=salt, post=post)
+        if not isinstance(source, Path):
+            return await self._put_stream(source, options, put)
+        if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
+            self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
+            if len(self.network.storing_nodes()) >= STANDARD.n:  # counting them costs a round trip; reserving checks it too
+                try:
+                    return await self._fitted(partial(self._choose, source, options, counting=False), partial(put, source))
+                except LedgerRefused as refusal:
+                    if refusal.refusal != NO_NODES:
+                        raise
+        return await self._fitted(partial(self._choose, source, options), partial(put, source))
+
+    async def _put_stream(
+        self, stream: BinaryIO, options: PutOptions, put: Callable[[BinaryIO, Choice], Awaitable[PutResult]]
+    ) -> PutResult:
+        """In class wide its first bytes tell whether it is short. Only then can it be sent again in a narrower geometry."""
+        choice = await self._choose(stream, options)
+        if not _may_narrow(choice):
+            return await put(stream, choice)
+        data, stream = await read_ahead(stream, WIDE_BYTES_MIN)
+        if data is None:
+            return await self._fitted(partial(self._choose, stream, options), partial(put, stream), is_repeatable=False)
+        choose = partial(self._choose, stream, options, data_bytes=len(data))
+        return await self._fitted(choose, lambda choice: put(io.BytesIO(data), choice))
+
+    async def _fitted(
+        self, choose: Callable[[], Awaitable[Choice]], store: Callable[[Choice], Awaitable[T]], *, is_repeatable: bool = True
+    ) -> T:
+        """Store as chosen. A wide default that finds too few nodes, before it has paid for anything, is chosen again narrower:
+        down to class standard, a put never fails because of its width."""
+        for _ in WIDE_LADDER:
+            if not _may_narrow(choice := await choose()):
+                return await store(choice)
+            try:
+                return await store(choice)
+            except (NotEnoughNodes, LedgerRefused) as error:
+                if isinstance(error, LedgerRefused) and error.refusal != NO_NODES:
+                    raise
+                self._counts.note_too_wide(class_geometry(WIDE_CLASS, choice.options.k, choice.options.m).n)
+                if not is_repeatable or error.fields.get("segments_paid"):
+                    error.hint = WIDE_HINT
+                    raise
+        return await store(await choose())
+
+    async def put_bytes(self, name: str, data: bytes, options: PutOptions) -> PutResult:
+        """A file under any name in the catalog. Its quote is accepted unasked."""
+        return await self.put_blocks(name, _Bytes(data), len(data), options)
+
+    async def put_blocks(self, name: str, blocks: Blocks, size: int, options: PutOptions, leaves_max: int = 0) -> PutResult:
+        """The same of a file that the caller has cut into blocks. With `leaves_max` a lack of money is found up front."""
+        count = leaves_max + leaves_max // FILE_LINKS_MAX + 2
+
+        async def store(choice: Choice) -> PutResult:
+            geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
+            packed_bytes = packed_bytes_max(geometry, size + count * LINK_BYTES_MAX, count) if leaves_max else None
+            source = KeptSource(blocks, name, os.urandom(ID_BYTES), packed_bytes)  # never resumed
+            return await self._store(source, choice.options, lambda progress: None, size, accept)
+
+        return await self._fitted(partial(self._choose, Facts(name, "file", "application/octet-stream", size), options), store)
+
+    async def put_anchor(self, name: str, room: Room, options: PutOptions) -> PutResult:
+        """The same of the anchor of a head or log. From rules 8 on nothing is uploaded."""
+        self._catalog.check_writable()
+        size = anchor_bytes(room.log_bytes)
+        with surviving_outages():
+            is_room = await has_rooms(self.network.configured_ledger())
+        anchor = await asyncio.to_thread(find_anchor, room)
+
+        async def store(choice: Choice) -> PutResult:
+            geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
+            packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
+            source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
+            return await self._store(source, choice.options, lambda progress: None, size, accept)
+
+        facts = Facts(name, "file", "application/octet-stream", size)
+        choose = partial(self._choose, facts, options, with_rules=not room.log_bytes, data_bytes=0)  # holders keep copies
+        return await self._fitted(choose, store)
+
+    async def _put(
+        self,
+        source: Path | BinaryIO,
+        choice: Choice,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+        salt: bytes,
+        post: PutPost | None,
+    ) -> PutResult:
+        async def store(source: Source, options: PutOptions, private: PrivateSource | None = None) -> PutResult:
+            if post is not None and choice.is_default and (desk := self._desk(options, confirm)) is not None:
+                inside = None if private is None else Private(private.salt, private.plain.kind, private.plain.content_bytes)
+                small, source = await _as_post(source, options)
+                with _limited(confirm) as limiting:
+                    result = None if small is None else await post(small, options, desk, limiting, inside)
+                if result is not None:
+                    return replace(result, link=link_text(result.content))
+            return await self._store(source, options, progress, total_bytes, confirm)
+
+        options, confirm = choice.options, choice.warning(confirm)
+        name, care = name_of(source), self._catalog.care
+        if not options.private and options.key_of is None:
+            if options.private is None and name and await asyncio.to_thread(care.is_guarded, name):
+                raise InputError(
+                    f"{name} was private when this home last put it",
+                    hint="pass --private or --public (in Python: private=True or False)",
+                )
+            result = await store(source, choice.options)
+        else:
+            await asyncio.to_thread(care.guard, name)
+            keys = Keys(self.network.key.seed)
+            private = PrivateSource(source, choice.options, keys, salt, progress)
+            async with private.prepared(self._home.spool_dir) as encrypted:
+                result = await store(encrypted, private.options, private)
+            plain, link = private.plain, link_text(result.content, keys.key_of(private.salt))
+            note = Private(private.salt, plain.kind, plain.content_bytes)
+            await asyncio.to_thread(care.note_private, result.content, note)
+            await asyncio.to_thread(care.guard, cid_text(result.content))  # what a get may call its copy
+            result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
+        return replace(result, notes=[*choice.notes, *result.notes])
+
+    async def _store(
+        self,
+        source: Source,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+    ) -> PutResult:
+        desk = self._desk(options, confirm)
+        packed_bytes = None if desk is None else await dag_bytes(source, options)
+        if options.ack == "all" or isinstance(source, KeptSource):
+            put = Put(self.network, self._catalog, self._home.spool_dir, options, progress, desk=desk, mend=self._repair)
+            with self._watching_size(options, desk), _limited(confirm, has_total=packed_bytes is not None) as limiting:
+                if desk is not None:
+                    desk.confirm = limiting
+                result = await put.run(source, total_bytes, packed_bytes)
+            result = replace(result, notes=[*result.notes, *await self.fund_renewals()])
+        else:
+            with surviving_outages():
+                offer = None if desk is None else await desk.offer(packed_bytes)
+            if offer is not None and not confirm(offer):
+                raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+            async with own_daemon(self._home, self.network) as daemon:
+                result = await daemon.put(
+                    source, options, progress, None if offer is None or confirm is accept else offer.total
+                )
+            if not result.on_network:
+                name = listed_name(source)
+                notes = await asyncio.to_thread(renaming_notes, self._catalog, result.content, name, is_held=True)
+                result = replace(result, notes=[*result.notes, *notes])
+        if options.class_name == SMALL_CLASS and options.ack == "all":
+            result = replace(result, losses_survived=options.m)
+        return replace(result, link=link_text(result.content))
+
+    async def in_default_class(self, size: int, options: PutOptions) -> PutOptions:
+        """For what holds many objects: the default that fits the network, whatever the home's rules say of files."""
+        return (await self._choose_default(size, options)).options
+
+    async def with_default_class(self, size: int, options: PutOptions, store: Callable[[PutOptions], Awaitable[T]]) -> T:
+        """Run `store` with `in_default_class`, and again with a narrower geometry if it finds too few nodes."""
+        return await self._fitted(partial(self._choose_default, size, options), lambda choice: store(choice.options))
+
+    async def _choose_default(self, size: int, options: PutOptions) -> Choice:
+        facts = Facts("", "file", "application/octet-stream", size)
+        return await self._choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)
+
+    def new_put(self, options: PutOptions) -> Put:
+        """Of content that has its class, whose quote was accepted before, and that nobody waits to read."""
+        catalog, spool_dir, desk = self._catalog, self._home.spool_dir, self._desk(options, accept)
+        return Put(self.network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=desk, mend=self._repair)
+
+    async def fund_renewals(self) -> list[str]:
+        """Notes for the put, which has succeeded whatever happens here."""
+        config, network = self._home.client_config(), self.network
+        if not (config.ledger and config.renew_limit):
+            return []
+        ledger = network.ledger(config.ledger_access)
+        try:
+            with separately():  # renew_limit bounds it
+                funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit, network.now_ms())
+        except DDSError as error:
+            return [f"no money was set aside for renewals: {error.message}"]
+        moved = f"moved {format_tokens(funded.deposited)} from your account into escrow for automatic renewal"
+        return [*([moved] if funded.deposited else []), *([funded.problem] if funded.problem else [])]
+
+    async def explain(self, source: Path | BinaryIO, options: PutOptions, post: ExplainPost | None = None) -> Explanation:
+        choice = await self._choose(source, options)
+        found = await explain_put(source, choice)
+        desk = self._desk(choice.options, accept)
+        if desk is None:
+            return found
+        try:
+            found = replace(found, offer=await desk.offer(found.packed_bytes))
+            if post is not None and isinstance(source, Path) and choice.is_default:
+                return await post(source, choice.options, desk, found)
+            return found
+        except InputError as error:  # the price is above the limit, or the account has too little
+            return replace(found, no_offer=error.message)
+
+    async def import_car(
+        self,
+        source: CarSources,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        confirm: Confirm,
+        *,
+        gaps: bool,
+    ) -> AsyncGenerator[ImportedRoot, None]:
+        self._catalog.check_writable()
+        if options.private or options.key_of is not None:
+            raise InputError("a CAR file is stored under its own root, so it cannot be private", hint="put the file itself")
+        async with read_car(source, self._home.spool_dir, progress, partial=gaps) as dags:
+            for dag in dags:
+                await self.network.keep_current()
+                may_shrink = dag.missing or dag.external
+                if may_shrink and (unchanged := await stored_already(self.network, self._catalog, dag)) is not None:
+                    yield ImportedRoot(dag.root, unchanged, dag.source, dag.blocks)
+                    continue
+                choose = partial(self._choose, facts_of_dag(dag), replace(options, ack="all"))
+                result = await self._fitted(choose, partial(self._store_dag, dag, progress, confirm))
+                notes = [*notes_of(dag, is_last=dag is dags[-1]), *result.notes]
+                yield ImportedRoot(dag.root, replace(result, notes=notes), dag.source, dag.blocks)
+
+    async def _store_dag(
+        self, dag: CarDag, progress: Callable[[Progress], None], confirm: Confirm, choice: Choice
+    ) -> PutResult:
+        kept = kept_source(dag, choice.options, self.network.key.public)
+        result = await self._store(kept, choice.options, progress, dag.unique_bytes, choice.warning(confirm))
+        return replace(result, notes=[*choice.notes, *result.notes])
+
+    async def _choose(
+        self,
+        source: Path | BinaryIO | Facts,
+        options: PutOptions,
+        *,
+        counting: bool = True,
+        with_rules: bool = True,
+        data_bytes: int | None = None,
+    ) -> Choice:
+        """`data_bytes`: what chooses the geometry in class wide, if not the source's size."""
+        await self.network.keep_current()
+        policy = await asyncio.to_thread(load_policy, self._home)
+        policy = policy if with_rules else replace(policy, rules=())
+        config = self._home.client_config()
+        has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
+        choice = await choose_class(source, options, policy, has_archive=has_archive)
+        choice = replace(choice, options=on_network(choice.options, config))
+        data_bytes = choice.facts.size_bytes if data_bytes is None else data_bytes
+        if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
+            known = len(self.network.candidates(FALLBACK_CLASS))
+            return self._widened(choice, Supply(known, known), data_bytes)
+        name, k, m = choice.options.class_name, choice.options.k, choice.options.m
+        ledger, supply = self.network.ledger(config.ledger_access), None
+        with surviving_outages():
+            nodes = await self._counts.count(ledger, storage_role(name), class_geometry(name, k, m).n)
+            if choice.is_default and nodes >= STANDARD.n:
+                supply = await self._counts.supply(ledger, widest_geometry(data_bytes))
+        with self._watching_size(choice.options):
+            return self._widened(await fit_network(source, choice, nodes), supply, data_bytes)
+
+    def _widened(self, choice: Choice, supply: Supply | None, data_bytes: int | None) -> Choice:
+        if supply is None or not choice.is_default:
+            return choice
+        return widen(choice, supply.nodes, self._counts.at_most(supply.available - len(choice.options.avoid)), data_bytes)
+
+    @contextmanager
+    def _watching_size(self, options: PutOptions, desk: PutPayment | None = None) -> Iterator[None]:
+        """After a failure for lack of nodes, the next put counts them again."""
+        try:
+            yield
+        except (NotEnoughNodes, LedgerRefused) as error:
+            self._counts.forget()
+            if options.class_name == WIDE_CLASS and desk is not None:
+                error.fields["segments_paid"] = desk.spent.segments + desk.spent.sponsored
+            if options.class_name == SMALL_CLASS and isinstance(error, NotEnoughNodes):
+                error.hint = OUTAGE_HINT
+            raise
+
+    def _desk(self, options: PutOptions, confirm: Confirm) -> PutPayment | None:
+        address = self._home.client_config().ledger
+        if not address and options.sealed:
+            raise InputError("sealing requires a ledger, and this home has none configured", hint="omit --sealed")
+        if not address:
+            return None
+        return open_desk(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+
+
+def _may_narrow(choice: Choice) -> bool:
+    """Not what the daemon sends: it keeps trying by itself."""
+    return choice.is_default and choice.options.class_name == WIDE_CLASS and choice.options.ack == "all"
+
+
+def _limited(confirm: Confirm, *, has_total: bool = True) -> AbstractContextManager[Confirm]:
+    """The accepted quote limits the block, unless nobody is shown one, or it is a stream's price per GiB."""
+    return quoted(confirm) if has_total and confirm is not accept else nullcontext(confirm)
+
+
+async def _as_post(source: Source, options: PutOptions) -> tuple[Path | KeptSource | None, Source]:
+    """What to offer to the log, if anything; and what to store if the log does not take it."""
+    if isinstance(source, Path | KeptSource):
+        return source, source
+    data, stream = await read_ahead(source, POST_BYTES_MAX)
+    return None if data is None else KeptSource(_Bytes(data, SourceOptions.of(options)), "-", b""), stream
+
+
+async def dag_bytes(source: Source, options: PutOptions) -> int | None:
+    """What a source takes in segments at most, blocks and index rows, from its metadata; None for a stream."""
+    if not isinstance(source, Path):
+        return source.packed_bytes if isinstance(source, KeptSource) else None
+    tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+    return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)

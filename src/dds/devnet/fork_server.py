@@ -1,0 +1,147 @@
+"""A fork server that starts a devnet's nodes together, importing their code only once.
+
+Imports dominate a node's start time, so one process imports the code and then forks. Each node gets its own session, console,
+readiness pipe and command line, indistinguishable from those of processes.spawn. Until it exits, the fork server looks like one
+of the nodes, so stopping the devnet stops it too.
+
+The caller chooses the nodes.
+Source: Linux, proc(5), arg_start and arg_end of /proc/PID/stat.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import os
+import pkgutil
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from dds import node
+from dds.node import daemon
+from dds.runtime.processes import python_command, spawn
+from dds.runtime.ready import READY_FD
+
+NURSERY: Final = "dds.devnet.fork_server"
+NODE_PROGRAM: Final = ("uvloop", "opendht", "encodings.idna", "dds.transport.heap", "dds.proofs.fold")  # beside dds.node
+UNUSED_PARTS: Final = ("dds.node.home.", "dds.node.origin.", "dds.node.repair.home", "dds.node.peers.port_keeper")
+MODULE_ARGUMENT, HOME_ARGUMENT = 3, 5  # where they stand in a node's command line
+ARG_START, ARG_END = 45, 46  # fields of /proc/PID/stat behind the program's name
+
+
+class Seedling(msgspec.Struct, frozen=True):
+    """One node that is to be: told on the nursery's standard input."""
+
+    home: str
+    console: str
+    ready: int  # the write end of its readiness pipe
+
+
+def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]:
+    """Start a node in each home; its output goes to the console named there.
+
+    Returns:
+        the read ends of their readiness pipes, in order, which the caller closes. That of a node that did not come to life is
+        at its end.
+
+    Raises:
+        OSError: nodes may run then.
+    """
+    if len(consoles) < 2 or sys.platform != "linux":
+        return [spawn(daemon.__name__, home, console=console)[1] for home, console in consoles.items()]
+    pipes = [os.pipe() for _ in consoles]
+    told = [write for _, write in pipes]
+    seedlings = [Seedling(str(home), str(at), ready) for (home, at), ready in zip(consoles.items(), told, strict=True)]
+    try:
+        _sow(seedlings, timeout_s)
+    except BaseException:
+        for ready, _ in pipes:
+            os.close(ready)
+        raise
+    finally:
+        for ready in told:
+            os.close(ready)
+    return [ready for ready, _ in pipes]
+
+
+def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
+    """Run the nursery to its end: then all nodes have processes."""
+    longest = max((each.home for each in seedlings), key=len)  # every node's command line fits into its place
+    argv = python_command(NURSERY, "--home", longest, "--ready-fd", str(READY_FD))
+    with ExitStack() as stack:
+        console = stack.enter_context(open(seedlings[0].console, "ab"))
+        nursery = stack.enter_context(
+            subprocess.Popen(
+                argv,
+                stdin=subprocess.PIPE,
+                stdout=console,
+                stderr=console,
+                pass_fds=[each.ready for each in seedlings],
+                start_new_session=True,
+            )
+        )
+        stack.callback(nursery.kill)
+        with suppress(subprocess.TimeoutExpired):  # it is killed, and the nodes that are missing are seen by their pipes
+            nursery.communicate(msgspec.json.encode(seedlings), timeout_s)
+
+
+def main() -> int:
+    """The nursery, and then each of the nodes."""
+    seedlings = msgspec.json.decode(sys.stdin.buffer.read(), type=list[Seedling])
+    _load()
+    for seedling in seedlings:
+        if os.fork() == 0:
+            _part(seedling, [each.ready for each in seedlings])
+            code = daemon.main(["--home", seedling.home, "--ready-fd", str(READY_FD)])
+            os._exit(code)  # the interpreter's clearing up would copy every page that is shared
+    return 0
+
+
+def _load() -> None:
+    """Everything that a node would import or initialize by itself."""
+    with daemon.loading():
+        parts = (each.name for each in pkgutil.walk_packages(node.__path__, f"{node.__name__}."))
+        for name in (*NODE_PROGRAM, *(name for name in parts if not name.startswith(UNUSED_PARTS))):
+            import_module(name)
+        from dds.transport.tls import client_context
+
+        client_context(None)  # the first one makes OpenSSL load its algorithms
+
+
+def _part(seedling: Seedling, pipes: Sequence[int]) -> None:
+    """Give this process all that is a node's own."""
+    _rename(seedling.home)
+    os.setsid()
+    ready = fcntl.fcntl(seedling.ready, fcntl.F_DUPFD_CLOEXEC, READY_FD + 1)
+    for pipe in pipes:
+        os.close(pipe)
+    os.dup2(ready, READY_FD)
+    os.close(ready)
+    empty = os.open(os.devnull, os.O_RDONLY)
+    console = os.open(seedling.console, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    for descriptor, standard in ((empty, 0), (console, 1), (console, 2)):
+        os.dup2(descriptor, standard)
+    os.close(empty)
+    os.close(console)
+
+
+def _rename(home: str) -> None:
+    """Write a node's command line over the nursery's, where the system reads it."""
+    argv = Path("/proc/self/cmdline").read_bytes().split(b"\0")[:-1]
+    argv[MODULE_ARGUMENT], argv[HOME_ARGUMENT] = os.fsencode(daemon.__name__), os.fsencode(home)
+    fields = Path("/proc/self/stat").read_text().rpartition(") ")[2].split()
+    start, end = int(fields[ARG_START]), int(fields[ARG_END])
+    line = b"\0".join(argv) + b"\0"
+    assert len(line) <= end - start, "the nursery has the longest of all command lines"
+    ctypes.memmove(start, line.ljust(end - start, b"\0"), end - start)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

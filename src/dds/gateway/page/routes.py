@@ -1,0 +1,217 @@
+"""Which request of the pages leads where, and who may make it.
+
+    /open/CID/path                        the reader; /open/stream.js lets it play what it decrypts
+    /page/blocks/CONTENT/CID              one block of a content; for pages of any origin, and for the reader on a disk
+    /page/network  nodes/ID  contents/CID what all can know
+    /page/home/...                        with the token only: the home's list, links and sites; storing and changing
+
+The home's list needs the token because a ContentID is all that it takes to read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final
+
+from aiohttp import web
+
+from dds.client.overview import Observer
+from dds.client.read.paths import check_kept
+from dds.client.results import PutOptions
+from dds.client.session import ClientSession
+from dds.content.block import Ref
+from dds.gateway import headers
+from dds.gateway.address import names_of
+from dds.gateway.page import actions, assets
+from dds.gateway.page.changes import Action, Changes
+from dds.gateway.page.figures import Figures, Json
+from dds.gateway.page.sites import SITES_SHOWN_MAX, own_sites, site_json
+from dds.gateway.page.token import check_token
+from dds.gateway.page.uploads import Uploads
+from dds.gateway.port import Contents, Door, Refused
+from dds.gateway.refusal import Refusal
+from dds.primitives.cid import CID
+from dds.primitives.foreign_cid import read_spelled_cid
+from dds.primitives.ids import parse_id
+from dds.primitives.units import MIB
+from dds.runtime.proxies import Origin
+from dds.runtime.tasks import cancel_all, within
+from dds.storage.homes.home import Home
+
+PATIENCE_S: Final = 120.0  # for an answer, for a block to be taken, for the next bytes of a file
+FIGURES_AT_ONCE: Final = 4  # that strangers have the network asked for
+BLOCKS_AT_ONCE: Final = 128  # in memory on their way to browsers
+TITLE_CHARS_MAX: Final = 300
+_JSON_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+_BLOCK_HEADERS: Final = {**_JSON_HEADERS, **headers.COMMON, "Cache-Control": headers.FOR_GOOD}
+
+
+@asynccontextmanager
+async def page_doors(client: ClientSession, home: Home, contents: Contents, refused: Refused) -> AsyncIterator[dict[str, Door]]:
+    """By the first name of their paths."""
+    uploads, changes = Uploads(client, home.spool_dir), Changes()
+    tidying = asyncio.create_task(uploads.run())
+    try:
+        async with Observer(home, client=client, contents=False) as observer:
+            desk = _Desk(client, home, contents, refused, Figures(client, home, observer), uploads, changes)
+            yield {"open": _static, "page": desk.answer}
+    finally:
+        await cancel_all([tidying])
+        await changes.close()
+
+
+async def _static(request: web.BaseRequest, _origin: Origin) -> web.Response:
+    if request.method not in ("GET", "HEAD"):
+        raise Refusal(405, "this page is read-only")
+    return assets.worker() if request.path == "/open/stream.js" else assets.reader()
+
+
+class _Desk:
+    def __init__(
+        self,
+        client: ClientSession,
+        home: Home,
+        contents: Contents,
+        refused: Refused,
+        figures: Figures,
+        uploads: Uploads,
+        changes: Changes,
+    ) -> None:
+        self._client, self._home, self._refused, self._figures, self._uploads = client, home, refused, figures, uploads
+        self._contents, self._changes = contents, changes
+        self._figuring, self._sending = asyncio.Semaphore(FIGURES_AT_ONCE), asyncio.Semaphore(BLOCKS_AT_ONCE)
+
+    async def answer(self, request: web.BaseRequest, _origin: Origin) -> web.StreamResponse:
+        match request.method, request.raw_path.partition("?")[0].split("/")[2:]:
+            case _, ["home", *rest]:
+                check_token(self._home, request.headers.get("Authorization", ""))
+                found = await self._for_owner(request, rest)
+            case "GET", ["blocks", content, cid]:
+                async with self._sending:
+                    return await self._block(request, self._served(content), self._served(cid))
+            case "GET", names:
+                async with asyncio.timeout(PATIENCE_S), self._figuring:
+                    found = await self._for_all(names)
+            case _:
+                raise Refusal(405, "this route is read-only")
+        return web.json_response(found, headers=_JSON_HEADERS)
+
+    async def _for_all(self, names: Sequence[str]) -> Json:
+        match names:
+            case ["network"]:
+                return await self._figures.network()
+            case ["nodes", node]:
+                return await self._figures.node(parse_id(node, "NodeID"))
+            case ["contents", content]:
+                return await self._figures.content(self._served(content))
+        raise Refusal(404, "no such route")
+
+    async def _for_owner(self, request: web.BaseRequest, names: Sequence[str]) -> Json:
+        match request.method, names:
+            case "GET", ["contents"]:
+                return await self._figures.home()
+            case "GET", ["links", content]:
+                return {"link": await self._client.link(read_spelled_cid(content)[0])}
+            case "GET", ["sites"]:
+                async with asyncio.timeout(PATIENCE_S):
+                    return {"sites": [site_json(each) for each in await own_sites(self._client, SITES_SHOWN_MAX)]}
+            case "POST", ["contents" | "sites", *_]:
+                action, title = self._action(names, request.query.get("term", "")), request.query.get("title", "")
+                async with asyncio.timeout(PATIENCE_S):
+                    return (await self._changes.propose(title[:TITLE_CHARS_MAX], action)).status
+            case _, ["changes", *rest]:
+                return self._change(request, rest)
+        return await self._upload(request, names)
+
+    def _action(self, names: Sequence[str], term: str) -> Action:
+        match names:
+            case ["contents", content, "renew"]:
+                return partial(actions.renew, self._client, [read_spelled_cid(content)[0]], term)
+            case ["contents", content, "remove"]:
+                return partial(actions.remove, self._client, read_spelled_cid(content)[0])
+            case ["sites", name, "renew"]:
+                return partial(actions.renew_site, self._client, name, term)
+            case ["sites", name, "remove"]:
+                return partial(actions.remove_site, self._client, name)
+            case ["sites", name, "rollback", version] if (number := _decimal(version)) is not None:
+                return partial(actions.roll_back, self._client, name, number)
+        raise Refusal(404, "no such route")
+
+    def _change(self, request: web.BaseRequest, names: Sequence[str]) -> Json:
+        match request.method, names:
+            case "GET", []:
+                return {"changes": self._changes.confirmed()}
+            case "GET", [name]:
+                return self._changes.named(name).status
+            case "POST", [name, "confirm"]:
+                self._changes.named(name).confirm(_number(request, "proposal"))
+                return self._changes.named(name).status
+            case "DELETE", [name]:
+                self._changes.forget(name)
+                return {}
+        raise Refusal(404, "no such route")
+
+    async def _upload(self, request: web.BaseRequest, names: Sequence[str]) -> Json:
+        match request.method, names:
+            case "GET", ["uploads"]:
+                return self._uploads.all()
+            case "POST", ["uploads"]:
+                return {"upload": self._uploads.begin()}
+            case "DELETE", ["uploads", name]:
+                upload = self._uploads.named(name)
+                await self._uploads.end(name)
+                return upload.told  # it may have been stored just before
+            case "PUT", ["uploads", name, "files", *path] if path:
+                if request.content_length is None:
+                    raise Refusal(411, "an upload needs a Content-Length header")
+                pieces = _body(request) if path[-1] else None
+                await self._uploads.named(name).receive(names_of("/".join(path)), request.content_length, pieces)
+            case "POST", ["uploads", name, "public" | "private" | "as-before" as how]:
+                private = {"public": False, "private": True}.get(how)
+                options = PutOptions(term=request.query.get("term", ""), private=private)
+                await self._uploads.named(name).quote(options, request.query.get("site", ""))
+            case "POST", ["uploads", name, "store"]:
+                self._uploads.named(name).store(_number(request, "quote"))
+            case "GET", ["uploads", name]:
+                pass
+            case _:
+                raise Refusal(404, "no such route")
+        return self._uploads.named(name).told
+
+    def _served(self, text: str) -> CID:
+        cid = read_spelled_cid(text)[0]
+        check_kept(cid)
+        if (refused := self._refused(cid)) is not None:
+            raise Refusal(*refused)
+        return cid
+
+    async def _block(self, request: web.BaseRequest, content: CID, cid: CID) -> web.StreamResponse:
+        """By its position, so that it is found whatever this gateway has seen before."""
+        async with asyncio.timeout(PATIENCE_S), self._contents.reading(content) as (held, root):
+            start = _number(request, "start") if root.start == 0 else None
+            block = (await held.fetch([root if cid == content else Ref(cid, start, _number(request, "size"))]))[0]
+        response = web.Response(body=block, content_type="application/vnd.ipld.raw", headers=_BLOCK_HEADERS)
+        with suppress(TimeoutError, ConnectionError):
+            async with asyncio.timeout(PATIENCE_S):
+                await response.prepare(request)
+                await response.write_eof()
+                return response
+        if request.transport is not None:
+            request.transport.abort()
+        return response
+
+
+def _number(request: web.BaseRequest, name: str) -> int | None:
+    return _decimal(request.query.get(name, ""))
+
+
+def _decimal(text: str) -> int | None:
+    return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else None
+
+
+async def _body(request: web.BaseRequest) -> AsyncIterator[bytes]:
+    while piece := await within(request.content.read(MIB), PATIENCE_S):
+        yield piece

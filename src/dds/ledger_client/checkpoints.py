@@ -1,0 +1,156 @@
+"""Resumable download of a checkpoint from a ledger host, verifying each part before the next.
+
+An interrupted download leaves FILE.part, from which the same call resumes; an invalid part discards it. At most one part is in
+memory.
+Source: docs/spec/ledger.md, "Checkpoints".
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dds.ledger.checkpoint import Buckets, Checkpoint, open_index
+from dds.ledger.genesis import genesis_bytes
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import FormatError, NotFoundError, PeerProtocolError
+from dds.primitives.ids import id_text
+from dds.storage.ledger_state.checkpoint_file import CheckpointWriter
+from dds.wire.ledger_api import Head
+from dds.wire.ledger_checkpoint import FIRST_PART, HEAD_PART, INDEX_PART
+
+GENESIS_PIECE: Final = 0  # of a file; the parts come behind it
+
+
+@dataclass(frozen=True, slots=True)
+class Offered:
+    """A checkpoint that a host has, its index checked."""
+
+    client: LedgerClient
+    head: Head
+    head_raw: bytes
+    index_raw: bytes
+    checkpoint: Checkpoint
+
+    async def buckets(self) -> AsyncIterator[Buckets]:
+        """All entries of the state, part by part.
+
+        Raises:
+            PeerProtocolError: a part does not fit the root.
+        """
+        for number in range(self.checkpoint.parts):
+            yield self.checked(number, await self.part(number))
+
+    async def part(self, number: int) -> bytes:
+        return await self.client.checkpoint_part(self.head.height, FIRST_PART + number)
+
+    def checked(self, number: int, raw: bytes) -> Buckets:
+        try:
+            return self.checkpoint.buckets(number, raw)
+        except FormatError as error:
+            raise _broken(self.client, error) from None
+
+
+async def offered(client: LedgerClient, height: int) -> Offered:
+    """
+    Raises:
+        PeerRefused: there is no such checkpoint (404).
+        PeerProtocolError: its head is not the pinned host's, or its index does not fit it.
+    """
+    head_raw = await client.checkpoint_part(height, HEAD_PART)
+    head = client.past_head(head_raw)
+    index_raw = await client.checkpoint_part(height, INDEX_PART)
+    try:
+        return Offered(client, head, head_raw, index_raw, open_index(index_raw, head.root))
+    except FormatError as error:
+        raise _broken(client, error) from None
+
+
+async def newest(client: LedgerClient) -> Offered:
+    """
+    Raises:
+        NotFoundError: the host has none.
+    """
+    return await _chosen(client, None)
+
+
+async def _chosen(client: LedgerClient, height: int | None) -> Offered:
+    offers = (await client.kept()).checkpoints
+    if height is not None and height in {offer.height for offer in offers}:
+        return await offered(client, height)
+    if not offers:
+        raise NotFoundError(
+            "the ledger host has no checkpoint",
+            hint="a host takes its first checkpoint at the ledger's first block; older releases take none",
+        )
+    return await offered(client, offers[-1].height)
+
+
+async def fetch(
+    client: LedgerClient,
+    path: Path,
+    report: Callable[[int, int], None] = lambda _done, _all: None,
+    *,
+    height: int | None = None,
+) -> Head:
+    """Have a checkpoint at `path`: the one that an earlier call has begun with, that of `height`, or the host's newest.
+    `report`: parts done, of all.
+
+    Raises:
+        NotFoundError: the host has none. PeerProtocolError: what it sent does not hold; nothing stays.
+        RemoteError: it could not be had any more; the same call goes on.
+    """
+    writer = CheckpointWriter(path, resume=True)
+    goes_on = True
+    try:
+        found = await _begin(client, writer, height)
+        for number in range(found.checkpoint.parts):
+            if writer.pieces <= GENESIS_PIECE + 1 + FIRST_PART + number:
+                raw = await found.part(number)
+                found.checked(number, raw)
+                writer.add(raw)
+            report(number + 1, found.checkpoint.parts)
+        writer.finish()
+        return found.head
+    except (PeerProtocolError, NotFoundError):
+        goes_on = False
+        raise
+    finally:
+        writer.close(keep=goes_on)
+
+
+async def _begin(client: LedgerClient, writer: CheckpointWriter, wanted_height: int | None) -> Offered:
+    """The checkpoint that is in the file already, as far as it holds; else the one wanted, from its beginning."""
+    found = await _chosen(client, wanted_height)
+    begun = GENESIS_PIECE + 1 + FIRST_PART
+    if writer.pieces >= begun:
+        try:
+            height = client.past_head(writer.piece(GENESIS_PIECE + 1 + HEAD_PART)).height
+            if height in {offer.height for offer in (await client.kept()).checkpoints}:
+                found = await offered(client, height)
+        except PeerProtocolError:  # of another ledger, or damaged: begin anew
+            pass
+        wanted = [found.head_raw, found.index_raw]
+        if [writer.piece(GENESIS_PIECE + 1 + number) for number in (HEAD_PART, INDEX_PART)] == wanted:
+            writer.forget(begun + _holding(found, writer, begun))
+            return found
+    writer.forget()
+    for piece in (genesis_bytes(await client.genesis()), found.head_raw, found.index_raw):
+        writer.add(piece)
+    return found
+
+
+def _holding(found: Offered, writer: CheckpointWriter, begun: int) -> int:
+    """How many of the parts with entries that are in the file hold: a power loss may have left others."""
+    for number in range(min(writer.pieces - begun, found.checkpoint.parts)):
+        try:
+            found.checkpoint.buckets(number, writer.piece(begun + number))
+        except FormatError:
+            return number
+    return min(writer.pieces - begun, found.checkpoint.parts)
+
+
+def _broken(client: LedgerClient, error: FormatError) -> PeerProtocolError:
+    return PeerProtocolError(f"the ledger host sent invalid data: {error.message}", peer=id_text(client.host))

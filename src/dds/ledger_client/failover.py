@@ -1,0 +1,147 @@
+"""Sends a request to one host of a ledger, and to the next when that one fails, lags or is slow.
+
+Every ledger request may be repeated, so a slow host is not timed out first: the next one is asked as well, and the first valid
+answer wins. Its host is asked first from then on. Does not decide what is valid (heads.py).
+
+Source: docs/spec/ledger.md, "Several hosts".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, TypeVar
+
+from dds.ledger_client.outage import waited_for_link
+from dds.primitives.errors import PeerRefused, PeerTimeout, PeerUnreachable, RemoteError
+from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
+from dds.runtime.tasks import cancel_all
+from dds.transport.client import PeerClient
+from dds.wire.codec import Message
+from dds.wire.ledger_api import HEAD_BYTES_MAX, IN_SYNC_QUERY, StaleHost
+
+READ_TIMEOUT_S: Final = 15.0
+SEND_ATTEMPTS_MAX: Final = 4  # rounds over all hosts
+SEND_PAUSE_S: Final = 0.25  # before the second round; doubled each time
+HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link every host is slow
+RECENT_REQUESTS: Final = 3
+AWAY_HINT: Final = "check that the ledger host is running ('dds service start' on its machine). Reading content needs no ledger"
+NOT_FOUND: Final = 404
+BUSY_STATUSES: Final = (429, 503, 504)
+
+Reply = TypeVar("Reply", bound=Message)
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class HostLink:
+    """Requests to one host. With `in_sync`, a host that knows it is cut off from the others refuses them."""
+
+    peers: PeerClient
+    host: NodeID
+    in_sync: bool = False
+
+    async def call(self, path: str, message: Message, kind: type[Reply], max_bytes: int, timeout_s: float) -> Reply:
+        return await self.peers.call(self.host, self._path(path), message, kind, max_bytes=max_bytes, timeout_s=timeout_s)
+
+    async def get(self, path: str, max_bytes: int, timeout_s: float) -> bytes:
+        return await self.peers.get(self.host, self._path(path), max_bytes=max_bytes, timeout_s=timeout_s)
+
+    async def signed_head(self, height: int | None = None) -> bytes:
+        path = "/v1/ledger/head" if height is None else f"/v1/ledger/heads/{height}"
+        return await self.get(path, HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S)
+
+    def _path(self, path: str) -> str:
+        return f"{path}{'&' if '?' in path else '?'}{IN_SYNC_QUERY}" if self.in_sync else path
+
+
+class _AllFailed(Exception):
+    def __init__(self, errors: Collection[RemoteError]) -> None:
+        self.errors = errors  # one for each host
+
+
+class Failover:
+    def __init__(self, peers: PeerClient, hosts: Sequence[NodeID]) -> None:
+        self._peers, self.order = peers, list(hosts)
+        self._took_s: deque[float] = deque(maxlen=RECENT_REQUESTS)
+
+    def prefer(self, host: NodeID) -> None:
+        self.order.sort(key=lambda each: each != host)
+
+    async def ask(self, request: Callable[[HostLink], Awaitable[T]], usable: Collection[NodeID], hedge_s: float) -> T:
+        """The first result of `request` at a `usable` host; a further one is asked after each `hedge_s` without any.
+
+        Raises:
+            RemoteError: every host has failed.
+        """
+        failures = outages = 0
+        while True:
+            try:
+                return await self._round(request, [host for host in self.order if host in usable], hedge_s)
+            except _AllFailed as failed:
+                errors = failed.errors
+            if await waited_for_link(self._peers.link, errors, outages):
+                outages += 1
+                continue
+            error = _most_telling(errors)
+            if failures + 1 >= SEND_ATTEMPTS_MAX or not _is_transient(error):
+                raise _explained(error, len(usable))
+            await asyncio.sleep(SEND_PAUSE_S * 2**failures)
+            failures += 1
+
+    async def _round(self, request: Callable[[HostLink], Awaitable[T]], hosts: Sequence[NodeID], hedge_s: float) -> T:
+        """Ask each host once. One that is out of sync is asked again last: without a quorum, old state is all there is."""
+        loop = asyncio.get_running_loop()
+        waiting = deque(HostLink(self._peers, host, in_sync=len(hosts) > 1) for host in hosts)
+        running: dict[asyncio.Task[T], tuple[HostLink, float]] = {}
+        errors: dict[NodeID, RemoteError] = {}
+        hedge_s = max(hedge_s, HEDGE_FACTOR * min(self._took_s, default=0.0))
+        try:
+            while waiting or running:
+                if waiting:
+                    link = waiting.popleft()
+                    running[asyncio.ensure_future(request(link))] = link, loop.time()
+                done, _ = await asyncio.wait(running, timeout=hedge_s if waiting else None, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    link, began_s = running.pop(task)
+                    try:
+                        result = task.result()
+                    except RemoteError as error:
+                        errors[link.host] = error
+                        if link.in_sync and is_stale(error):
+                            waiting.append(replace(link, in_sync=False))
+                    else:
+                        self._took_s.append(loop.time() - began_s)
+                        self.prefer(link.host)
+                        return result
+        finally:
+            await cancel_all(running)
+        raise _AllFailed([errors[host] for host in hosts])
+
+
+def is_stale(error: RemoteError) -> bool:
+    return isinstance(error, PeerRefused) and error.remote_code == StaleHost.code
+
+
+def is_missing(error: RemoteError) -> bool:
+    return isinstance(error, PeerRefused) and error.status == NOT_FOUND
+
+
+def _is_transient(error: RemoteError) -> bool:
+    return error.status in BUSY_STATUSES if isinstance(error, PeerRefused) else isinstance(error, PeerUnreachable | PeerTimeout)
+
+
+def _most_telling(errors: Collection[RemoteError]) -> RemoteError:
+    """A 404 is an answer. Otherwise any host that may recover is a reason to try again."""
+    return max(errors, key=lambda error: (is_missing(error), _is_transient(error), isinstance(error, PeerRefused)))
+
+
+def _explained(error: RemoteError, hosts: int) -> RemoteError:
+    if not isinstance(error, PeerUnreachable | PeerTimeout):
+        return error
+    tried = f" (all {hosts} hosts were tried)" if hosts > 1 else ""
+    problem = f"does not answer: {error.message}" if error.message.startswith("no ") else error.message
+    return type(error)(f"the ledger {problem}{tried}", peer=error.peer, hint=AWAY_HINT)

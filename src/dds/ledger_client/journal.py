@@ -1,0 +1,114 @@
+"""An on-disk journal of transactions with unknown outcomes, so that an interrupted program can resume safely.
+
+    DIR/<account>-<random>.txs     [sent ms, transactions as signed]; held by flock(2) while its program lives
+
+Decides what is remembered, and for how long the same request is taken for that one, repeated. Does not decide what became of a
+transaction (sender.py). A file that is no record was not finished, so what it would name was never sent.
+Source: docs/manual/money.md, "Interrupted payments".
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dds.primitives.errors import ConfigError, FormatError
+from dds.primitives.ids import id_text
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.disk.fileops import FileOps, close_locked, sync_file
+from dds.storage.homes.home import private_directory
+from dds.wire.codec import Message, decode, encode
+from dds.wire.ledger_api import SUBMIT_BYTES_MAX
+
+REPEAT_MS_MAX: Final = 20 * 3_600_000  # after that an equal request is a new one: what is paid daily must not stay out
+KEPT_MS_MAX: Final = 24 * 3_600_000  # of a record that nobody asked for
+_FILE_MODE: Final = 0o600
+
+
+class Record(Message, frozen=True):
+    sent_ms: int
+    txs: list[bytes]
+
+
+class Journal:
+    """Of one account, in one program. Writes are synced: they take a few ms each."""
+
+    def __init__(self, directory: Path, account: bytes) -> None:
+        self._directory, self._name = directory, id_text(account)
+        self._path: Path | None = None
+        self._descriptor = -1
+        self.is_open = False  # something was sent, and nobody knows its end
+
+    def note(self, txs: Sequence[bytes]) -> None:
+        """They are about to be sent; what was noted before is settled. Where the disk says no, they are sent unremembered."""
+        self.is_open = True
+        with suppress(OSError, ConfigError):
+            if self._path is None:
+                self._create()
+            os.ftruncate(self._descriptor, 0)
+            os.pwrite(self._descriptor, encode(Record(wall_clock_ms(), list(txs))), 0)
+            sync_file(self._descriptor)
+
+    def settle(self) -> None:
+        """What became of them is known. The file stays until `close`: whoever asked has not been told yet."""
+        self.is_open = False
+
+    def close(self) -> None:
+        """Forget what is settled, and leave the rest for the next program."""
+        if self._path is not None:
+            if not self.is_open:
+                self._path.unlink(missing_ok=True)
+            close_locked(self._descriptor)
+            self._path = None
+
+    def has_left(self) -> bool:
+        """Whether there may be something to `adopt`."""
+        return self._path is None and any(self._left())
+
+    def _left(self) -> Iterator[Path]:
+        return self._directory.glob(f"{self._name}-*.txs")
+
+    def adopt(self, is_wanted: Callable[[bytes], bool]) -> bytes | None:
+        """A transaction that a program left, which ended without knowing what became of it: now it is under way here."""
+        for path in sorted(self._left()) if self._path is None else ():
+            with suppress(OSError):  # gone meanwhile, or its program lives
+                descriptor = os.open(path, os.O_RDWR)
+                if self._take_over(path, descriptor, is_wanted):
+                    self._path, self._descriptor, self.is_open = path, descriptor, True
+                    return _parsed(descriptor).txs[0]
+                os.close(descriptor)
+        return None
+
+    def _take_over(self, path: Path, descriptor: int, is_wanted: Callable[[bytes], bool]) -> bool:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            return False
+        record = _parsed(descriptor)
+        age_ms = abs(wall_clock_ms() - record.sent_ms)
+        if age_ms > KEPT_MS_MAX:
+            path.unlink(missing_ok=True)
+        return age_ms < REPEAT_MS_MAX and len(record.txs) == 1 and is_wanted(record.txs[0]) and path.exists()
+
+    def _create(self) -> None:
+        """Under its name only once it is locked: nobody shall take it for one that was left."""
+        private_directory(self._directory)
+        path = self._directory / f"{self._name}-{secrets.token_hex(8)}.txs"
+        new = path.with_suffix(".new")
+        self._descriptor = os.open(new, os.O_RDWR | os.O_CREAT | os.O_EXCL, _FILE_MODE)
+        fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+        new.rename(path)
+        FileOps().sync_directory(self._directory)  # or a power cut takes the name, and with it what was sent
+        self._path = path
+
+
+def _parsed(descriptor: int) -> Record:
+    try:
+        return decode(os.pread(descriptor, SUBMIT_BYTES_MAX, 0), Record, max_bytes=SUBMIT_BYTES_MAX)
+    except FormatError:
+        return Record(0, [])

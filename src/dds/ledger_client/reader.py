@@ -1,0 +1,346 @@
+"""Reading a ledger from outside: proven entries, heads, events, blocks and checkpoints.
+
+An entry is accepted when its proof leads to a head that heads.py accepts. Events are a host's word; a replay checks
+them. failover.py chooses the host, survey.py compares hosts, and client.py adds transactions.
+
+Source: docs/spec/ledger.md, "App hash and proofs".
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import Any, Final, TypeVar, cast
+
+from dds.ledger.events import Event
+from dds.ledger.genesis import GENESIS_BYTES_MAX, Genesis
+from dds.ledger.records import (
+    CHAIN,
+    NODES,
+    RENT,
+    SEGMENTS,
+    UPGRADE,
+    Rent,
+    Segment,
+    Table,
+    V,
+)
+from dds.ledger.rules.rates import told_in_epochs
+from dds.ledger.rules.upgrade import require_known
+from dds.ledger.tree import verify_proof
+from dds.ledger_client.failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink
+from dds.ledger_client.heads import LedgerFork, TrustedHeads, broken
+from dds.ledger_client.prefetch import NodeNumbers, Wanted
+from dds.ledger_client.results import LedgerEvent
+from dds.ledger_client.survey import Survey
+from dds.primitives.errors import FormatError, NotFoundError, PeerRefused, RemoteError, UnavailableError
+from dds.primitives.ids import NodeID
+from dds.primitives.units import KIB
+from dds.protocol.rollback import Lineage, compare
+from dds.runtime.logs import TOLD
+from dds.transport.client import PeerClient
+from dds.wire.codec import decode, encode
+from dds.wire.ledger_api import (
+    BLOCK_REPLY_BYTES_MAX,
+    ENTRIES_PER_QUERY_MAX,
+    ENTRIES_REPLY_BYTES_MAX,
+    EVENTS_PER_QUERY_MAX,
+    EVENTS_REPLY_BYTES_MAX,
+    HEAD_BYTES_MAX,
+    BlockReply,
+    EntriesReply,
+    EntriesRequest,
+    EventsReply,
+    EventsRequest,
+    Head,
+    genesis_hash,
+)
+from dds.wire.ledger_checkpoint import KEPT_BYTES_MAX, PART_BYTES_MAX, KeptReply
+
+BULK_TIMEOUT_S: Final = 120.0  # a block, the genesis
+READ_HEDGE_S: Final = 0.75  # until the next host is asked too; a new connection at 200 ms round trip takes 0.6 s
+BULK_HEDGE_S: Final = 15.0
+
+_told: Final = logging.getLogger(TOLD)
+
+T = TypeVar("T")
+
+
+class LedgerReader:
+    """One ledger at one or more pinned hosts.
+
+    Methods raise RemoteError if no host gives a valid answer, and LedgerFork if hosts disagree and none has a majority.
+    """
+
+    def __init__(self, peers: PeerClient, host: NodeID, *further: NodeID, network: str, genesis: bytes | None = None) -> None:
+        """`genesis`: the genesis hash to insist on; else that of the first head that is seen."""
+        self.network, self._peers = network, peers
+        self._heads = TrustedHeads((host, *further), network, genesis)
+        self._failover = Failover(peers, self._heads.hosts)
+        self.survey = Survey(peers, self._heads, self._failover)
+        self._looked_height = 0  # of the newest head under which this program was shown entries
+        self.numbers = NodeNumbers()
+        self.rollbacks = 0  # noticed so far: what was read before one may be wrong
+
+    @property
+    def host(self) -> NodeID:
+        """The host in use."""
+        return self._failover.order[0]
+
+    @property
+    def signers(self) -> frozenset[bytes]:
+        """The hosts whose signed heads are accepted."""
+        return frozenset(self._heads.trusted)
+
+    def trusts(self, signer: bytes, head: Head) -> bool:
+        """Whether a head that somebody else presents is of this ledger."""
+        return signer in self.signers and self._heads.genesis in (None, head.genesis_hash)
+
+    # ---- entries
+
+    async def find(self, table: Table[V], identifier: bytes = b"") -> V | None:
+        """An entry, proven to be there, or None, proven to be absent."""
+        (found,) = await self.find_many([(table, identifier)])
+        return cast("V | None", found)
+
+    async def find_many(self, wanted: Sequence[Wanted]) -> list[Any]:
+        """Entries in the order asked. Those of one answer are as of one head; long lists take several answers.
+
+        The ends of a segment's sponsorships are epochs, also where the ledger counts them otherwise.
+        """
+        clock: list[Wanted] = [(CHAIN, b""), (RENT, b"")] if any(each[0] is SEGMENTS for each in wanted) else []
+        found: list[Any] = []
+        while len(found) < len(wanted):
+            part = wanted[len(found) : len(found) + ENTRIES_PER_QUERY_MAX - len(clock)]
+            answer = await self._find([*clock, *part])
+            while clock and len(answer) <= len(clock):  # the rest did not fit beside it
+                answer += await self._find(part)
+            if clock and answer[0] is not None:
+                epoch, rent = answer[0].epoch, answer[1] or Rent()
+                answer = [told_in_epochs(each, epoch, rent.clock) if isinstance(each, Segment) else each for each in answer]
+            found += answer[len(clock) :]
+        return found
+
+    async def _find(self, wanted: Sequence[Wanted], *, is_shown: bool = True) -> list[Any]:
+        return (await self._entries(wanted, is_shown=is_shown))[0]
+
+    async def _entries(self, wanted: Sequence[Wanted], *, is_shown: bool) -> tuple[list[Any], EntriesReply]:
+        request = EntriesRequest([table.key(identifier) for table, identifier in wanted])
+
+        async def read(link: HostLink) -> tuple[list[Any], EntriesReply]:
+            floor = self._heads.floor
+            reply = await link.call("/v1/ledger/entries", request, EntriesReply, ENTRIES_REPLY_BYTES_MAX, READ_TIMEOUT_S)
+            return self._checked(link.host, reply, wanted, floor, is_shown=is_shown), reply
+
+        return await self._ask(read, READ_HEDGE_S)
+
+    def _checked(self, host: NodeID, reply: EntriesReply, wanted: Sequence[Wanted], floor: int, *, is_shown: bool) -> list[Any]:
+        """`is_shown`: whoever uses this client learns what the entries say."""
+        keys = [table.key(identifier) for table, identifier in wanted]
+        head = self._heads.accept(host, reply.head, floor)
+        if not 0 < len(reply.entries) <= len(keys):
+            raise broken(host, f"{len(reply.entries)} entries for {len(keys)} keys")
+        values: list[Any] = []
+        for (table, _), key, entry in zip(wanted, keys, reply.entries, strict=False):
+            if not verify_proof(entry.proof, key, entry.value, head.root):
+                raise broken(host, f"an invalid proof of entry {key.hex()[:16]} at height {head.height}")
+            values.append(None if entry.value is None else self._parse(entry.value, table.kind))
+            if table is UPGRADE and values[-1] is not None:
+                require_known(values[-1].version)
+            if table is NODES and values[-1] is not None:
+                self.numbers.ids[values[-1].number] = NodeID(values[-1].node_id)
+        if is_shown:
+            self._looked_height = max(self._looked_height, head.height)
+        return values
+
+    async def node_ids(self, numbers: Sequence[int]) -> list[NodeID]:
+        """Of nodes that the ledger has named. Only a rollback changes what a number means, so each is asked for once."""
+        while unknown := self.numbers.unknown(numbers):  # a rollback meanwhile empties the cache
+            if None in await self.find_many(unknown):
+                raise UnavailableError("the ledger no longer has a node that it named: it was restored", hint="try again")
+        return [self.numbers.ids[number] for number in numbers]
+
+    async def proven(self, wanted: Sequence[Wanted]) -> tuple[list[Any], bytes]:
+        """A few entries under one head, and an EntriesReply's bytes that prove them to whoever trusts the same host."""
+        values, reply = await self._entries(wanted, is_shown=True)
+        if len(values) < len(wanted):
+            raise broken(self.host, f"{len(values)} of {len(wanted)} entries")
+        return values, encode(reply)
+
+    # ---- heads, events and blocks
+
+    async def head(self) -> Head:
+        """The last durable block, as its host signed it."""
+        return await self._ask(self._head_of, READ_HEDGE_S)
+
+    async def head_since(self, earlier: Head | None) -> tuple[Head, bool]:
+        """The newest head that this client has seen, and whether the ledger has lost `earlier`.
+
+        Raises:
+            UnavailableError: the hosts lag behind it, or disagree without a majority.
+        """
+        newest = self._heads.newest or await self.head()
+        if earlier is None or await self._continues(earlier, newest):
+            return newest, False
+        if not await self.survey.has_lost(earlier):
+            raise UnavailableError(
+                f"the ledger host lags or has forked: it lacks block {earlier.height:,}, which was seen earlier"
+            )
+        self._start_over(earlier)
+        return await self.head(), True
+
+    async def _continues(self, earlier: Head, newest: Head) -> bool:
+        """Also true where the block is pruned, so that nobody can tell."""
+        lineage = compare(earlier, newest)
+        if lineage != Lineage.AHEAD:
+            return lineage == Lineage.SAME
+        try:
+            return self.past_head(await self.head_at(earlier.height)).root == earlier.root
+        except NotFoundError:
+            return (await self.kept()).first_height > earlier.height
+
+    def _start_over(self, lost: Head) -> None:
+        """Forget what was learned from blocks that the ledger has lost."""
+        _told.warning("the ledger was restored or replaced: it no longer has block %s", f"{lost.height:,}")
+        self.rollbacks += 1
+        self._heads.start_over()
+        self._looked_height, self.numbers = 0, NodeNumbers()
+
+    async def events(
+        self,
+        *,
+        account: bytes | None = None,
+        node: int | None = None,
+        contract: bytes | None = None,
+        segment: bytes | None = None,
+        tx_id: bytes | None = None,
+        after: int = 0,
+        limit: int = EVENTS_PER_QUERY_MAX,
+    ) -> list[LedgerEvent]:
+        """Events that fit every filter given, behind the cursor `after`, oldest first, at most `limit` and at most a page.
+
+        Fewer than `limit` need not mean the end; an empty list does.
+        """
+        request = EventsRequest(account, node, contract, segment, tx_id, after, min(limit, EVENTS_PER_QUERY_MAX))
+
+        async def read(link: HostLink) -> EventsReply:
+            await self._require_current(link)
+            return await link.call("/v1/ledger/events", request, EventsReply, EVENTS_REPLY_BYTES_MAX + KIB, READ_TIMEOUT_S)
+
+        rows = (await self._ask(read, READ_HEDGE_S)).events
+        if any(row.seq <= before for before, row in zip((after, *(row.seq for row in rows)), rows, strict=False)):
+            raise broken(self.host, "events that are out of order")
+        return [LedgerEvent(row.seq, row.height, row.tx_id, row.tx_name, self._parse(row.event, Event)) for row in rows]
+
+    async def all_events(self, **filters: Any) -> AsyncIterator[LedgerEvent]:
+        """As `events`, page after page to the end."""
+        after = filters.pop("after", 0)
+        while page := await self.events(after=after, **filters):
+            for event in page:
+                yield event
+            after = page[-1].seq
+
+    async def block(self, height: int) -> BlockReply:
+        """One block as it is kept, for whoever replays the ledger.
+
+        Raises:
+            PeerRefused: there is no such block (404).
+        """
+        raw = await self._get(f"/v1/ledger/blocks/{height}", BLOCK_REPLY_BYTES_MAX, BULK_TIMEOUT_S)
+        return self._parse(raw, BlockReply, BLOCK_REPLY_BYTES_MAX)
+
+    async def genesis(self) -> Genesis:
+        """What the ledger began with; its hash is that of the heads."""
+        await self.head()
+        raw = await self._get("/v1/ledger/genesis", GENESIS_BYTES_MAX, BULK_TIMEOUT_S)
+        if genesis_hash(raw) != self._heads.genesis:
+            raise broken(self.host, "a genesis that does not match its heads")
+        return self._parse(raw, Genesis, GENESIS_BYTES_MAX)
+
+    # ---- what the host keeps of the past
+
+    async def kept(self) -> KeptReply:
+        """From where on there are blocks and events, and which checkpoints."""
+        try:
+            raw = await self._get("/v1/ledger/kept", KEPT_BYTES_MAX, READ_TIMEOUT_S)
+        except PeerRefused as error:
+            if error.status != NOT_FOUND:
+                raise
+            return KeptReply(1, 0, 0, ())  # a host of an earlier release: it keeps everything
+        return self._parse(raw, KeptReply, KEPT_BYTES_MAX)
+
+    async def checkpoint_part(self, height: int, number: int) -> bytes:
+        """A part of a checkpoint as it came, to be checked.
+
+        Raises:
+            PeerRefused: the host has no such checkpoint, or not any more (404).
+        """
+        path = f"/v1/ledger/checkpoints/{height}/{number}"
+        return await self._get(path, PART_BYTES_MAX, BULK_TIMEOUT_S)
+
+    async def head_at(self, height: int) -> bytes:
+        """The signed head of a block that the host keeps.
+
+        Raises:
+            NotFoundError: it has none.
+        """
+        try:
+            raw = await self._get(f"/v1/ledger/heads/{height}", HEAD_BYTES_MAX + KIB, READ_TIMEOUT_S)
+        except PeerRefused as error:
+            if error.status != NOT_FOUND:
+                raise
+            hint = "it has pruned the block, or runs an older release"
+            raise NotFoundError(f"the ledger host has no head for block {height:,}", hint=hint) from None
+        if self.past_head(raw).height != height:
+            raise broken(self.host, f"the wrong head for block {height}")
+        return raw
+
+    def past_head(self, raw: bytes) -> Head:
+        """A head of this ledger that any trusted host has signed, of whatever height."""
+        return self._heads.open(self.host, raw, any_signer=True)
+
+    def _parse(self, raw: bytes, kind: type[T], max_bytes: int = ENTRIES_REPLY_BYTES_MAX) -> T:
+        try:
+            return decode(raw, kind, max_bytes=max_bytes)
+        except FormatError as error:
+            raise broken(self.host, error.message) from None
+
+    # ---- asking
+
+    async def _ask(self, request: Callable[[HostLink], Awaitable[T]], hedge_s: float) -> T:
+        rollbacks = self.rollbacks
+        self.survey.start_if_due()
+        await self.survey.settle_dispute()
+        try:
+            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+        except LedgerFork:
+            await self.survey.settle_dispute()
+            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+        except RemoteError:
+            newest = self._heads.newest
+            if (
+                self._heads.went_back
+                and newest is not None
+                and await self.survey.has_lost(newest)
+                and rollbacks == self.rollbacks
+            ):
+                self._start_over(newest)
+            if rollbacks == self.rollbacks:
+                raise
+            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+        finally:
+            self.survey.answered.set()
+
+    async def _get(self, path: str, max_bytes: int, timeout_s: float) -> bytes:
+        hedge_s = BULK_HEDGE_S if timeout_s > READ_TIMEOUT_S else READ_HEDGE_S
+        return await self._ask(lambda link: link.get(path, max_bytes, timeout_s), hedge_s)
+
+    async def _head_of(self, link: HostLink) -> Head:
+        floor = self._heads.floor
+        return self._heads.accept(link.host, await link.signed_head(), floor)
+
+    async def _require_current(self, link: HostLink) -> None:
+        """For answers that carry no head: the host must be of this ledger and not lag. Free unless the host is a new one."""
+        is_unchecked = self._heads.genesis is not None and link.host not in self._heads.latest
+        if is_unchecked or self._heads.may_lag(link.host):
+            await self._head_of(link)

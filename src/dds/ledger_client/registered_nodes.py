@@ -1,0 +1,60 @@
+"""Reads node lists from the ledger: a segment's holders, and the active nodes, against which peer discovery is measured."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Final
+
+from dds.ledger.records import CHAIN, NODES, NUMBERS, PARAMS, SEGMENTS, STANDINGS, Holding, Node, NodeStatus, number_key
+from dds.ledger.rules.standing import is_offline
+from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.ids import NodeID, SegmentID
+
+SAMPLE_MAX: Final = 64
+
+
+async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
+    """All that are not offline, or a random sample in a large network.
+
+    Raises:
+        DDSError: the ledger cannot be read.
+    """
+    chain, params = await ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
+    count = 0 if chain is None else chain.nodes
+    keys = [number_key(each) for each in random.SystemRandom().sample(range(count), min(count, SAMPLE_MAX))]
+    found = await ledger.find_many([(table, key) for key in keys for table in (NODES, STANDINGS)])
+    return [
+        NodeID(node.node_id)
+        for node, standing in zip(found[::2], found[1::2], strict=True)
+        if node is not None and node.status == NodeStatus.ACTIVE and not (standing and is_offline(standing, params))
+    ]
+
+
+async def departed_nodes(ledger: LedgerClient, nodes: Sequence[NodeID]) -> set[NodeID]:
+    """Those that were registered, and have retired or completed a graceful exit, which closes a node's offer.
+
+    Raises:
+        DDSError: the ledger cannot be read.
+    """
+    numbers = await ledger.find_many([(NUMBERS, node) for node in nodes])
+    entries = await ledger.find_many([(NODES, number_key(each.number)) for each in numbers if each is not None])
+    return {NodeID(each.node_id) for each in entries if each is not None and _has_left(each)}
+
+
+def _has_left(node: Node) -> bool:
+    is_closed = not node.term_epochs_max and any(role in STORAGE_ROLES for role in node.roles)
+    return not node.assignments and (is_closed or node.status != NodeStatus.ACTIVE)
+
+
+async def assigned_holders(ledger: LedgerClient, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
+    """(fragment index, node) of the segment's receipted shares.
+
+    Raises:
+        DDSError: the ledger cannot be read.
+    """
+    entry = await ledger.find(SEGMENTS, segment_id)
+    assignments = () if entry is None else entry.assignments
+    numbers = {index: each.node for index, each in enumerate(assignments) if each.state == Holding.ACTIVE}
+    return list(zip(numbers, await ledger.node_ids(list(numbers.values())), strict=True))

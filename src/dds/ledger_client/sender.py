@@ -1,0 +1,321 @@
+"""Sends one account's transactions to the ledger. This is the only place in a program that assigns nonces.
+
+Decides each transaction's nonce, how transactions are batched, and when one is signed again. Transactions submitted during a
+request wait and go together in the next one, so several callers share a block.
+
+Another program may use the same account and take a nonce meant for one of our transactions, which is then refused as
+`bad-nonce` at no cost. That refusal alone is not final: the transaction may still be queued somewhere, unknown to the host that
+was asked. It is definitely lost when the account's proven nonce has passed its nonce *and* the host, asked afterwards for these
+exact bytes, knows no block that contains them. Only then is its body signed again with the next nonce, after a delay that
+differs between programs. Until then the same bytes are resent (`_final`). Each signing uses a random salt, so two transactions
+are never confused.
+
+If the ledger becomes unreachable, the caller is told that the outcome is unknown. The outcome is determined before anything
+else is signed (`_clear_up`). Submitting the same body again returns the first outcome, unless the caller has read the ledger
+since that transaction was included; it then counts as a new transaction.
+
+The transactions of one call are applied in order. If one arrived too late and a later one was refused, both are sent again,
+because the later one may depend on the first.
+
+Before anything is signed, it is charged to the caller's spending limits (spending.py).
+
+Source: docs/spec/ledger.md, "Transactions".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from dds.ledger_client.journal import Journal
+from dds.ledger_client.spending import Charges
+from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.keys import SigningKey
+from dds.wire.ledger import TX_BYTES_MAX, TX_SALT_BYTES_MAX, AnyBody, Transfer, Tx, open_tx, sign_tx
+from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, SUBMIT_TXS_MAX, TxOutcome
+from dds.wire.seal import plain_name
+
+BAD_NONCE: Final = "bad-nonce"
+NONCE_ATTEMPTS_MAX: Final = 24  # of one transaction
+CONTENDED_PAUSE_S: Final = 0.004  # the longest before the second attempt; doubled each time
+CONTENDED_PAUSE_S_MAX: Final = 0.25
+
+SAME_ATTEMPTS_MAX: Final = 40  # to have the same bytes settled: half a minute, beside what each answer takes
+SAME_PAUSE_S: Final = 0.05  # before the second of these; doubled each time
+SAME_PAUSE_S_MAX: Final = 1.0
+
+AskNonce = Callable[[bytes], Awaitable[int]]
+Sent = tuple[bytes, TxOutcome]  # the signed bytes, and what became of them
+
+
+class Submit(Protocol):
+    """Sends signed bytes, again where the answer was lost; what became of each. `again`: they may have been sent before."""
+
+    async def __call__(self, raws: Sequence[bytes], *, again: bool = False) -> list[TxOutcome]: ...
+
+
+@dataclass(slots=True, eq=False)
+class _Item:
+    """One body; `call` is shared by those that were handed in together."""
+
+    body: AnyBody
+    call: object
+    done: asyncio.Future[Sent]
+    attempts: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Unknown:
+    """What was under way when the ledger could not be had any more."""
+
+    bodies: Sequence[AnyBody]
+    raws: Sequence[bytes]
+    first_nonce: int
+
+
+class AccountSender:
+    """Of one key, in one event loop. `ask_nonce` gives the account's next nonce, as proven by the last block; asking brings
+    `signed_for` up to date, the name that transactions are signed for. `journal` remembers what is under way beyond the end of
+    this program."""
+
+    def __init__(
+        self,
+        key: SigningKey,
+        signed_for: Callable[[], str],
+        ask_nonce: AskNonce,
+        submit: Submit,
+        *,
+        looked_height: Callable[[], int],
+        journal: Journal | None = None,
+    ) -> None:
+        self._key, self._signed_for = key, signed_for
+        self._ask_nonce, self._submit, self._journal = ask_nonce, submit, journal
+        self._looked_height = looked_height  # of the newest block whose entries this program has asked for
+        self._unknown: _Unknown | None = None
+        self._waiting: list[_Item] = []
+        self._nonce: int | None = None  # the next, where it is known
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        return self._task is None
+
+    def note_nonce(self, proven: int) -> None:
+        """Use the account's next nonce, just read with other entries, instead of asking for it."""
+        if self.is_idle and self._unknown is None:
+            self._nonce = max(self._nonce or 0, proven)
+
+    def forget_nonce(self) -> None:
+        self._nonce = None
+
+    async def send(self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None) -> list[Sent]:
+        """Returns when all of them are final. Who is cancelled does not learn what becomes of those under way; those that
+        still waited are not sent. `escrow_max`: for each body, the most that it takes from an escrow.
+
+        Raises:
+            OverLimit: they exceed a spending limit, and none is sent.
+            RemoteError, UnavailableError: the ledger cannot be had, or settles nothing; nobody can say what became of those
+                that were under way.
+        """
+        charges = Charges(bodies, escrow_max)
+        loop, call = asyncio.get_running_loop(), object()
+        items = [_Item(body, call, loop.create_future()) for body in bodies]
+        self._waiting += items
+        if items and self._task is None:
+            self._task = loop.create_task(self._run(), name="ledger-sender")
+        try:
+            sent = [await item.done for item in items]
+            for at, (_, outcome) in enumerate(sent):
+                charges.settle(
+                    at, is_refused=outcome.code not in ("", OUTCOME_PRUNED), is_reported=outcome.whole and not outcome.code
+                )
+            return sent
+        finally:
+            for item in items:  # one has failed, or the caller is cancelled: nobody waits for the others
+                if not item.done.cancel() and not item.done.cancelled():
+                    item.done.exception()
+
+    async def _run(self) -> None:
+        """Round after round, until nothing waits."""
+        batch: list[_Item] = []
+        try:
+            while batch := self._take():
+                await self._pause(batch)
+                await self._round(batch)
+        finally:  # cancelled, with its loop: nobody will send what is left
+            self._task = None
+            for item in (*batch, *self._waiting):
+                item.done.cancel()
+            self._waiting.clear()
+
+    def _take(self) -> list[_Item]:
+        """As many as a request may have."""
+        self._waiting = [item for item in self._waiting if not item.done.cancelled()]
+        batch, self._waiting = self._waiting[:SUBMIT_TXS_MAX], self._waiting[SUBMIT_TXS_MAX:]
+        return batch
+
+    async def _pause(self, batch: Sequence[_Item]) -> None:
+        """Programs that met in a nonce must not meet again: each waits for a random while."""
+        attempts = max(item.attempts for item in batch)
+        if attempts:
+            longest_s = min(CONTENDED_PAUSE_S * 2 ** (attempts - 1), CONTENDED_PAUSE_S_MAX)
+            await asyncio.sleep(random.SystemRandom().uniform(0, longest_s))
+
+    async def _round(self, batch: list[_Item]) -> None:
+        """One request: sign, send, settle what is final, put the rest back in front."""
+        try:
+            await self._clear_up(batch)
+            if not batch:
+                return
+            nonce = await self._next_nonce()
+            raws = self._signed(batch, nonce)
+            batch, behind = batch[: len(raws)], batch[len(raws) :]
+            self._waiting[:0] = behind
+            if self._journal is not None:
+                self._journal.note(raws)
+            self._unknown = _Unknown([item.body for item in batch], raws, nonce)
+            outcomes = await self._final(raws, nonce, is_reached=True)
+            self._unknown = None
+        except Exception as error:  # whoever waits for it decides
+            for item in batch:
+                if not item.done.done():
+                    item.done.set_exception(error)
+            return
+        if all(outcome.code == "" for outcome in outcomes):
+            self._nonce = nonce + len(raws)
+        late = self._settle(batch, raws, outcomes)
+        self._waiting[:0] = late
+
+    async def _clear_up(self, batch: list[_Item]) -> None:
+        """Find out what became of those that nobody knew of; who asked for the same again has it, and leaves the batch."""
+        left, looked = self._unknown, self._looked_height()
+        if left is None:
+            return
+        try:
+            outcomes = await self._final(left.raws, left.first_nonce, again=True, is_reached=True)
+        except UnavailableError:  # it takes too long: it must not hold up this program for ever
+            self._unknown = None
+            raise
+        self._unknown = None
+        for body, raw, outcome in zip(left.bodies, left.raws, outcomes, strict=True):
+            same = next((item for item in batch if item.body == body), None)
+            is_done = not outcome.code and outcome.height > looked
+            if same is not None and (is_done or outcome.code == OUTCOME_PRUNED):  # nobody can say that it was not done
+                batch.remove(same)
+                if not same.done.done():
+                    same.done.set_result((raw, outcome))
+
+    async def _next_nonce(self) -> int:
+        """Known from before, or asked; taken out of memory until it is known what became of it."""
+        known, self._nonce = self._nonce, None
+        return await self._ask_nonce(self._key.public) if known is None else known
+
+    def _signed(self, batch: Sequence[_Item], nonce: int) -> list[bytes]:
+        """As many of them as fit into a request."""
+        raws: list[bytes] = []
+        size = 0
+        for place, item in enumerate(batch):
+            raw = sign_tx(self._key, self._signed_for(), nonce + place, item.body, os.urandom(TX_SALT_BYTES_MAX))
+            size += len(raw) + 8
+            if raws and size > SUBMIT_BYTES_MAX - TX_BYTES_MAX:
+                break
+            raws.append(raw)
+        return raws
+
+    @property
+    def _names(self) -> tuple[str, str]:
+        """What a transaction of an earlier program may have been signed for."""
+        name = self._signed_for()
+        return name, plain_name(name)
+
+    async def repeat(self, is_same: Callable[[AnyBody], bool]) -> Sent | None:
+        """Where a program that was cut off had sent such a body: what became, or now becomes, of it. None: it is not done.
+
+        Raises:
+            As `send`.
+        """
+        if self._journal is None or not self._journal.has_left():
+            return None
+        await self._ask_nonce(self._key.public)  # or nobody here knows yet what it was signed for
+
+        def opened(raw: bytes) -> Tx | None:
+            """None: it is no transaction, or one of another ledger."""
+            try:
+                return open_tx(raw, self._names)
+            except DDSError:
+                return None
+
+        raw = self._journal.adopt(lambda raw: (tx := opened(raw)) is not None and is_same(tx.body))
+        tx = None if raw is None else opened(raw)
+        if raw is None or tx is None:
+            return None
+        try:
+            (outcome,) = await self._final([raw], tx.nonce, again=True)
+        except UnavailableError:
+            if tx.nonce <= await self._ask_nonce(self._key.public):
+                raise
+            return None  # the ledger was set back to before it: what it did is undone, and nothing leads up to it any more
+        return None if outcome.code else (raw, outcome)
+
+    async def _final(
+        self, raws: Sequence[bytes], first_nonce: int, *, again: bool = False, is_reached: bool = False
+    ) -> list[TxOutcome]:
+        """Send them, and stay with those whose nonce did not fit until each is done, refused by its rule, or lost for good.
+
+        `is_reached`: this program saw the account reach `first_nonce`. A lower nonce then means that the ledger was restored,
+        and that nothing leads up to these transactions any more.
+
+        Raises:
+            UnavailableError: that took too long.
+        """
+        outcomes = list(await self._submit(raws, again=again))
+        left = {first_nonce + at for at, outcome in enumerate(outcomes) if outcome.code == BAD_NONCE}
+        pause_s = SAME_PAUSE_S
+        for _ in range(SAME_ATTEMPTS_MAX):
+            if not left:
+                if self._journal is not None:
+                    self._journal.settle()
+                return outcomes
+            next_nonce = await self._ask_nonce(self._key.public)  # first: the host is then asked for what may have passed them
+            if is_reached and next_nonce < first_nonce:
+                left.clear()
+                continue
+            nonces = sorted(left.union(range(max(first_nonce, next_nonce), max(left))))
+            asked = [raws[nonce - first_nonce] if nonce in left else self._blank(nonce) for nonce in nonces]
+            answers = await self._submit(asked, again=True)
+            for nonce, outcome in zip(nonces, answers, strict=True):
+                if nonce in left:
+                    outcomes[nonce - first_nonce] = outcome
+                    if outcome.code != BAD_NONCE or nonce < next_nonce:
+                        left.remove(nonce)
+            if left:
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, SAME_PAUSE_S_MAX)
+        raise UnavailableError(
+            f"{len(left)} transactions are not in a block yet but may still be included",
+            hint="check the account before you send them again",
+        )
+
+    def _blank(self, nonce: int) -> bytes:
+        """Uses a nonce up and does nothing: a transfer of nothing, which the rules refuse. For a nonce that one of ours left
+        unused (the host could not read it, say), for which those behind it would wait for ever."""
+        nothing = Transfer(self._key.public, 0)
+        return sign_tx(self._key, self._signed_for(), nonce, nothing, os.urandom(TX_SALT_BYTES_MAX))
+
+    def _settle(self, batch: Sequence[_Item], raws: Sequence[bytes], outcomes: Sequence[TxOutcome]) -> list[_Item]:
+        """Those that are to go again, in their order."""
+        late: list[_Item] = []
+        late_calls: set[object] = set()
+        for item, raw, outcome in zip(batch, raws, outcomes, strict=True):
+            item.attempts += 1
+            is_late = outcome.code in (BAD_NONCE, OTHER_RULES) or (bool(outcome.code) and item.call in late_calls)
+            if is_late and item.attempts < NONCE_ATTEMPTS_MAX:
+                late.append(item)
+                late_calls.add(item.call)
+            elif not item.done.done():
+                item.done.set_result((raw, outcome))
+        return late

@@ -1,0 +1,174 @@
+"""Queries and records the ledger's assignment of a node's shares, after checking that it is the right ledger.
+
+A ledger that is unreachable, lags or gives no proof is ignored. After a rollback (ledger_history.py), protected shares are
+exempt from its assignments. protocol/garbage_collection.py interprets the result, and garbage_collector.py acts on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from dds.ledger.facts import Key
+from dds.ledger.params import Params
+from dds.ledger.records import (
+    CHAIN,
+    NODES,
+    NUMBERS,
+    PARAMS,
+    RESERVATIONS,
+    SEGMENTS,
+    STANDINGS,
+    Chain,
+    Reservation,
+    Segment,
+    number_key,
+)
+from dds.ledger_client.heads import OtherLedger
+from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
+from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.garbage_collection import Fate, Holder, Noted, asked_about, fate_of, is_due_here, may_go
+from dds.protocol.rollback import Protection
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.reader import HoldKey
+from dds.storage.fragments.upkeep import is_short
+from dds.storage.node_state.unassigned import UnassignedLog
+
+LOG_FILE: Final = "unassigned.sqlite"
+READ_ATTEMPTS_MAX: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Verdicts:
+    """What has become of some shares."""
+
+    epoch: int
+    params: Params
+    is_short: bool  # the node has hardly any space left
+    fates: Mapping[HoldKey, Fate]
+    noted: Mapping[HoldKey, Noted]  # of the unassigned ones that were this ledger's: no other is its to take away
+    entries: Mapping[SegmentID, Segment | None]  # the ledger's, of their segments
+    protected: frozenset[HoldKey] = frozenset()  # because of a rollback; none of them is in `noted`
+
+    def may_go(self, hold: HoldKey) -> bool:
+        noted = self.noted.get(hold)
+        return noted is not None and may_go(self.fates[hold], noted, self.epoch, self.params, is_short=self.is_short)
+
+    def is_due_here(self, hold: HoldKey) -> bool:
+        """Whether it is to leave the trash, if it lies there."""
+        noted = self.noted.get(hold)
+        return noted is None or is_due_here(self.fates[hold], noted, self.params, is_short=self.is_short)
+
+
+class AssignmentTracker:
+    """Of one node."""
+
+    def __init__(self, node_id: NodeID, store: FragmentStore, ledger: HistoryPort, notes: UnassignedLog, root: Path) -> None:
+        self._node_id, self._store, self._ledger, self._notes = node_id, store, ledger, notes
+        self.history = LedgerHistory(ledger, root, notes)
+        self._number: tuple[int, int] | None = None  # history, number
+
+    async def meet(self) -> Protection:
+        """Check the ledger's history.
+
+        Raises:
+            DDSError: it cannot be asked, or lags.
+        """
+        try:
+            chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
+        except OtherLedger:
+            await self.history.refused_other_ledger()
+            raise
+        return await self.history.check(chain, params)
+
+    async def ask(self, holds: Sequence[HoldKey]) -> Verdicts:
+        """
+        Raises:
+            DDSError: no proven answer.
+        """
+        segments = list(dict.fromkeys(hold.segment for hold in holds))
+        waiting = await asyncio.to_thread(self._notes.reservations, segments)
+        reservations = sorted({each for ids in waiting.values() for each in ids})
+        keys: list[Key] = [
+            (CHAIN, b""),
+            (PARAMS, b""),
+            *((RESERVATIONS, each) for each in reservations),
+            *((SEGMENTS, each) for each in segments),
+        ]
+        now, chain, params, found = await self._read(keys)
+        number = await self._own_number()
+        open_ones = {
+            identifier
+            for identifier, made in zip(reservations, found[: len(reservations)], strict=True)
+            if _is_open(made, chain.epoch)
+        }
+        entries: dict[SegmentID, Segment | None] = dict(zip(segments, found[len(reservations) :], strict=True))
+        await asyncio.to_thread(self._notes.closed, set(reservations) - open_ones)
+        holders = await self._holders(entries, holds, number)
+        fates = {
+            hold: Fate.ASSIGNED
+            if not open_ones.isdisjoint(waiting.get(hold, ()))
+            else fate_of(entries[hold.segment], hold.root, hold.place, number, chain.epoch, params, holders)
+            for hold in holds
+        }
+        before = await asyncio.to_thread(self._notes.paid, fates)
+        paid = {
+            hold: now.updated(before.get(hold), entries[hold.segment], is_assigned=fate == Fate.ASSIGNED)
+            for hold, fate in fates.items()
+            if fate == Fate.ASSIGNED or hold in before
+        }
+        if news := {hold: each for hold, each in paid.items() if each != before.get(hold)}:
+            await self.history.save()  # a rollback that loses this news is noticed after a restart too
+            await asyncio.to_thread(self._notes.note_paid, news)
+        protected = frozenset(hold for hold, each in paid.items() if now.covers(each))
+        return await asyncio.to_thread(self._note, now, fates, entries, protected)
+
+    async def _read(self, keys: Sequence[Key]) -> tuple[Protection, Chain, Params, list[Any]]:
+        """Entries of the history that the node follows: if a rollback is noticed meanwhile, they may be of the lost one."""
+        for _ in range(READ_ATTEMPTS_MAX):
+            history = self.history.current()
+            chain, params, *found = await self._ledger.find_many(keys)
+            now = await self.history.check(chain, params)
+            if history == self.history.current():
+                return now, chain, params, found
+        raise UnavailableError("the ledger's history keeps changing")
+
+    async def _holders(
+        self, entries: Mapping[SegmentID, Segment | None], holds: Sequence[HoldKey], number: int
+    ) -> dict[int, Holder]:
+        """Who holds what instead. The ledger is not asked while all is assigned here."""
+        asked = sorted({each for hold in holds for each in asked_about(entries[hold.segment], hold.root, hold.place, number)})
+        nodes, standings = ([(table, number_key(each)) for each in asked] for table in (NODES, STANDINGS))
+        found = await self._ledger.find_many([*nodes, *standings]) if asked else []
+        return {each: Holder(*said) for each, *said in zip(asked, found[: len(asked)], found[len(asked) :], strict=True)}
+
+    def _note(
+        self,
+        now: Protection,
+        fates: Mapping[HoldKey, Fate],
+        entries: Mapping[SegmentID, Segment | None],
+        protected: frozenset[HoldKey],
+    ) -> Verdicts:
+        assigned = {hold for hold, fate in fates.items() if fate == Fate.ASSIGNED}
+        ended = {hold for hold, fate in fates.items() if fate == Fate.ENDED}
+        staying = assigned | protected  # no grace runs for these
+        noted = self._notes.seen(staying, fates.keys() - staying, ended, now.epoch)
+        return Verdicts(now.epoch, now.params, bool(ended) and is_short(self._store), fates, noted, entries, protected)
+
+    async def _own_number(self) -> int:
+        """It may be another one after a rollback."""
+        history = self.history.current()
+        if self._number is None or self._number[0] != history:
+            (found,) = await self._ledger.find_many([(NUMBERS, self._node_id)])
+            if found is None:
+                raise UnavailableError("this node is not registered on the ledger")
+            self._number = history, int(found.number)
+        return self._number[1]
+
+
+def _is_open(reservation: Reservation | None, epoch: int) -> bool:
+    return reservation is not None and epoch < reservation.expires_epoch

@@ -1,0 +1,290 @@
+"""Garbage collection on a paid node: frees shares that were permanently reassigned or are no longer paid for.
+
+Applies the decisions of protocol/garbage_collection.py to each share: moves it to the trash, restores it, and checks once more
+just before deletion. The ledger assigns the shares, assignment_tracker.py decides whether to trust it, and fragment_store.py
+sets the trash window. Shares in the trash are still served.
+
+    held, and there is evidence that it was this ledger's (storage/node_state/unassigned.py)
+         -> the ledger gives it to somebody else, or to nobody, and no open reservation is waiting for it: held and announced on
+         -> whoever has it now has proven it, or its content ended and its grace is over; and `release_epochs` have passed, for
+            until then it may be asked for -> trash, no longer announced
+         -> its window -> still so -> unlinked; nobody holds it any more -> held and announced again
+
+Nothing changes without a trusted ledger response. Segments are checked in paced batches, each at most once per epoch, and
+progress is saved on disk. A share stored unpaid before the node joined this ledger is kept and counted. A node without a ledger
+deletes nothing, and restores what an earlier ledger moved to the trash.
+
+Source: docs/spec/tiering.md, "Letting go".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, Protocol
+
+from dds.ledger.records import Segment
+from dds.ledger_client.watch import EpochClock
+from dds.node.keep.assignment_tracker import LOG_FILE, AssignmentTracker, Verdicts
+from dds.node.keep.ledger_history import HistoryPort
+from dds.node.keep.service import Receipted
+from dds.node.part import Job, Part
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
+from dds.protocol.garbage_collection import Fate, grace_epochs
+from dds.protocol.rollback import Rollback
+from dds.runtime.logs import event
+from dds.runtime.metrics import Registry
+from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.reader import HoldKey
+from dds.storage.fragments.upkeep import begin_window_anew
+from dds.storage.node_state.unassigned import UnassignedLog
+
+SEGMENTS_PER_STEP: Final = 32
+STEP_PAUSE_S: Final = 0.75  # a million segments in 7 hours, for about 1 % of a core
+
+_log: Final = logging.getLogger("dds.letgo")
+
+
+Heard = Callable[[bytes, bytes, Mapping[SegmentID, Segment | None]], None]  # after, last, the ledger's entries
+LAST_ID: Final = b"\xff" * ID_BYTES
+
+
+class Announcements(Protocol):
+    """What tells others what is held here (`Announcer` is one)."""
+
+    def announce_segment(self, segment_id: SegmentID, index: int) -> None: ...
+
+    def withdraw_segment(self, segment_id: SegmentID, index: int) -> None: ...
+
+
+@dataclass(slots=True)
+class Kept:
+    """What a node keeps that the ledger does not assign to it, as of one look through all."""
+
+    bytes: Counter[Fate] = field(default_factory=Counter)
+    without_ledger_bytes: int = 0  # there is no evidence that it was ever the ledger's
+    protected_bytes: int = 0  # because of a ledger rollback
+    rollback: Rollback | None = None  # the last that was known when the count began
+    until_ms: int | None = None  # when the first of what has ended is let go, if nothing comes between
+
+    def summary(self) -> dict[str, object]:
+        alone = self.bytes[Fate.ALONE] + self.bytes[Fate.UNPROVEN]
+        said: dict[str, object] = {"unreplaced_bytes": alone} if alone else {}
+        if self.until_ms is not None:
+            said |= {"ended_bytes": self.bytes[Fate.ENDED], "ended_until": _day(self.until_ms)}
+        return said
+
+
+class GarbageCollector(Part):
+    """One node's. `run` goes on for ever; `recheck` is the store keeper's last question before it unlinks. `heard` is told what
+    the ledger says of the segments held here, with after < id <= last, for whoever else needs to know."""
+
+    serves_requests = True
+    heard: Heard | None = None
+
+    def __init__(
+        self,
+        node_id: NodeID,
+        store: FragmentStore,
+        ledger: HistoryPort,
+        directory: Path,
+        said: Announcements,
+        metrics: Registry,
+    ) -> None:
+        self._store, self._said = store, said
+        self._notes = UnassignedLog(directory / LOG_FILE)
+        self.fates = AssignmentTracker(node_id, store, ledger, self._notes, directory)
+        self._clock = EpochClock(ledger)
+        self._turn = threading.Lock()  # between a commit's note and a release, each of which looks before it acts
+        self.kept: Kept | None = None  # when all had been looked at last
+        self._said_kept = False
+        self._add_metrics(metrics)
+        self._moved = metrics.counter("dds_unassigned_shares_total", "Shares that the ledger no longer assigns here.", "what")
+
+    def _add_metrics(self, metrics: Registry) -> None:
+        kept = "Bytes of shares that the ledger never assigned to this node; they are kept."
+        metrics.gauge("dds_shares_without_ledger_bytes", kept, self._without_ledger_bytes)
+        why = "Bytes of shares that the ledger no longer assigns to this node, by reason for keeping them."
+        metrics.gauges("dds_unassigned_bytes", why, "why", self._bytes_by_reason)
+        until = "Unix time at which the first share of expired content will be deleted."
+        metrics.gauge("dds_ended_until_seconds", until, self._until_s)
+
+    def health(self) -> Mapping[str, object]:
+        """Nothing where all is assigned here."""
+        said = {} if self.kept is None else self.kept.summary()
+        return {"kept": said} if said else {}
+
+    def _without_ledger_bytes(self) -> float | None:
+        return None if self.kept is None else self.kept.without_ledger_bytes
+
+    def _until_s(self) -> float | None:
+        until_ms = None if self.kept is None else self.kept.until_ms
+        return None if until_ms is None else until_ms / 1000
+
+    def _bytes_by_reason(self) -> Mapping[str, float]:
+        kept = self.kept
+        return {} if kept is None else {fate.value: kept.bytes[fate] for fate in Fate if fate != Fate.ASSIGNED}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"let-go": self.run}
+
+    async def stop(self) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._notes.close()
+
+    def committed(self, done: Receipted, reservation: bytes) -> None:
+        """A share is durable, and its receipt about to leave. Blocks on the disk."""
+        share = HoldKey(done.encoding.segment_id, done.encoding.root(), done.index)
+        with self._turn:
+            self._notes.committed(share, reservation, self.fates.history.current())
+            if share not in self._store.holds([share.segment]):  # released after the commit and before this note of it
+                self._store.restore(share)
+        self.fates.history.wake()
+
+    def promise(self, shares: Sequence[HoldKey], until_epoch: int) -> list[HoldKey]:
+        """Keep these shares until that epoch, even if space is short. Returns those that are still held. Blocks on the disk."""
+        with self._turn:
+            held = self._store.holds([share.segment for share in shares])
+            kept = [share for share in shares if share in held]
+            self._notes.promise(kept, until_epoch)
+        return kept
+
+    async def run(self) -> None:
+        """
+        Raises:
+            DDSError: the ledger cannot be asked at the start; to be run again.
+        """
+        epoch = await self._clock.start()
+        while True:
+            try:
+                await self.look_through()
+            except DDSError as error:
+                event(_log, logging.WARNING, "what is assigned here could not be looked up", error=error)
+            epoch = await self._clock.after(epoch)
+
+    async def look_through(self) -> int:
+        """Go on behind the last segment that was looked at, to the end; how many shares went into the trash.
+
+        Raises:
+            DDSError: the ledger cannot be asked. What was looked at before counts.
+        """
+        now = await self.fates.meet()  # known before anything is committed for it
+        released, kept = 0, Kept(rollback=now.rollback)
+        after = first = await asyncio.to_thread(self._notes.cursor)
+        while True:
+            held, trashed = await asyncio.to_thread(self._store.shares_after, after, SEGMENTS_PER_STEP)
+            segments = {hold.segment for hold in (*held, *trashed)}
+            is_last = len(segments) < SEGMENTS_PER_STEP
+            before, after = after, max(segments, default=after)
+            if segments:
+                released += await self._step(held, trashed, kept, before, LAST_ID if is_last else after)
+                await asyncio.to_thread(self._notes.set_cursor, after)
+            elif self.heard is not None:
+                self.heard(before, LAST_ID, {})
+            if is_last:
+                break
+            await asyncio.sleep(STEP_PAUSE_S)
+        await asyncio.to_thread(self._notes.set_cursor, b"")
+        if not first:
+            self._say_kept(kept)
+        return released
+
+    def _say_kept(self, kept: Kept) -> None:
+        self.kept = kept
+        if kept.without_ledger_bytes and not self._said_kept:
+            self._said_kept = True
+            said = "shares that the ledger never assigned here stay, and it pays for none"
+            event(_log, logging.INFO, said, bytes=kept.without_ledger_bytes)
+
+    async def _step(self, held: Sequence[HoldKey], trashed: Sequence[HoldKey], kept: Kept, after: bytes, last: bytes) -> int:
+        """How many of the held went into the trash. `kept` is told of the others."""
+        said = await self.fates.ask([*held, *trashed])
+        if self.heard is not None:
+            self.heard(after, last, {hold.segment: said.entries[hold.segment] for hold in held})
+        being_unlinked = {hold for hold in trashed if hold not in said.noted and said.fates[hold] != Fate.ASSIGNED}
+        being_unlinked -= said.protected
+        await self._restore([hold for hold in trashed if hold not in being_unlinked and said.is_due_here(hold)])
+        gone = [hold for hold in held if said.may_go(hold) and await self._release(hold, said.epoch)]
+        await asyncio.to_thread(self._count, [hold for hold in held if hold not in gone], said, kept)
+        return len(gone)
+
+    def _count(self, holds: Sequence[HoldKey], said: Verdicts, kept: Kept) -> None:
+        unassigned = [hold for hold in holds if said.fates[hold] != Fate.ASSIGNED]
+        kept.protected_bytes += self._store.share_bytes([hold for hold in unassigned if hold in said.protected])
+        unassigned = [hold for hold in unassigned if hold not in said.protected]
+        kept.without_ledger_bytes += self._store.share_bytes([hold for hold in unassigned if hold not in said.noted])
+        for hold in unassigned:
+            if hold in said.noted:
+                kept.bytes[said.fates[hold]] += self._store.share_bytes([hold])
+            if hold in said.noted and said.fates[hold] == Fate.ENDED:
+                last = said.epoch + max(0, grace_epochs(said.params) - said.noted[hold].ended_epochs)
+                until_ms = said.params.genesis_ms + last * said.params.epoch_ms
+                kept.until_ms = until_ms if kept.until_ms is None else min(until_ms, kept.until_ms)
+
+    async def _restore(self, holds: Sequence[HoldKey]) -> None:
+        self._moved.add(await restore_all(self._store, self._said, sorted(holds)), "restored")
+
+    async def _release(self, hold: HoldKey, epoch: int) -> bool:
+        """Whether it went into the trash: it may have been committed anew since the ledger was asked."""
+        if not await asyncio.to_thread(self._to_trash, hold, epoch):
+            return False
+        (left,) = await asyncio.to_thread(self._store.holding, [hold.segment])
+        if hold.place not in left:
+            self._said.withdraw_segment(hold.segment, hold.place)
+        self._moved.add(1, "released")
+        event(_log, logging.INFO, "let go", segment=id_text(hold.segment), index=hold.place)
+        return True
+
+    def _to_trash(self, hold: HoldKey, epoch: int) -> bool:
+        with self._turn:
+            if not self._notes.is_unassigned(hold) or self._notes.is_promised(hold, epoch):
+                return False
+            self._store.release(hold.segment, hold.place, hold.root)
+            return True
+
+    async def recheck(self, due: Sequence[HoldKey]) -> Collection[HoldKey]:
+        """Which of these shares may be unlinked now. One that is needed here again, or was never seen to be this ledger's,
+        leaves the trash; one whose replacement has yet to prove itself lies there for another window; in doubt all stay."""
+        try:
+            said = await self.fates.ask(due)
+        except DDSError as error:
+            event(_log, logging.WARNING, "the trash is kept: the ledger does not say what may go", error=error)
+            return ()
+        await self._restore([hold for hold in due if said.is_due_here(hold)])
+        waiting = [hold for hold in due if hold in said.noted and said.fates[hold] == Fate.UNPROVEN]
+        await asyncio.to_thread(begin_window_anew, self._store, waiting)
+        gone = [hold for hold in due if said.may_go(hold)]
+        for hold in gone:
+            await asyncio.to_thread(self._notes.forget, hold)
+        self._moved.add(len(gone), "unlinked")
+        return gone
+
+
+async def restore_all(store: FragmentStore, said: Announcements, holds: Sequence[HoldKey]) -> int:
+    """Take these shares out of the trash and announce them; how many were there."""
+    restored = 0
+    for hold in holds:
+        if await asyncio.to_thread(store.restore, hold):
+            said.announce_segment(hold.segment, hold.place)
+            restored += 1
+    return restored
+
+
+async def keep_without_ledger(store: FragmentStore, said: Announcements, due: Sequence[HoldKey]) -> Collection[HoldKey]:
+    """The last question of a node that names no ledger (any more): nobody is there to say that shares may go, so none does."""
+    if restored := await restore_all(store, said, due):
+        event(_log, logging.WARNING, "out of the trash: no ledger says any longer that it may go", shares=restored)
+    return ()
+
+
+def _day(at_ms: int) -> str:
+    return datetime.fromtimestamp(at_ms / 1000, UTC).date().isoformat()
