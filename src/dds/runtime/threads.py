@@ -1,7 +1,7 @@
 """A thread pool for `run_in_executor` that spends about 30 % less CPU time on each job than ThreadPoolExecutor.
 
 A node hands nearly every request to a thread. The standard pool makes a thread-safe future for each job, which asyncio then
-chains to one of its own; this pool makes only the latter. Source: docs/benchmarks.md, "Put".
+chains to one of its own; this pool makes only the latter.
 """
 
 from __future__ import annotations

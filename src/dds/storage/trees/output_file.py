@@ -1,6 +1,6 @@
 """Writes the bytes of one downloaded file: runs of zeros become holes, and a large file bypasses the page cache.
 
-Source: docs/benchmarks.md, "Get".
+Source: docs/why/transfers.md, "Large transfers".
 """
 
 from __future__ import annotations
