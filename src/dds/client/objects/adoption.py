@@ -44,36 +44,37 @@ from dds.wire.manifest import Manifest
 
 MANIFEST_TIMEOUT_S: Final = 10.0
 REPLY_BYTES_MAX: Final = 64 << 10
-TERM: Final = "30d"  # of a contract that is opened for it
-PRICE_HEADROOM: Final = 2  # its limit, in multiples of the price now
+TERM: Final = "30d"  # for a contract opened by an adoption
+PRICE_HEADROOM: Final = 2  # that contract's price limit, as a multiple of the current price
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Adopted:
-    """A content that this home is to pay for, and does not yet. `is_known`: it has noted it already: it was cut off in this, or
-    has put it once."""
+    """An object that this home is about to start paying for. `is_known`: it is already in the catalog, from an interrupted
+    adoption or an earlier put.
+    """
 
     note: ContentNote
     manifest: Manifest
     needs: Mapping[SegmentID, Need]
     is_known: bool = False
     is_partial: bool = False
-    moved_to: tuple[NodeID, ...] = ()  # who holds those of its segments that were encoded anew
+    moved_to: tuple[NodeID, ...] = ()  # current holders of its re-encoded segments
 
 
 async def find_adopted(
     network: Network, catalog: Catalog, ledger: LedgerClient, foreign: Sequence[CID], found: HomeTerms
 ) -> list[Adopted]:
-    """These of other people's, and those of `found` that only others pay for, without a contract of this home's to join them.
+    """Return the objects to adopt: `foreign`, and those in `found` that only others pay for and that have no contract here.
 
     Raises:
-        DDSError: nobody has one of `foreign`, or the index of a segment.
+        DDSError: an object in `foreign`, or a segment's index, is unavailable.
     """
     adopted = [await find_foreign(network, catalog, cid) for cid in foreign]
     for note in await _left_to_others(network, catalog, ledger, found):
-        with suppress(DDSError):  # then the renewal says what is wrong with it
+        with suppress(DDSError):  # the renewal reports the problem
             adopted.append(await find_foreign(network, catalog, note.cid))
     return adopted
 
@@ -95,10 +96,10 @@ async def _left_to_others(network: Network, catalog: Catalog, ledger: LedgerClie
 
 @upkeep
 async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adopted:
-    """What a content needs that this home does not pay for, by the best manifest that serves.
+    """Find the stripes of an object that this home does not pay for, using the best manifest that works.
 
     Raises:
-        DDSError: nobody has it, or the index of a segment.
+        DDSError: the object, or a segment's index, is unavailable.
     """
     resolver = Resolver(network)
 
@@ -117,8 +118,9 @@ async def find_foreign(network: Network, catalog: Catalog, content: CID) -> Adop
 
 
 async def after_moves(ledger: LedgerClient, found: Adopted, entries: Mapping[SegmentID, Segment | None]) -> Adopted:
-    """`found` in the encodings that the ledger has now. A manifest leads to a moved segment's old holders for as long as they
-    keep their shares, and the numbers of their stripes would pay for other bytes."""
+    """Update `found` to the encodings now on the ledger. A manifest leads to a moved segment's old holders for as long as they
+    keep their shares, and their stripe numbers would pay for the wrong bytes.
+    """
     needs = {at: present_need(need, entries[at]) for at, need in found.needs.items()}
     moved = [entry for at in needs if (entry := entries[at]) is not None and entry.former is not None]
     numbers = list(dict.fromkeys(each.node for entry in moved for each in entry.assignments if each.state == Holding.ACTIVE))
@@ -127,19 +129,19 @@ async def after_moves(ledger: LedgerClient, found: Adopted, entries: Mapping[Seg
 
 @dataclass(slots=True)
 class Adoption:
-    """Of some contents at once, beside those of this home that `found` has."""
+    """Adopts several objects as part of one renewal."""
 
     network: Network
     catalog: Catalog
     ledger: LedgerClient
     contents: Sequence[Adopted]
-    contracts: dict[CID, OpenContract] = field(default_factory=dict)  # that each is paid from; opened where there is none
+    contracts: dict[CID, OpenContract] = field(default_factory=dict)  # pays for each object; opened if missing
 
     async def beside(self, found: HomeTerms) -> HomeTerms:
-        """`found` with these contents, and until when somebody pays for them.
+        """Return `found` plus the adopted objects and their current terms.
 
         Raises:
-            UnavailableError: nobody pays for one any more. RemoteError: the ledger does not answer.
+            UnavailableError: one is no longer paid for. RemoteError: the ledger is unreachable.
         """
         segments = [at for needs in (*found.needs.values(), *(each.needs for each in self.contents)) for at in needs]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
@@ -154,7 +156,7 @@ class Adoption:
         return HomeTerms(list(notes.values()), needs, books, terms)
 
     async def _contract_for(self, adopted: Adopted, books: Books) -> OpenContract:
-        """Such a one as pays for it now."""
+        """Return a contract like the one that pays for the object now."""
         segments = [books.segments.get(segment_id) for segment_id in adopted.needs]
         payers = [entry.contract for segment in segments if segment is not None for entry in segment.sponsors]
         theirs = await self.ledger.find(CONTRACTS, payers[0]) if payers else None
@@ -164,17 +166,16 @@ class Adoption:
         return OpenContract(theirs.class_name, theirs.k, theirs.m, parse_term(TERM, books.params.epoch_ms), price, 0)
 
     async def begin(self) -> None:
-        """Name them to their holders in this home's name, and note them here. To be done when the quote is agreed to, before
-        anything is paid.
+        """Publish this home's manifests and add the objects to the catalog. Call after the quote is accepted and before paying.
 
         Raises:
-            NotEnoughNodes: too few take a manifest.
+            NotEnoughNodes: too few nodes accepted a manifest.
         """
         for each in self.contents:
             await take_over(self.network, self.catalog, each, self.contracts[each.note.cid])
 
     async def end(self, result: RenewalResult) -> None:
-        """What could not be paid for is none of this home's, where nothing at all was paid."""
+        """If nothing at all was paid, remove the failed objects from the catalog again."""
         failed = {row.content for row in result.contents if row.problem is not None and not result.rent}
         for each in self.contents:
             if each.note.cid in failed and not each.is_known:
@@ -194,13 +195,13 @@ async def take_over(network: Network, catalog: Catalog, adopted: Adopted, contra
 
 
 async def publish_manifest(network: Network, adopted: Adopted, key: SigningKey, loss_tolerance: int) -> list[NodeID]:
-    """With m + 1 holders, of which a third of m may be missing: as a put does."""
+    """Send the manifest to m + 1 holders, of which m // 3 may fail, as in a put."""
     mine = replace(adopted.manifest, publisher=PublisherID(key.public), created_ms=network.now_ms())
     raw, wanted = mine.sign(key, network.name), loss_tolerance + 1
     rows = (*mine.body.segments, *mine.meta.segments)
     named = [*adopted.moved_to, *(node for row in rows for node in row.holders)]
     took = await spread_manifest(network, raw, dict.fromkeys(named), wanted)
-    if len(took) < wanted:  # some have gone since: others hold it now
+    if len(took) < wanted:  # some holders have been replaced
         others = [node for row in rows for _, node in await holders_among_known(network, row.segment_id)]
         took += await spread_manifest(
             network, raw, dict.fromkeys(node for node in others if node not in named), wanted - len(took)

@@ -1,11 +1,11 @@
-"""What an object needs, besides its own segments, so that people can find and read it.
+"""The other objects that an object depends on to be found and read.
 
     any object              the catalog, which lists it for the owner's other homes
     a version of a site     the site's address: one head, or two with a build key
     a pack of a bucket      the store's log, and the layers of its index
 
-Renewing, reviving, recovering, endowing and the date "stored until" ask here. The answer follows from the names in the
-home's catalog, so every home of an identity has the same. Source: docs/spec/lifetime.md, "Dependencies".
+Renewal, revival, recovery, endowment and the "stored until" date all use this. Dependencies follow from the names in the
+catalog, so all homes of an identity agree on them. Source: docs/spec/lifetime.md, "Dependencies".
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from dds.wire import buckets
 if TYPE_CHECKING:
     from dds.client.objects.home_terms import Term
 
-SITE_PREFIX: Final = "site/"  # of a version; no file that is put has such a name
-ADDRESS_PREFIX: Final = "/ipns/"  # of what this home renews of another publisher's site
-INDEX_MARK: Final = "-index/"  # in the name of a layer
+SITE_PREFIX: Final = "site/"  # names a site version; a file's name never starts with it
+ADDRESS_PREFIX: Final = "/ipns/"  # names the parts of another publisher's site that this home renews
+INDEX_MARK: Final = "-index/"  # appears in the name of an index layer
 CATALOG_HEAD: Final = OWN_PREFIX + "head"
 HEAD_ENDING: Final = ".head"
 LOG_ENDING: Final = ".log"
@@ -33,7 +33,7 @@ STORE_ENDING: Final = buckets.LABEL_ENDING + LOG_ENDING
 
 class Dependencies:
     def __init__(self, notes: Iterable[ContentNote]) -> None:
-        """`notes`: at least those that others may depend on."""
+        """`notes` must include every object that others may depend on."""
         self._groups: dict[str, list[ContentNote]] = {}
         for note in notes:
             if group := _group_of(note.name):
@@ -49,13 +49,13 @@ class Dependencies:
 
     @classmethod
     def needed_by(cls, catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
-        """What those of `contents` that the catalog lists depend on, besides each other."""
+        """Return the dependencies of those `contents` that the catalog lists, excluding `contents` themselves."""
         wanted = set(contents)
         needed = cls.read(catalog).dependents(filter(None, map(catalog.content, contents)))
         return [note for note in needed if note.cid not in wanted]
 
     def indexes(self) -> dict[CID, list[CID]]:
-        """By the anchor of each store's log, the layers of its index."""
+        """Map the anchor of each store's log to the layers of its index."""
         return {
             log.cid: [each.cid for each in self._groups.get(name.removesuffix(STORE_ENDING) + INDEX_MARK, ())]
             for name, logs in self._groups.items()
@@ -64,7 +64,7 @@ class Dependencies:
         }
 
     def dependents(self, notes: Iterable[ContentNote]) -> dict[ContentNote, list[CID]]:
-        """By each dependency of these objects, which of them need it."""
+        """Map each dependency of these objects to the objects that need it."""
         found: dict[ContentNote, list[CID]] = {}
         for note in notes:
             for each in self.of(note):
@@ -73,7 +73,7 @@ class Dependencies:
 
 
 def is_replaceable(note: ContentNote) -> bool:
-    """Whether a dependency is rewritten as its owner goes on. Such a part is prepaid, which is refunded, and never endowed."""
+    """Whether a dependency is replaced during normal use. Those are prepaid, which is refundable, and never endowed."""
     return note.name != CATALOG_HEAD and (note.name.startswith(OWN_PREFIX) or _is_layer(note.name))
 
 
@@ -82,7 +82,7 @@ def _is_layer(name: str) -> bool:
 
 
 def _group_of(name: str) -> str:
-    """Under which name others ask for it; empty if nothing depends on it."""
+    """Return the dependency group of this name, or empty if nothing depends on it."""
     if name.startswith(OWN_PREFIX):
         return OWN_PREFIX
     if _is_layer(name):
@@ -91,7 +91,7 @@ def _group_of(name: str) -> str:
 
 
 def _groups_needed(name: str) -> Sequence[str]:
-    """Logs are found from the key alone, without the catalog."""
+    """Logs need no catalog, because they are found from the key alone."""
     if name.startswith(OWN_PREFIX) or name.endswith(STORE_ENDING) or name == "posts" + LOG_ENDING:
         return ()
     if name.startswith(buckets.CATALOG_PREFIX):
@@ -105,8 +105,10 @@ def _groups_needed(name: str) -> Sequence[str]:
 
 
 def stored_until(notes: Sequence[ContentNote], terms: Mapping[CID, Term], now_ms: int) -> dict[CID, int]:
-    """Until when each object, and all that it depends on, is paid for or will be renewed.
-    A dependency that has already ended does not count: it is reported by itself."""
+    """Return until when each object and all its dependencies are paid for or will be renewed.
+
+    A dependency that has already ended is ignored here and reported separately.
+    """
     last = {cid: end for cid, term in terms.items() if (end := term.last_ms) is not None and not term.is_over}
     dependencies = Dependencies(note for note in notes if last.get(note.cid, 0) > now_ms)
     return {

@@ -26,12 +26,12 @@ SEE_FIRST: Final = f"check with 'dds get' whether it is still available; {PUT_AG
 
 
 def held_until_ms(params: Params, ends_ms: int) -> int:
-    """About until when nodes that have room keep what was paid for until `ends_ms`."""
+    """Estimate until when nodes with free space keep content whose term ended at `ends_ms`."""
     return ends_ms + grace_ms(params)
 
 
 def over(params: Params, ends_ms: int | None, now_ms: int) -> TermOver:
-    """Why it can be neither renewed nor revived, and what to do. `ends_ms`: until when it was paid for; None: not known."""
+    """Build the error for content that can be neither renewed nor revived. `ends_ms`: the end of its term, if known."""
     if ends_ms is None:
         return TermOver("its term has ended", hint=f"nodes keep it for a week at most: {STORE_AGAIN}")
     held_ms, ended = held_until_ms(params, ends_ms), f"its term ended on {date_text(ends_ms)}"

@@ -31,13 +31,13 @@ from dds.storage.client_state.term_notes import Need, soon_ms
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What a look at a home found. `live`: by segment, how many fragments answer; None: nobody was asked."""
+    """The result of a health check. `live`: reachable fragments per segment, or None if the holders were not polled."""
 
     terms: HomeTerms
     live: Mapping[SegmentID, int] | None
-    notes: Sequence[str]  # what could not be had, for people
-    is_offline: bool = False  # nobody at all answers: that says more of this machine than of the holders
-    answers: Mapping[NodeID, bool] = field(default_factory=dict)  # of the holders that were asked, who did
+    notes: Sequence[str]  # messages about what could not be checked
+    is_offline: bool = False  # no node answered, so this machine is probably offline
+    answers: Mapping[NodeID, bool] = field(default_factory=dict)  # whether each polled holder answered
 
 
 @upkeep
@@ -51,10 +51,10 @@ async def look(
     health: bool = True,
     own: NodeID | None = None,
 ) -> Seen:
-    """Until when everything of this home is paid for and, with `health`, how much of it is there now; both are noted.
+    """Check and record the terms of all the home's content and, with `health`, how many fragments are reachable.
 
-    Where the ledger does not answer, terms are as they were noted last. `patience_s`: for manifests that were never read.
-    `own`: the home's own node, which answers without a network too.
+    Uses the last recorded terms if the ledger is unreachable. `patience_s`: the timeout for manifests not read before. `own`:
+    the home's own node, which answers even when the network is down.
     """
     notes, said = await asyncio.to_thread(all_contents, catalog), []
     try:
@@ -80,7 +80,7 @@ async def look(
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """One thing that a content's owner should know. `todo`: the command that helps, empty where nothing need be done."""
+    """A warning about one object. `todo`: the command that fixes it, or empty if no action is needed."""
 
     content: CID
     name: str
@@ -90,7 +90,7 @@ class Trouble:
 
 
 def troubles(catalog: Catalog, now_ms: int, *, is_paid: bool) -> list[Trouble]:
-    """From what the home has noted: asks nobody."""
+    """Return warnings from the home's records, without using the network."""
     found = noted_terms(catalog)
     begun = {cid: end.since_ms for cid, end in catalog.terms.ends().items()}
     rows = list_rows(found, None, now_ms, is_paid=is_paid).contents
@@ -98,7 +98,7 @@ def troubles(catalog: Catalog, now_ms: int, *, is_paid: bool) -> list[Trouble]:
 
 
 def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
-    """`since_ms`: when its term began."""
+    """Return the warnings for one object, whose term began at `since_ms`."""
 
     def trouble(code: str, says: str, todo: str = "") -> Trouble:
         return Trouble(row.content, row.name, code, says, todo)
@@ -146,7 +146,7 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
 
 
 def has_worsened(before: Look | None, after: Look) -> bool:
-    """Whether a look found a content in a worse state than the one before: that is worth a line in a log, once."""
+    """Whether an object's health is worse than at the previous check, so that each decline is logged once."""
     rank = {"healthy": 0, "at-risk": 1, "lost": 2, "unknown": 0}
     was = "healthy" if before is None else health_of(Need(0, before.k, before.n), before.live)
     return rank[health_of(Need(0, after.k, after.n), after.live)] > rank[was]

@@ -32,12 +32,12 @@ from dds.storage.disk.distinct import DistinctBlocks
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.manifest import SegmentRow
 
-AT_ONCE: Final = 8  # contents, then segments
+AT_ONCE: Final = 8  # objects or segments fetched in parallel
 FINDINGS_MAX: Final = 100
 
 
 def index_from(catalog: Catalog) -> KnownIndex:
-    """Indexes that the catalog has; who takes one checks it against the segment id."""
+    """Return a lookup of the indexes in the catalog. The caller must verify each against its segment ID."""
 
     async def known(segment_id: SegmentID) -> bytes | None:
         cached = await asyncio.to_thread(catalog.segment, segment_id)
@@ -47,7 +47,7 @@ def index_from(catalog: Catalog) -> KnownIndex:
 
 
 async def measure_home(network: Network, catalog: Catalog, progress: Callable[[Progress], None]) -> HomeStat:
-    """Sizes and savings over the catalog's contents."""
+    """Compute the sizes and savings of all objects in the catalog."""
     notes = await asyncio.to_thread(lambda: list(_notes(catalog)))
     with DistinctBlocks() as distinct:
         survey = _Survey(network, catalog, Tally(distinct))
@@ -91,7 +91,7 @@ class _Survey:
             return None
 
     async def _is_room(self, note: ContentNote, usage: Usage) -> bool:
-        """Its filler lies nowhere."""
+        """Whether the object is a room, whose filler is not stored."""
         is_anchor = note.size_bytes == ANCHOR_BYTES or is_anchor_size(note.size_bytes)
         if not is_anchor or (ledger := self.network.configured_ledger()) is None:
             return False
@@ -109,7 +109,7 @@ class _Survey:
             resolver.close()
 
     async def _segment(self, row: SegmentRow, resolver: Resolver, fetcher: Fetcher) -> Segment | None:
-        """With its index: the catalog's, which its id proves, else the network's."""
+        """Load a segment with its index: from the catalog if that matches the segment ID, otherwise from the network."""
         cached = await asyncio.to_thread(self.catalog.segment, row.segment_id)
         try:
             segment = await resolver.segment(row)

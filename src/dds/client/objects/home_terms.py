@@ -46,15 +46,15 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow
 
 MANIFESTS_AT_ONCE: Final = 32
-MANIFESTS_PATIENCE_S: Final = 20.0  # for all of those that are not known yet; the next command goes on with the rest
-LIST_PATIENCE_S: Final = 5.0  # where somebody only wants to look
+MANIFESTS_PATIENCE_S: Final = 20.0  # for all unread manifests together; the next command continues with the rest
+LIST_PATIENCE_S: Final = 5.0  # shorter, for commands that only display
 CONTENTS_PER_PAGE: Final = 1000
 
 HomeNeeds = Mapping[CID, Mapping[SegmentID, Need]]
 
 
 def all_contents(catalog: Catalog) -> list[ContentNote]:
-    """Everything that this home pays for, the newest first: the objects that hold its catalog too."""
+    """Return everything that this home pays for, newest first, including the objects that hold its catalog."""
     found = page = catalog.contents(limit=CONTENTS_PER_PAGE, with_own=True)
     while page:
         page = catalog.contents(after=page[-1], limit=CONTENTS_PER_PAGE, with_own=True)
@@ -62,7 +62,7 @@ def all_contents(catalog: Catalog) -> list[ContentNote]:
     return found
 
 
-# -- what contents need -----------------------------------------------------------------------------------------------------
+# -- the stripes that objects need ------------------------------------------------------------------------------------------
 
 
 async def needs_of_home(
@@ -72,9 +72,9 @@ async def needs_of_home(
     patience_s: float = MANIFESTS_PATIENCE_S,
     wanted: Collection[CID] = (),
 ) -> HomeNeeds:
-    """What each of these contents needs; those whose manifest does not come in time, or not at all, are left out.
+    """Return the stripes that each object needs, omitting objects whose manifest does not arrive in time.
 
-    One that has ended is looked for only where it is `wanted`: nodes have let go of it, so every look would take all the time.
+    An expired object is looked up only if it is in `wanted`: nodes have deleted it, so every lookup would run into the timeout.
     """
     known = await asyncio.to_thread(catalog.terms.needs)
     ends, now = await asyncio.to_thread(catalog.terms.ends), network.now_ms()
@@ -109,10 +109,10 @@ async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[Conten
 
 @upkeep
 async def read_needs(network: Network, catalog: Catalog, note: ContentNote) -> dict[SegmentID, Need]:
-    """The stripes that a content of this home lies in, those of its manifest's own sections included.
+    """Return the stripes that hold one of this home's objects, including its manifest's sections.
 
     Raises:
-        DDSError: its manifest, or the index of a segment, cannot be had.
+        DDSError: its manifest, or a segment's index, is unavailable.
     """
     resolver = Resolver(network)
     try:
@@ -123,10 +123,10 @@ async def read_needs(network: Network, catalog: Catalog, note: ContentNote) -> d
 
 
 async def needs_by(network: Network, catalog: Catalog, resolver: Resolver, found: Found) -> dict[SegmentID, Need]:
-    """The same of any content, by one manifest.
+    """Like `read_needs`, for any object, from the given manifest.
 
     Raises:
-        DDSError: the index of a segment cannot be had.
+        DDSError: a segment's index is unavailable.
     """
     check_packed(found.manifest)
     blocks = ContentBlocks(found, resolver, Fetcher(network))
@@ -147,7 +147,7 @@ async def _need(network: Network, catalog: Catalog, blocks: ContentBlocks, row: 
 
 
 def need_of(segment: Segment, bits: int) -> Need:
-    """What a content needs that has the blocks in these rows (bits) of a segment's index."""
+    """Return the stripes that hold the index rows in the bit mask `bits`."""
     assert segment.entries is not None
     stripes = stripes_of(segment, {row for row in rows_of(bits) if row < len(segment.entries)})
     shapes = [segment.record.stripes[stripe] for stripe in stripes]
@@ -155,7 +155,7 @@ def need_of(segment: Segment, bits: int) -> Need:
 
 
 def remembered_segment(catalog: Catalog, segment_id: SegmentID, network: str) -> Segment | None:
-    """With its index and holders, as the catalog has them."""
+    """Load a segment with its index and holders from the catalog."""
     cached = catalog.segment(segment_id)
     segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, network)
     if cached is None or segment is None or not segment.accepts_index(cached.index_raw):
@@ -165,8 +165,9 @@ def remembered_segment(catalog: Catalog, segment_id: SegmentID, network: str) ->
 
 
 def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | None) -> None:
-    """Note of a content that has just been put what it needs and, where it is paid for, until when. Asks nobody. What a large
-    manifest keeps in sections of its own is read when it is needed first."""
+    """Record a new object's stripes and, if it is paid for, its end date, without using the network. The stripes of a large
+    manifest with separate sections are read on first use.
+    """
     if ends_ms is not None:
         catalog.terms.note_end(manifest.content, ends_ms, wall_clock_ms())
     if manifest.sections:
@@ -179,11 +180,11 @@ def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | 
         catalog.terms.set_needs(manifest.content, needs)
 
 
-# -- what the ledger has ----------------------------------------------------------------------------------------------------
+# -- ledger state -----------------------------------------------------------------------------------------------------------
 
 
 def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
-    """The contract that a put of this content is paid from."""
+    """Return the ID of the contract that pays for a put of this object."""
     tier = catalog.tier(note.cid)
     name = note.class_name if tier.k is None or tier.m is None else contract_class(note.class_name, tier.k, tier.m)
     return contract_id(publisher, name)
@@ -192,8 +193,9 @@ def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
 async def note_unregistered(
     ledger: LedgerClient, catalog: Catalog, publisher: bytes, needs: Mapping[CID, Collection[SegmentID]], books: Books
 ) -> set[CID]:
-    """Which of this home's contents lack a segment on the ledger though they were paid for until later, and no cancelled
-    contract explains it. Noted in the catalog. Asks the ledger only if a segment is missing."""
+    """Find and record the objects that are still paid for but lack a segment on the ledger, unless a cancelled contract
+    explains it. Queries the ledger only if a segment is missing.
+    """
     missing = [cid for cid, segments in needs.items() if any(books.segments.get(each) is None for each in segments)]
     unknown = set[CID]()
     if missing:
@@ -201,7 +203,7 @@ async def note_unregistered(
 
         def payers() -> dict[CID, bytes]:
             paid = {cid for cid, end in catalog.terms.ends(missing).items() if end.ends_ms > now_ms}
-            if is_recovering:  # what was to renew itself has probably done so
+            if is_recovering:  # objects with automatic renewal have probably been renewed
                 paid |= {
                     cid for cid, each in catalog.terms.kept().items() if each.state != Ahead.ENDED and each.kept_ms > now_ms
                 }
@@ -215,50 +217,50 @@ async def note_unregistered(
     return unknown
 
 
-# -- both together ----------------------------------------------------------------------------------------------------------
+# -- terms ------------------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """A content's term. `ends_ms` None: it is not known, or over and never noted."""
+    """An object's term. `ends_ms` is None if it is unknown, or ended without being recorded."""
 
     ends_ms: int | None
-    end_epoch: int | None = None  # as the ledger has it now; None: it has part of the content no more, or was not asked
-    is_over: bool = False  # by the ledger's own time, or it has part of the content no more
-    is_noted: bool = False  # as the catalog remembers it: the ledger was not asked, or not about all of it
-    kept_ms: int | None = None  # about until when it goes on without anybody's doing; None: its ledger renews nothing by itself
+    end_epoch: int | None = None  # from the ledger; None if a segment is missing there or it was not queried
+    is_over: bool = False  # by the ledger's clock, or because a segment is missing there
+    is_noted: bool = False  # from the catalog, because the ledger was not queried for all of the object
+    kept_ms: int | None = None  # estimated end with automatic renewals; None if the ledger has none
     in_grace: bool = False  # its repair reserve pays until `ends_ms`
     is_unregistered: bool = False  # it was paid for until `ends_ms`, but the ledger has lost part of it
 
     def has_ended(self, at_ms: int) -> bool:
-        """What the ledger renews by itself has ended when the ledger says so, and not when a noted date has passed."""
+        """An automatically renewed term ends only when the ledger says so, not when a recorded date passes."""
         is_unsure = self.is_noted and self.kept_ms is not None
         return self.is_over or (self.ends_ms is not None and self.ends_ms <= at_ms and not is_unsure)
 
     @property
     def last_ms(self) -> int | None:
-        """Its end, with the renewals that there is money for."""
+        """The end of the term, including the renewals that are funded."""
         return None if self.ends_ms is None else max(self.ends_ms, self.kept_ms or 0)
 
     @property
     def renews(self) -> bool | None:
-        """Whether there is money to renew it when its time ends; None: nobody knows, or its ledger renews nothing."""
+        """Whether the next renewal is funded; None if that is unknown or the ledger has no automatic renewal."""
         return None if self.kept_ms is None or self.ends_ms is None or self.is_over else self.kept_ms > self.ends_ms
 
 
 @dataclass(slots=True)
 class HomeTerms:
-    """What is known of some contents of a home at one moment."""
+    """A snapshot of the state of some of a home's objects."""
 
     notes: Sequence[ContentNote]
     needs: HomeNeeds
-    books: Books | None  # None: nobody pays on this network, or the ledger does not answer
+    books: Books | None  # None if storage on this network is unpaid or the ledger is unreachable
     terms: dict[CID, Term] = field(default_factory=dict)
-    looks: Mapping[CID, Look] = field(default_factory=dict)  # how each was when its holders were asked last
-    keeps: Mapping[CID, Keep] = field(default_factory=dict)  # what the home's daemon renews
+    looks: Mapping[CID, Look] = field(default_factory=dict)  # the last health check of each object
+    keeps: Mapping[CID, Keep] = field(default_factory=dict)  # objects that the home's daemon renews
     privates: Mapping[CID, Private] = field(default_factory=dict)
-    partials: Collection[CID] = ()  # only a part of these is stored
-    unfindable: Collection[CID] = ()  # no node had their manifest at the last look
+    partials: Collection[CID] = ()  # objects that are only partly stored
+    unfindable: Collection[CID] = ()  # no node had their manifest at the last health check
 
 
 async def look_at_terms(
@@ -269,10 +271,10 @@ async def look_at_terms(
     patience_s: float = MANIFESTS_PATIENCE_S,
     wanted: Collection[CID] = (),
 ) -> HomeTerms:
-    """What contents need and until when that is paid, noted in the catalog too. `patience_s`, `wanted`: as in `needs_of_home`.
+    """Determine and record the objects' stripes and terms. `patience_s`, `wanted`: as in `needs_of_home`.
 
     Raises:
-        RemoteError, UnavailableError: the ledger cannot be asked.
+        RemoteError, UnavailableError: the ledger is unreachable.
     """
     needs = await needs_of_home(network, catalog, notes, patience_s, wanted)
     return await terms_of(catalog, ledger, network.key.public, HomeTerms(notes, needs, None), network.now_ms)
@@ -281,7 +283,7 @@ async def look_at_terms(
 async def terms_of(
     catalog: Catalog, ledger: LedgerClient | None, publisher: bytes, found: HomeTerms, clock_ms: Callable[[], int]
 ) -> HomeTerms:
-    """`look_at_terms` for objects whose needs are known: it asks no node."""
+    """Like `look_at_terms`, for objects whose stripes are known. Contacts no node."""
     if ledger is not None:
         books = await read_books(ledger, publisher, [segment for each in found.needs.values() for segment in each], clock_ms)
         found = replace(found, books=books, needs=await asyncio.to_thread(_following_moves, catalog, found.needs, books))
@@ -290,7 +292,7 @@ async def terms_of(
 
 
 def _following_moves(catalog: Catalog, needs: HomeNeeds, books: Books) -> HomeNeeds:
-    """Holders may have moved segments to other stripes since the needs were noted."""
+    """Update the needs of segments that their holders have re-encoded since the needs were recorded."""
     present = {cid: {at: present_need(need, books.segments[at]) for at, need in each.items()} for cid, each in needs.items()}
     for cid in [cid for cid in needs if present[cid] != needs[cid]]:
         catalog.terms.set_needs(cid, present[cid])
@@ -298,7 +300,7 @@ def _following_moves(catalog: Catalog, needs: HomeNeeds, books: Books) -> HomeNe
 
 
 def present_need(need: Need, entry: LedgerSegment | None) -> Need:
-    """A moved segment is paid for as a whole, so a need of stripes that it no longer has becomes one of all that it has."""
+    """A moved segment is paid for as a whole, so a need for its old stripes becomes a need for all its current ones."""
     if entry is None or entry.former is None:
         return need
     count, shapes = rent.stripe_count(entry.stripes), {(run.k, run.k + run.m) for run in entry.stripes}
@@ -308,7 +310,7 @@ def present_need(need: Need, entry: LedgerSegment | None) -> Need:
 
 
 def noted_terms(catalog: Catalog) -> HomeTerms:
-    """Every content of the home as it was noted last, for when nobody can be asked."""
+    """Return the last recorded state of all the home's objects, for offline use."""
     return _with_terms(catalog, HomeTerms(all_contents(catalog), catalog.terms.needs(), None), 0)
 
 
@@ -351,13 +353,13 @@ def _noted_term(ends_ms: int | None, kept: Kept | None) -> Term:
 
 
 def _over(ends_ms: int | None, kept: Kept | None) -> Term:
-    """Where it was to be renewed nobody knows how often it was: the noted end is none to tell."""
+    """If the object was renewed automatically, the recorded end date is stale and is not reported."""
     was_renewed = kept is not None and ends_ms is not None and kept.kept_ms > ends_ms
     return Term(None if was_renewed else ends_ms, is_over=True)
 
 
 def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[tuple[CID, Kept]]:
-    """What is worth a note: of contents that the ledger renews by itself, and what has come of those that it did."""
+    """Yield the automatic renewal states to record, including for objects whose renewals have ended."""
     for cid, term in terms.items():
         if term.is_noted:
             continue
@@ -368,7 +370,7 @@ def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[
 
 
 def kept_until_ms(books: Books, ahead: Books, stripes: Mapping[SegmentID, int]) -> int | None:
-    """About until when a content goes on without anybody's doing; None where its ledger renews nothing by itself."""
+    """Estimate until when an object lasts with automatic renewals; None if the ledger does not renew it."""
     segments = [books.segments.get(segment_id) for segment_id in stripes]
     end = content_end(ahead, stripes) if all(each is not None and is_rated(each) for each in segments) else None
     return None if end is None else paid_until_ms(books.params, end)

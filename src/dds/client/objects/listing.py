@@ -38,15 +38,15 @@ from dds.storage.client_state.term_notes import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
 RECOVER_COMMAND: Final = "dds recover"
-RISK_PART: Final = 3  # at risk: no more than m // 3 further nodes may be lost
+RISK_PART: Final = 3  # at risk when at most m // 3 more nodes may be lost
 
 Health = Literal["healthy", "expired", "at-risk", "lost", "no-manifest", "partial", "unknown"]
-TermState = Literal["paid", "ended", "unregistered", "unknown", "none"]  # none: nobody pays on this network
+TermState = Literal["paid", "ended", "unregistered", "unknown", "none"]  # none: storage on this network is unpaid
 
 
 @dataclass(frozen=True, slots=True)
 class ContentRow:
-    """One content of this home. `live` and `fragments` are of the segment that is worst off."""
+    """One object of this home. `live` and `fragments` describe its least healthy segment."""
 
     content: CID
     name: str
@@ -58,46 +58,44 @@ class ContentRow:
     live: int | None
     fragments: int | None
     term: TermState
-    paid_until: str | None  # ISO 8601, UTC; of one that has ended: until when it was
+    paid_until: str | None  # ISO 8601, UTC; in the past if the term has ended
     paid_until_ms: int | None
-    rent_month: int | None  # base units for 30 days, fee included; what several contents need is split among them
-    looked_ms: int | None  # when its holders were asked for `live`
-    kept_term: str | None  # the home's daemon renews it, for so long at a time
-    problem: str | None  # why that could not be done
+    rent_month: int | None  # base units for 30 days, fee included; shared stripes are split among their objects
+    looked_ms: int | None  # when `live` was measured
+    kept_term: str | None  # the term by which the home's daemon renews it
+    problem: str | None  # why that renewal failed
     hint: str | None
-    renews: bool | None = (
-        None  # the ledger renews it when its term ends, for there is money; None: it does not do that, or unknown
-    )
-    kept_until: str | None = None  # about until when that goes on, at the price of today; as `paid_until`
+    renews: bool | None = None  # the ledger has funds to renew it; None if unknown or the ledger has no automatic renewal
+    kept_until: str | None = None  # estimated end of those renewals at today's price; formatted as `paid_until`
     kept_until_ms: int | None = None
-    in_grace: bool = False  # its term is over: it is kept until `paid_until` out of its repair reserve
-    todo: str | None = None  # the command that keeps it, where nothing else does
-    held_until: str | None = None  # of one that has ended: about until when nodes keep it yet; as `paid_until`
+    in_grace: bool = False  # its term is over, and its repair reserve pays until `paid_until`
+    todo: str | None = None  # the command that keeps it, if nothing else does
+    held_until: str | None = None  # after the term: about when nodes may delete it; formatted as `paid_until`
     held_until_ms: int | None = None
     private: bool = False
-    live_bytes: int | None = None  # as in HomeList, of the segments that it lies in
+    live_bytes: int | None = None  # as in HomeList, for this object's segments
     paid_bytes: int | None = None
-    room: str | None = None  # "log" or "head": it reserves room for that, and has no size of its own
-    room_bytes: int | None = None  # that the log may take
+    room: str | None = None  # "log" or "head": it reserves room for one, and has no size of its own
+    room_bytes: int | None = None  # the log's capacity
     stored_until: str | None = None  # with its renewals and its dependencies; an estimate if it is after `paid_until`
     stored_until_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class HomeList:
-    """Soonest end first. `rent_month` is the sum of the rows'."""
+    """The listing, earliest end first. `rent_month` is the sum over the rows."""
 
     contents: list[ContentRow]
     size_bytes: int
     rent_month: int | None
     notes: list[str] = field(default_factory=list)
-    live_bytes: int | None = None  # what contents need of the paid bytes; both as stored, without parity
+    live_bytes: int | None = None  # the part of `paid_bytes` that is in use; both as stored, without parity
     paid_bytes: int | None = None
-    renew_limit: int | None = None  # of the identity's renewal budget; None: it has none, or the ledger was not asked
+    renew_limit: int | None = None  # the renewal budget's limit; None if there is none or the ledger was not queried
 
 
 def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: int, *, is_paid: bool) -> HomeList:
-    """`live`: how many fragments of each segment are there now; None: as the home noted it when they were asked last."""
+    """Build the listing. `live`: reachable fragments per segment, or None to use the last recorded health check."""
     until = stored_until(found.notes, found.terms, now_ms) if is_paid else {}
     found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
     known = [note.cid for note in found.notes if note.cid in found.needs]
@@ -110,7 +108,7 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         replace(row, stored_until=iso_text(end), stored_until_ms=end) if (end := until.get(row.content)) else row
         for row in rows
     ]
-    names = Counter(row.name for row in rows)  # a command takes no name that several have
+    names = Counter(row.name for row in rows)  # commands reject an ambiguous name
     rows = [
         replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
         for row in rows
@@ -186,7 +184,7 @@ def _row(
 
 
 def _room_bytes(note: ContentNote, found: HomeTerms) -> int | None:
-    """Of a log; 0 for a head; None for content and filler. Where the ledger does not say, name and size do."""
+    """Return a log's capacity, 0 for a head, or None for content and filler. Without ledger data, use the name and size."""
     segments = {} if found.books is None else found.books.segments
     if entries := [entry for each in found.needs.get(note.cid, ()) if (entry := segments.get(each)) is not None]:
         room = room_of(entries[0]) if len(entries) == 1 else None
@@ -211,12 +209,12 @@ def renew_command(name: str, content: CID) -> str:
 
 
 def word_for(name: str, content: CID) -> str:
-    """The content, as a command takes it."""
+    """Return the command-line argument that names the object."""
     return shlex.quote(name if name.isprintable() else cid_text(content))
 
 
 def _state(term: Term, now_ms: int) -> TermState:
-    """A noted date that has passed says nothing of what the ledger may have renewed since."""
+    """A recorded date in the past means "unknown", because the ledger may have renewed the object since."""
     if term.is_unregistered:
         return "unregistered"
     if term.has_ended(now_ms):
@@ -225,8 +223,9 @@ def _state(term: Term, now_ms: int) -> TermState:
 
 
 def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int], now_ms: int) -> Look | None:
-    """A content is as healthy as the worst of its segments; None where nobody knows what it needs, or who holds a segment that
-    may be the worst."""
+    """Return the health of the object's worst segment. None if its segments are unknown, or if a segment that may be the worst
+    has no known holder.
+    """
     known = [(live[segment], need) for segment, need in (needs or {}).items() if segment in live]
     if not known:
         return None
@@ -237,13 +236,13 @@ def look_of(needs: Mapping[SegmentID, Need] | None, live: Mapping[SegmentID, int
 
 
 def health_of(need: Need, live: int) -> Health:
-    """What `live` fragments of n mean."""
+    """Classify a segment with `live` reachable fragments."""
     if live < need.k:
         return "lost"
     return "at-risk" if live - need.k <= (need.n - need.k) // RISK_PART else "healthy"
 
 
-# -- who holds what ---------------------------------------------------------------------------------------------------------
+# -- polling holders --------------------------------------------------------------------------------------------------------
 
 
 async def live_fragments(
@@ -253,8 +252,9 @@ async def live_fragments(
     found: HomeTerms,
     answers: dict[NodeID, bool] | None = None,
 ) -> dict[SegmentID, int]:
-    """By segment, how many of its fragments are with nodes that answer; one is left out where nobody is known to have held it,
-    and nobody is found who does. `answers` is told of every known holder whether it answered."""
+    """Count each segment's reachable fragments, omitting segments for which no holder is known or found. Records in `answers`
+    whether each known holder answered.
+    """
     k = {segment: need.k for needs in found.needs.values() for segment, need in needs.items()}
     segments = list(k)
     asked: dict[NodeID, dict[SegmentID, None]] = {}
@@ -270,7 +270,7 @@ async def live_fragments(
         answers.update((node, bool(answer)) for node, answer in zip(asked, said, strict=True))
     held = holders_by_index(asked, said)
     unknown = list(set(segments).difference(*(named for named in asked.values())))
-    if unknown:  # forgotten, or ended on the ledger: nodes may have all of it
+    if unknown:  # holders forgotten, or ended on the ledger: nodes may still have all of it
         others = await held_anywhere(network, unknown)
         held |= others
         if answers is not None:
@@ -282,7 +282,7 @@ async def live_fragments(
 
 
 async def assigned_nodes(ledger: LedgerClient, books: Books) -> list[tuple[SegmentID, NodeID]]:
-    """Whom the ledger pays for holding them: since the put some may have been replaced."""
+    """Return the holders according to the ledger. Some may have been replaced since the put."""
     held = [
         (segment_id, assignment.node)
         for segment_id, segment in books.segments.items()

@@ -19,13 +19,14 @@ from dds.primitives.ids import SegmentID, id_text
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply
 
-ASKED_MAX: Final = 4  # holders, one after another
+ASKED_MAX: Final = 4  # holders, tried in sequence
 TIMEOUT_S: Final = 5.0
 
 
 async def follow_move(network: Network, catalog: Catalog, ledger: LedgerClient, segment_id: SegmentID, entry: Segment) -> bool:
-    """Note the encoding and holders that `entry` names; whether the catalog had others. Its blocks stay known. If no holder
-    answers, or an index has none, the record stays as it is."""
+    """Record the encoding and holders in `entry`, keeping the segment's block list; return whether the catalog changed. Does
+    nothing if no holder answers or an index has no holder.
+    """
     cached = await asyncio.to_thread(catalog.segment, segment_id)
     known = None if cached is None else open_segment(cached.encoding_raw, segment_id, network.name)
     if cached is None or known is None or known.record.root() == entry.segment_root:

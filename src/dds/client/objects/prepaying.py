@@ -23,15 +23,15 @@ from dds.protocol.outlook import looking_ahead
 from dds.protocol.terms import MONTH_MS, own_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 
-ENDOWED_EPOCHS_MAX: Final = 1_000 * EPOCHS_PER_YEAR  # of an endowment's life, so much is matched in advance
-FIRST_STRIPE: Final = 1  # as bits; all stripes of an anchor are paid alike
+ENDOWED_EPOCHS_MAX: Final = 1_000 * EPOCHS_PER_YEAR  # at most this much of an endowment's life is matched in advance
+FIRST_STRIPE: Final = 1  # a bit mask; all stripes of an anchor are paid alike
 
 
 async def anchor_ends_ms(network: Network, ledger: LedgerClient, anchor: SegmentID) -> tuple[int, int]:
-    """Until when this identity has prepaid an anchor, and until when its endowment lasts; 0 for what there is not.
+    """Return when this identity's prepayment of an anchor ends and when its endowment runs out, each 0 if there is none.
 
     Raises:
-        RemoteError, UnavailableError: the ledger cannot be asked.
+        RemoteError, UnavailableError: the ledger is unreachable.
     """
     books, needs = await read_books(ledger, network.key.public, [anchor], network.now_ms), {anchor: FIRST_STRIPE}
     prepaid, endowed = own_end(books, needs), own_end(looking_ahead(replace(books, contracts={}, budget=None)), needs)
@@ -59,7 +59,7 @@ async def match_endowment(
     """Prepay the layers of an index for as long as its log's anchor is endowed.
 
     Raises:
-        As `prepay`. UnavailableError: one cannot be renewed.
+        As `prepay`. UnavailableError: a layer cannot be renewed.
     """
     _, until_ms = await anchor_ends_ms(network, ledger, anchor)
     ends = await asyncio.to_thread(catalog.terms.ends, layers)

@@ -34,8 +34,9 @@ Encoding = tuple[bytes, bytes, tuple[StripeRun, ...], Room | None]  # segment ro
 
 @dataclass(frozen=True, slots=True)
 class HeldReceipts:
-    """For one contract in one epoch. `signed_for`: the ledger's sealed name. `holders`: of segments that are to be revived,
-    the only nodes that the ledger accepts, each with its index."""
+    """Collects receipts for one contract and epoch. `signed_for`: the ledger's sealed name. `holders`: for segments to revive,
+    the only nodes that the ledger accepts, each with its index.
+    """
 
     network: Network
     catalog: Catalog
@@ -45,7 +46,7 @@ class HeldReceipts:
     holders: Mapping[SegmentID, Mapping[NodeID, int]] = field(default_factory=dict)
 
     async def collect(self, needs: Mapping[SegmentID, Need]) -> dict[SegmentID, SegmentEntry]:
-        """An entry for each of these segments that at least k nodes sign for."""
+        """Return an entry for each segment that at least k nodes sign for."""
         segments, entries = list(needs), dict[SegmentID, SegmentEntry]()
         for at in range(0, len(segments), SEGMENTS_SOUGHT_MAX):
             signed = await self._signed(segments[at : at + SEGMENTS_SOUGHT_MAX])
@@ -53,7 +54,7 @@ class HeldReceipts:
         return entries
 
     async def _signed(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[Encoding, dict[int, bytes]]]:
-        """Receipts by segment, encoding and index; at most one of each node for an encoding."""
+        """Fetch receipts, by segment, encoding and index. Each node counts at most once per encoding."""
         asked: dict[NodeID, set[SegmentID]] = {}
         lost = [segment for segment in segments if segment not in self.holders]
         noted = await asyncio.to_thread(self.catalog.holders, lost)
@@ -109,8 +110,8 @@ class HeldReceipts:
         )
 
     def _best(self, segment: SegmentID, need: Need, found: Mapping[Encoding, Mapping[int, bytes]]) -> SegmentEntry | None:
-        """An encoding of the expected width wins over one that the segment had before it was moved to another class."""
-        least = 1 if segment in self.holders else need.k  # it may have been encoded anew since the need was noted
+        """Prefer an encoding of the expected width to one from before a move to another class."""
+        least = 1 if segment in self.holders else need.k  # it may have been re-encoded since the need was recorded
         enough = [each for each, receipts in found.items() if len(receipts) >= max(least, *(run.k for run in each[2]))]
         best = max(enough, key=lambda each: (rent.width(each[2]) == need.n, len(found[each])), default=None)
         if best is None:

@@ -1,8 +1,7 @@
-"""Registers content again that has ended, or that a restored or replaced ledger has lost, with the nodes that still hold it.
+"""Re-registers content that has ended, or that a restored or replaced ledger has lost, with the nodes that still hold it.
 
-Nothing is uploaded. Each object is paid for until the end that this home has noted, or for the term asked for. Segments of it
-that the ledger still has are renewed to the same end (renewal.py). An interrupted run can be repeated: what is registered is
-not paid again.
+Nothing is uploaded. Each object is paid until its recorded end date, or for the requested term. Its segments that the ledger
+still has are renewed to the same date (renewal.py). An interrupted run can be repeated without paying twice.
 Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 """
 
@@ -66,7 +65,7 @@ Body = RegisterHeld | ReviveSegment
 
 @dataclass(frozen=True, slots=True)
 class RecoveryResult(RenewalResult):
-    """`contents`: only those of which the ledger lacked a segment. `notes`: what is spread less well than it should be."""
+    """`contents` lists only objects that lacked a segment on the ledger. `notes` warns of segments that are poorly spread."""
 
     segments: int = 0
     notes: Sequence[str] = ()
@@ -79,14 +78,14 @@ class _Lost:
     note: ContentNote
     needs: Mapping[SegmentID, Need]
     missing: Mapping[SegmentID, Need]
-    contract: OpenContract  # that pays for it; opened if there is none
+    contract: OpenContract  # pays for the object; opened if missing
     end_epoch: int
-    adopted: Adopted | None  # of another publisher's
+    adopted: Adopted | None  # set for another publisher's object
 
 
 @dataclass(slots=True)
 class Recovering:
-    """Use `run`, once."""
+    """One recovery. Call `run` once."""
 
     network: Network
     catalog: Catalog
@@ -94,19 +93,18 @@ class Recovering:
     term: str = ""
     confirm: Callable[[RenewalOffer], bool] = lambda offer: True
     _problems: dict[CID, DDSError] = field(default_factory=dict)
-    _spent: Counter[str] = field(default_factory=Counter)  # by the name of the event
-    _notes: Counter[str] = field(default_factory=Counter)  # how many segments each is about
-    _contracts: dict[bytes, OpenContract] = field(default_factory=dict)  # that may pay, by id
-    _new: set[bytes] = field(default_factory=set)  # those of them that are still to be opened
-    _ended: dict[SegmentID, Segment] = field(default_factory=dict)  # that can be revived, with their last holders
+    _spent: Counter[str] = field(default_factory=Counter)  # by event name
+    _notes: Counter[str] = field(default_factory=Counter)  # the number of segments for each note
+    _contracts: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts that may pay, by ID
+    _new: set[bytes] = field(default_factory=set)  # those that must be opened first
+    _ended: dict[SegmentID, Segment] = field(default_factory=dict)  # revivable segments, with their last holders
     _registered: int = 0
-    _renewal_max: int = 0  # base units of the accepted quote that are for segments which the ledger has
+    _renewal_max: int = 0  # base units of the accepted quote for segments that the ledger still has
 
     async def run(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryResult:
-        """
-        Raises:
-            InputError: no such term, too little money, or the quote was declined.
-            UnavailableError: the ledger does not allow it now. RemoteError: it does not answer.
+        """Raises:
+        InputError: the term is invalid, the account has too little, or the quote was declined.
+        UnavailableError: the ledger does not allow recovery now. RemoteError: it is unreachable.
         """
         found = await look_at_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
         others = {cid: await find_foreign(self.network, self.catalog, cid) for cid in foreign}
@@ -191,7 +189,7 @@ class Recovering:
         return ReviveSegment(body.contract, body.epoch, body.term_epochs, body.segment, wish.stripes.to_bytes(8, "little"))
 
     async def _with_contracts(self, books: Books, lost: Sequence[_Lost]) -> Books:
-        """With every contract that may pay, as it is or will be opened."""
+        """Add every contract that may pay, including those still to be opened."""
         wanted = self._contracts | {self._contract_id(each.contract): each.contract for each in lost}
         contracts = dict(books.contracts)
         for (identifier, new), there in zip(wanted.items(), await find_all(self.ledger, CONTRACTS, list(wanted)), strict=True):
@@ -202,7 +200,7 @@ class Recovering:
         return replace(books, contracts=contracts)
 
     def _cost(self, books: Books, body: Body, wish: Wish) -> rent.Quote:
-        """At most, also if the price rises a little meanwhile.
+        """Return the maximum cost, allowing for a small price rise.
 
         Raises:
             UnavailableError: the price is above the contract's limit.
@@ -234,7 +232,7 @@ class Recovering:
         return bodies | await self._collect(books, {segment: each for segment, each in moved.items() if each is not None})
 
     async def _where_held(self, books: Books, lost: _Lost, body: RegisterHeld) -> _Lost | None:
-        """With a contract of the other lane, if automatic tiering has moved the segment there."""
+        """If automatic tiering moved the segment to the other lane, return `lost` with a contract for that lane."""
         role = storage_role(lost.contract.class_name)
         signers = [open_receipt(raw, self.network.name).node_id for raw in body.segment.receipts]
         numbers = [number_key(each.number) for each in await find_all(self.ledger, NUMBERS, signers) if each is not None]
@@ -275,7 +273,7 @@ class Recovering:
     async def _agree(
         self, books: Books, lost: Sequence[_Lost], payments: Sequence[tuple[bytes, rent.Quote]], renewals: Sequence[rent.Quote]
     ) -> list[OpenContract | TopUp]:
-        """Have the quote accepted; returns the transactions that fill the escrows for `payments`, each with its contract."""
+        """Have the quote confirmed, and return the transactions that fund the escrows for `payments` (contract, cost)."""
         funding: list[OpenContract | TopUp] = []
         deposit = self._renewal_max = sum(cost.total for cost in renewals)
         for identifier in dict.fromkeys(contract for contract, _ in payments):
@@ -307,7 +305,7 @@ class Recovering:
                 self._spent["fee" if event.name in FEES else event.name] += event.amount
                 if event.name == "segment-recovered":
                     self._notes.update(event.detail.split("; ", 1)[1:])
-            is_joined = any(event.name == "sponsored" for event in done.events)  # its holders are as they were
+            is_joined = any(event.name == "sponsored" for event in done.events)  # its holders are unchanged
             if not is_joined and sum(event.name == "locked" for event in done.events) < rent.width(
                 bodies[segment].segment.stripes
             ):
@@ -315,7 +313,7 @@ class Recovering:
         return refusals
 
     async def _result(self, notes: Sequence[ContentNote], done: Sequence[_Lost]) -> RecoveryResult:
-        """After renewing those segments of the recovered objects that the ledger had kept."""
+        """Renew the recovered objects' segments that the ledger had kept, and build the result."""
         renewed = RenewalResult([], 0, 0, 0)
         if done:
             ends = {each.note.cid: each.end_epoch for each in done}
@@ -348,14 +346,14 @@ def _renewal_costs(books: Books, asked: Mapping[SegmentID, Wish]) -> list[rent.Q
 
 
 def accepting_up_to(amount: int, confirm: Callable[[RenewalOffer], bool]) -> Callable[[RenewalOffer], bool]:
-    """For a payment of which an accepted quote already includes `amount`."""
+    """Wrap `confirm` to accept up to `amount` without asking, because an accepted quote already includes it."""
     return lambda offer: offer.total <= amount or confirm(offer)
 
 
 async def find_revivable(
     ledger: LedgerClient, needs: Mapping[CID, Mapping[SegmentID, Need]]
 ) -> dict[CID, dict[SegmentID, Ended]]:
-    """For each object, the segments in which its stripes have ended, if the ledger still knows who held them all."""
+    """For each object, return the segments in which its stripes have ended, if the ledger still knows all their holders."""
     segments = list(dict.fromkeys(at for each in needs.values() for at in each))
     living = dict(zip(segments, await find_all(ledger, SEGMENTS, segments), strict=True))
     lacking = {

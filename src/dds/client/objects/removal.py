@@ -24,23 +24,23 @@ from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.ledger import BATCH_MAX, Unsponsor
 
-NAMED_MAX: Final = 3  # contents in one message
+NAMED_MAX: Final = 3  # objects named in one message
 
 
 @dataclass(frozen=True, slots=True)
 class RemovalPlan:
-    """What removing does, before it is done. Money in base units."""
+    """The expected effect of a removal. Amounts are in base units."""
 
     contents: list[ContentNote]
-    segments: int  # whose rent ends
-    shared: int  # that other contents of this home need: they stay paid
-    others_pay: int  # of `segments`: other publishers pay for them too, so nodes keep them
-    refund: int  # about what comes back into the contracts' escrow
-    refund_ms: int | None  # from when on
-    contracts: list[str]  # classes of the contracts that it comes back to
-    unread: list[str]  # of `contents`: whose manifest cannot be had now; what is paid for them goes on to its end
-    compaction: CompactionResult | None = None  # of the shared segments, afterwards
-    in_log: int = 0  # of `contents`, afterwards: the log's holders serve them until it is packed
+    segments: int  # segments whose rent ends
+    shared: int  # segments that stay paid because this home's other objects need them
+    others_pay: int  # how many of `segments` other publishers also pay for, so that nodes keep them
+    refund: int  # the estimated refund to the contracts' escrow
+    refund_ms: int | None  # when the refund is due
+    contracts: list[str]  # the classes of the refunded contracts
+    unread: list[str]  # objects whose manifest is unavailable; their payments run to the end of the term
+    compaction: CompactionResult | None = None  # set afterwards: compaction of the shared segments
+    in_log: int = 0  # set afterwards: objects that the log's holders still serve until it is packed
 
     @property
     def refund_from(self) -> str | None:
@@ -49,7 +49,7 @@ class RemovalPlan:
 
 @dataclass(slots=True)
 class Removal:
-    """Use `run`, once. `found`: every content of this home, as it is now; `chosen`: those of them that go."""
+    """One removal. Call `run` once. `found`: the current state of all the home's objects. `chosen`: those to remove."""
 
     ledger: LedgerClient | None
     key: SigningKey
@@ -59,18 +59,17 @@ class Removal:
     confirm: Callable[[RemovalPlan], bool] = lambda plan: True
 
     async def run(self, now_ms: int) -> RemovalPlan:
-        """
-        Raises:
-            InputError: it was declined: nothing has changed.
-            UnavailableError: it is not known now what another content needs. RemoteError: the ledger does not answer.
+        """Raises:
+        InputError: the plan was declined, and nothing has changed.
+        UnavailableError: another object's segments are unknown. RemoteError: the ledger is unreachable.
         """
         books = self.found.books
         own = {segment for note in self.chosen for segment in self.found.needs.get(note.cid, ())}
         going = {note.cid for note in self.chosen}
         staying = [note for note in self.found.notes if note.cid not in going]
-        # Where nobody pays, nodes keep all of it.
+        # On an unpaid network, nodes keep everything.
         needed = own if books is None else needed_segments(self.found, staying, now_ms, "nothing was removed")
-        elsewhere = going & await asyncio.to_thread(self.catalog.posts.packed_elsewhere)  # beside that home's own posts
+        elsewhere = going & await asyncio.to_thread(self.catalog.posts.packed_elsewhere)  # in a pack with another home's posts
         needed = needed.union(*(self.found.needs.get(content, ()) for content in elsewhere))
         paid = [] if books is None else sponsorships(books, own - needed)
         plan = self._plan(books, paid, 0 if books is None else len(own & needed))
@@ -99,7 +98,7 @@ class Removal:
         return RemovalPlan(list(self.chosen), segments, shared, others, back, when, names, unread)
 
     def _forget(self, segments: set[SegmentID]) -> None:
-        """A later put must not count on what nobody is paid to keep."""
+        """Drop the records, so that a later put does not reuse unpaid segments."""
         for segment in segments:
             self.catalog.forget_segment(segment)
         for note in self.chosen:
@@ -107,10 +106,10 @@ class Removal:
 
 
 def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: int, outcome: str) -> set[SegmentID]:
-    """What must not be released. A content whose term is over for good needs nothing.
+    """Return the segments that must not be released. An object whose term has finally ended needs none.
 
     Raises:
-        UnavailableError: it is not known for one of them; `outcome` ends the message.
+        UnavailableError: an object's segments are unknown. `outcome` is appended to the message.
     """
     unknown = [note.name for note in staying if note.cid not in found.needs and not found.terms[note.cid].has_ended(now_ms)]
     if unknown:
@@ -123,7 +122,7 @@ def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: in
 
 
 def sponsorships(books: Books, segments: Iterable[SegmentID]) -> list[tuple[SegmentID, SponsorEntry]]:
-    """This publisher's sponsorships of them that go on beyond the present epoch."""
+    """Return this publisher's sponsorships of these segments that last beyond the current epoch."""
     return [
         (segment_id, entry)
         for segment_id in segments
@@ -134,7 +133,7 @@ def sponsorships(books: Books, segments: Iterable[SegmentID]) -> list[tuple[Segm
 
 
 async def end_rent(ledger: LedgerClient, key: SigningKey, paid: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
-    """Other publishers' sponsorships go on. What the ledger has ended meanwhile needs no end."""
+    """End these sponsorships, ignoring those that have ended meanwhile. Other publishers' sponsorships continue."""
     for contract in dict.fromkeys(entry.contract for _, entry in paid):
         segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
         for at in range(0, len(segments), BATCH_MAX):

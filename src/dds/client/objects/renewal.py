@@ -37,34 +37,34 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import BATCH_MAX, AnyBody, ExtendSegments, OpenContract, SetContract, Sponsor, TopUp
 
-TERM: Final = "30d"  # when nobody says otherwise
-TOO_LATE: Final = ("segment-ended", "not-sponsored", "no-such-segment", "stripe-released")  # refusals
+TERM: Final = "30d"  # the default
+TOO_LATE: Final = ("segment-ended", "not-sponsored", "no-such-segment", "stripe-released")  # refusal codes
 
 
 @dataclass(frozen=True, slots=True)
 class Renewed:
-    """What becomes, or became, of one content's term."""
+    """The planned or actual outcome for one object."""
 
     content: CID
     name: str
-    before_ms: int | None  # paid until then; None: not known
-    after_ms: int | None  # None: as before
+    before_ms: int | None  # the previous end, if known
+    after_ms: int | None  # None: unchanged
     problem: str | None = None
     hint: str | None = None
-    adopted: bool = False  # not in this home's catalog before: this home pays for it from now on
-    repeated: bool = False  # an equal renewal was cut off: this is the end of that one, and not a second
-    beside: bool = False  # until `before_ms` others pay for it, or for part of it, and this home did not
+    adopted: bool = False  # new to this home's catalog; this home pays for it from now on
+    repeated: bool = False  # this completes an identical, interrupted renewal instead of adding a second one
+    beside: bool = False  # others, and not this home, paid for all or part of it until `before_ms`
 
 
 @dataclass(frozen=True, slots=True)
 class RenewalOffer:
-    """What it costs at most, in base units, and how it is paid."""
+    """A renewal's maximum cost in base units, and how it is paid."""
 
     contents: list[Renewed]
     term_ms: int
     rent: int
     fee: int
-    reserve: int  # for repairs; comes back if unused
+    reserve: int  # for repairs; refunded if unused
     deposit: int  # from the account; the rest is in escrow
     balance: int
 
@@ -75,7 +75,7 @@ class RenewalOffer:
 
 @dataclass(frozen=True, slots=True)
 class RenewalResult:
-    """`rent`, `fee` and `reserve` are what the ledger took."""
+    """`rent`, `fee` and `reserve` are the amounts that the ledger charged."""
 
     contents: list[Renewed]
     rent: int
@@ -85,8 +85,11 @@ class RenewalResult:
 
 @dataclass(slots=True)
 class Renewal:
-    """Use `run`, once. `found`: the contents that are to be renewed, as they are now. `contracts`: of somebody else's contents
-    among them, what each is paid from, opened where there is none; `begin`: what is done when the quote is agreed to."""
+    """One renewal. Call `run` once.
+
+    `found`: the current state of the objects to renew. `contracts`: the paying contract of each adopted object, opened if
+    missing. `begin`: called when the quote is accepted.
+    """
 
     ledger: LedgerClient
     key: SigningKey
@@ -97,19 +100,18 @@ class Renewal:
     clock_ms: Callable[[], int] = wall_clock_ms
     contracts: Mapping[CID, OpenContract] = field(default_factory=dict)
     begin: Callable[[], Awaitable[None]] | None = None
-    until: Mapping[CID, int] = field(default_factory=dict)  # the epoch that these are to end with, instead of `term` later
+    until: Mapping[CID, int] = field(default_factory=dict)  # fixed end epochs, which override `term`
     dependents: Mapping[CID, Collection[CID]] = field(default_factory=dict)  # each key lasts as long as these do
-    implied: Collection[CID] = ()  # of `found`, those that are only there because others depend on them
+    implied: Collection[CID] = ()  # objects in `found` that are included only as dependencies
     _spent: dict[str, int] = field(default_factory=lambda: {"rent": 0, "fee": 0, "repair-reserve": 0})
-    _problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # of segments that could not be renewed
-    _begun: Mapping[CID, int] = field(default_factory=dict)  # until when equal renewals were to pay that were cut off
-    _new: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts that are still to be opened, by id
+    _problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # why segments could not be renewed
+    _begun: Mapping[CID, int] = field(default_factory=dict)  # target end epochs of identical, interrupted renewals
+    _new: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts to open, by ID
 
     async def run(self) -> RenewalResult:
-        """
-        Raises:
-            InputError: no such term, too little money, or the quote was declined: then nothing has changed.
-            RemoteError: the ledger does not answer. Running it again goes on.
+        """Raises:
+        InputError: the term is invalid, the account has too little, or the quote was declined. Nothing has changed.
+        RemoteError: the ledger is unreachable. Running it again resumes.
         """
         books = self.found.books
         if books is None:
@@ -140,7 +142,7 @@ class Renewal:
         rows = [row for row in rows if row.content not in self.implied or (row.problem and row.content in ends)]
         return RenewalResult(rows, self._spent["rent"], self._spent["fee"], self._spent["repair-reserve"])
 
-    # -- looking ----------------------------------------------------------------------------------------------------------
+    # -- planning ---------------------------------------------------------------------------------------------------------
 
     def _needs(self, note: ContentNote) -> dict[SegmentID, int]:
         return {segment: need.stripes for segment, need in self.found.needs[note.cid].items()}
@@ -151,7 +153,7 @@ class Renewal:
         return contract_of(self.catalog, self.key.public, note)
 
     def _ends(self, books: Books, epochs: int) -> tuple[dict[CID, int], dict[CID, DDSError]]:
-        """Until which epoch each content will be paid, and why others cannot be: nothing is paid for part of a content."""
+        """Return each object's new end epoch, and the errors of those that cannot be renewed. No object is paid in part."""
         ends: dict[CID, int] = {}
         refused: dict[CID, DDSError] = {}
         for note in sorted(self.found.notes, key=lambda note: len(self.dependents.get(note.cid, ()))):  # dependents first
@@ -163,10 +165,7 @@ class Renewal:
         return ends, refused
 
     def _end(self, books: Books, note: ContentNote, epochs: int, least: int) -> int:
-        """
-        Raises:
-            UnavailableError: nobody can renew it now.
-        """
+        """Return the object's new end epoch. Raises UnavailableError if it cannot be renewed now."""
         term = self.found.terms[note.cid]
         if note.cid not in self.found.needs:
             raise UnavailableError("its manifest is currently unavailable", hint=f"try again later; if it is lost, {PUT_AGAIN}")
@@ -189,7 +188,9 @@ class Renewal:
         return end
 
     async def _default_contracts(self, books: Books) -> dict[bytes, Contract]:
-        """Those that contents were put under, where they pay for none of the segments now: they may have to join."""
+        """Load the contracts that the objects were put under but that sponsor none of their segments now. They may have to
+        join.
+        """
         wanted = await asyncio.to_thread(lambda: {self._contract_of(note) for note in self.found.notes})
         missing = sorted(wanted - books.contracts.keys())
         found = await self.ledger.find_many([(CONTRACTS, each) for each in missing])
@@ -205,7 +206,7 @@ class Renewal:
         return known
 
     def _plan(self, books: Books, asked: Mapping[SegmentID, Wish]) -> list[Step]:
-        """The steps that are left; what cannot be done goes into the problems."""
+        """Return the remaining steps, and record a problem for each segment that cannot be renewed."""
         steps = []
         for segment_id, wish in asked.items():
             try:
@@ -228,10 +229,7 @@ class Renewal:
         return Renewed(note.cid, note.name, before, after, adopted=is_adopted, repeated=is_repeated, beside=is_beside)
 
     async def _offer(self, books: Books, rows: list[Renewed], steps: Sequence[Step], epochs: int) -> RenewalOffer:
-        """
-        Raises:
-            InputError: the account has too little.
-        """
+        """Build the quote. Raises InputError if the account has too little."""
         deposit = sum(_missing(books, steps).values())
         balance = await require_balance(self.ledger, self.key, deposit)
         costs = [step.cost for step in steps]
@@ -259,7 +257,7 @@ class Renewal:
             body = Sponsor(step.contract, step.segment_id, step.join.to_bytes(8, "little"))
             await self._send(body, [step], books.contracts[step.contract])
         joined = {step.segment_id: asked[step.segment_id] for step in joins if step.segment_id not in self._problems}
-        if joined:  # how long they are paid for now, the ledger alone knows
+        if joined:  # only the ledger knows their new end dates
             fresh = await read_books(self.ledger, self.key.public, joined, self.clock_ms)
             steps = [*steps, *self._plan(fresh, joined)]
         groups: dict[tuple[bytes, int], list[Step]] = {}
@@ -272,15 +270,16 @@ class Renewal:
                 await self._extend(contract, epochs, group[at : at + BATCH_MAX])
 
     async def _extend(self, contract: bytes, epochs: int, steps: Sequence[Step]) -> None:
-        """All of them in one transaction; where that is refused, each by itself."""
+        """Extend all segments in one transaction or, if that is refused, one by one."""
         body = ExtendSegments(contract, [step.segment_id for step in steps], epochs)
         if not await self._send(body, steps):
             for step in steps if len(steps) > 1 else ():
                 await self._send(ExtendSegments(contract, [step.segment_id], epochs), [step])
 
     async def _send(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None = None) -> bool:
-        """Whether the ledger did it; if not, that is a single step's problem. Where a put of this home has used up the escrow
-        meanwhile, it gets what a single step costs once more. `joining`: the contract that joins."""
+        """Return whether the ledger accepted `body`, and record a single step's refusal as its problem. If a put has used up
+        the escrow meanwhile, a single step is funded and sent once more. `joining`: the contract that joins.
+        """
         try:
             try:
                 done = await self._submit(body, steps, joining)
@@ -298,8 +297,8 @@ class Renewal:
         return True
 
     async def _submit(self, body: AnyBody, steps: Sequence[Step], joining: Contract | None) -> TxDone:
-        """Where a contract joins for less than its own term, it has the shorter one for just that transaction: all three go in
-        one request, so that no put of the same contract comes between.
+        """Send `body`. A contract that joins for less than its usual term gets the shorter term for this transaction only. All
+        three transactions go in one request, so that no put of the same contract comes between them.
 
         Raises:
             LedgerRefused
@@ -326,11 +325,7 @@ class Renewal:
 
 
 async def require_balance(ledger: LedgerClient, key: SigningKey, deposit: int) -> int:
-    """The account's balance.
-
-    Raises:
-        InputError: it is less than `deposit`.
-    """
+    """Return the account's balance. Raises InputError if it is less than `deposit`."""
     account = await ledger.find(ACCOUNTS, key.public)
     balance = 0 if account is None else account.balance
     if balance < deposit:
@@ -342,7 +337,7 @@ async def require_balance(ledger: LedgerClient, key: SigningKey, deposit: int) -
 
 
 def _missing(books: Books, steps: Sequence[Step]) -> dict[bytes, int]:
-    """By contract, what its escrow lacks for these steps."""
+    """Return each contract's escrow shortfall for these steps."""
     costs: dict[bytes, int] = {}
     for step in steps:
         costs[step.contract] = costs.get(step.contract, 0) + step.cost.total

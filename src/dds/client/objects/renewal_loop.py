@@ -30,15 +30,16 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_notes import Ahead, End, Kept, Need
 
 DUE_PART: Final = 3  # renewed when less than a third of the term is left
-TOO_LATE_MS: Final = 24 * 3_600_000  # after its end the ledger lets a content be renewed for about an epoch
-SETTLED_MS: Final = 10 * 60_000  # by then a transaction that was sent is in a block, or lost for good
+TOO_LATE_MS: Final = 24 * 3_600_000  # the ledger allows a renewal for about one epoch after the end
+SETTLED_MS: Final = 10 * 60_000  # by then a sent transaction is either in a block or lost
 
 _log: Final = logging.getLogger("dds.home")
 
 
 def is_due(end: End | None, now_ms: int, kept: Kept | None = None) -> bool:
-    """Whether a content that is to be kept needs a renewal now. One of which no end is known must be looked at; one that ended
-    long ago can be renewed no more. `kept`: of one that its ledger renews by itself, so that a noted end may be an old one."""
+    """Whether a marked object needs renewal now. An unknown end counts as due, and one long past does not. `kept` is set if the
+    ledger renews the object automatically, so that `end` may be stale.
+    """
     if end is not None and kept is not None:
         is_near = (end.ends_ms - now_ms) * DUE_PART < end.ends_ms - end.since_ms
         return kept.state == Ahead.GRACE or (kept.state == Ahead.PAID and is_near)
@@ -48,25 +49,25 @@ def is_due(end: End | None, now_ms: int, kept: Kept | None = None) -> bool:
 
 
 def is_unsettled(keep: Keep, now_ms: int) -> bool:
-    """Whether a payment may still be under way that another process began and did not live to see the end of."""
+    """Whether a payment that a crashed process started may still be in flight."""
     return keep.paying_ms > 0 and abs(now_ms - keep.paying_ms) < SETTLED_MS
 
 
 @dataclass(frozen=True, slots=True)
 class Keeper:
-    """Of one home."""
+    """Renews one home's marked objects."""
 
     network: Network
     catalog: Catalog
     ledger: LedgerClient
 
     async def renew(self, due: Sequence[CID], now_ms: int) -> list[CID]:
-        """Pay for what of `due` the ledger, too, says is near its end; which contents were made longer.
+        """Renew those of `due` that the ledger confirms are near their end, and return the ones that were extended.
 
-        Where the money is not enough for all, those that end first are paid for.
+        If funds are short, the objects that end first are paid first.
 
         Raises:
-            RemoteError, UnavailableError: the ledger does not answer. The next call goes on.
+            RemoteError, UnavailableError: the ledger is unreachable. The next call resumes.
         """
         keeps = await asyncio.to_thread(self.catalog.care.kept)
         by_term: dict[str, list[CID]] = {}
@@ -83,7 +84,7 @@ class Keeper:
         return done
 
     async def recover(self, lost: Sequence[CID]) -> None:
-        """Register again what is to be kept and the ledger has lost. The ledger takes a segment only once."""
+        """Re-register marked objects that the ledger has lost. The ledger accepts each segment only once."""
         notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in lost]) if note]
         if not notes:
             return
@@ -107,10 +108,7 @@ class Keeper:
         return done
 
     async def _pay(self, cids: Sequence[CID], term: str, now_ms: int) -> list[CID]:
-        """
-        Raises:
-            InputError: the account has too little; nothing has changed.
-        """
+        """Raises InputError if the account has too little; nothing has changed then."""
         notes = [note for note in await asyncio.to_thread(lambda: [self.catalog.content(cid) for cid in cids]) if note]
         found = await look_at_terms(self.network, self.catalog, self.ledger, notes, wanted=cids)
         ends, kept = await asyncio.to_thread(lambda: (self.catalog.terms.ends(cids), self.catalog.terms.kept()))
@@ -135,14 +133,14 @@ class Keeper:
         return done
 
     def _is_budgeted(self, found: HomeTerms, note: ContentNote) -> bool:
-        """Then paying here would go round the budget's limit."""
+        """Whether the renewal budget covers the object. Paying for it here would bypass the budget's limit."""
         if found.books is None or found.books.budget is None or not found.books.budget.limit:
             return False
         contract = found.books.contracts.get(contract_of(self.catalog, self.network.key.public, note))
         return contract is not None and contract.renews
 
     async def _note(self, problems: Mapping[CID, tuple[str, str]]) -> None:
-        """And log what is new: the same trouble is told once, however long it lasts."""
+        """Record the problems, and log each only when it first appears."""
         before = await asyncio.to_thread(self.catalog.care.kept)
         for cid, (problem, hint) in problems.items():
             if problem and cid in before and not before[cid].problem:
@@ -155,7 +153,7 @@ def _only(found: HomeTerms, notes: Sequence[ContentNote]) -> HomeTerms:
 
 
 def _lost(look: Look | None) -> tuple[str, str] | None:
-    """Why nothing is paid for a content that cannot be read any more."""
+    """Return the problem and hint for an object that is not renewed because it is unreadable."""
     if look is None or health_of(Need(0, look.k, look.n), look.live) != "lost":
         return None
     return (

@@ -32,23 +32,23 @@ Renew = Callable[[Sequence[CID], Confirm], Awaitable[RenewalResult]]
 
 @dataclass(frozen=True, slots=True)
 class Reviver:
-    """Of one home. Content that the home does not list is adopted."""
+    """Revives content for one home, adopting any that the home does not list."""
 
     network: Network
     catalog: Catalog
     ledger: LedgerClient
 
     async def ended(self, contents: Sequence[CID], *, is_unasked: bool = False) -> list[CID]:
-        """Those that a revival may bring back. `is_unasked`: without what was removed, or whose contract was cancelled.
+        """Return the objects that can be revived. `is_unasked` excludes removed objects and cancelled contracts.
 
         Raises:
-            RemoteError, UnavailableError: the ledger cannot be asked.
+            RemoteError, UnavailableError: the ledger is unreachable.
         """
         notes = await asyncio.to_thread(lambda: [note for cid in contents if (note := self.catalog.content(cid))])
         needs: dict[CID, Mapping[SegmentID, Need]] = {**await needs_of_home(self.network, self.catalog, notes, wanted=contents)}
         foreign = set(contents).difference(note.cid for note in notes)
         for cid in foreign:
-            with suppress(DDSError):  # nobody has it
+            with suppress(DDSError):  # no node has it
                 needs[cid] = (await find_foreign(self.network, self.catalog, cid)).needs
         found = await find_revivable(self.ledger, needs)
         released = await asyncio.to_thread(self.catalog.compaction.forgotten) if is_unasked and foreign else set()
@@ -63,7 +63,7 @@ class Reviver:
         return bool(await self.ended([content])) and not await self.ended([content], is_unasked=True)
 
     async def revive(self, contents: Sequence[CID], term: str = "", confirm: Confirm = lambda offer: True) -> RenewalResult:
-        """For servers and daemons: pay for `term` from now for those of `contents` that have ended and were not removed.
+        """For servers and daemons: revive, for `term` from now, the objects that have ended and were not removed.
 
         Raises:
             As `ended`. InputError: the account has too little, or a spending limit does not allow it.
@@ -74,8 +74,9 @@ class Reviver:
     async def renew(
         self, contents: Sequence[CID], term: str, confirm: Confirm, renew: Renew, *, anchors: Mapping[CID, CID], adopt: bool
     ) -> RenewalResult:
-        """Revive those that have ended, and `renew` the others, on one quote. `anchors`: of those that are in a log, which
-        live as long as it does. Raises as `Client.renew`."""
+        """Revive the objects that have ended and `renew` the others, on one quote. `anchors` maps each object in a log to the
+        anchor whose term it shares. Raises as `Client.renew`.
+        """
         stored = list(dict.fromkeys(anchors.get(cid, cid) for cid in contents))
         if not adopt:
             stored = await asyncio.to_thread(
@@ -123,7 +124,7 @@ class Reviver:
 
 
 async def _quote(renew: Renew, contents: Sequence[CID]) -> RenewalOffer | None:
-    """None: they need no payment."""
+    """Return the quote for renewing `contents`, or None if they need no payment."""
     offers: list[RenewalOffer] = []
 
     def decline(offer: RenewalOffer) -> bool:
@@ -140,7 +141,7 @@ async def _quote(renew: Renew, contents: Sequence[CID]) -> RenewalOffer | None:
 
 
 def _together(revival: RenewalOffer, other: RenewalOffer, balance: int) -> RenewalOffer:
-    """Both may count on the same escrow, so the deposit is the most that it can be."""
+    """Combine two quotes. Both may rely on the same escrow, so the deposit is an upper bound."""
     return RenewalOffer(
         [*revival.contents, *other.contents],
         other.term_ms,

@@ -1,6 +1,6 @@
-"""Keeps compaction from releasing a segment that a put, renewal or removal of the same home is counting on, in any process.
+"""Keeps compaction from releasing a segment that a put, renewal or removal of the same home relies on, in any process.
 
-Those share the lock for as long as they run. Compaction takes it alone, briefly, to change what contents need and to release.
+Those hold the lock shared while they run. Compaction holds it exclusively, and briefly, to update needs and release segments.
 """
 
 from __future__ import annotations
@@ -16,50 +16,32 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_notes import try_lock
 
 POLL_S: Final = 0.05
-SHARED_WAIT_S: Final = 600.0  # for a compaction, which holds it for a few ledger requests
+SHARED_WAIT_S: Final = 600.0  # how long to wait for a compaction, which holds the lock for a few ledger requests
 
 
 def using_segments(catalog: Catalog) -> AbstractAsyncContextManager[None]:
-    """
-    Raises:
-        UnavailableError: a compaction holds the lock for SHARED_WAIT_S.
-    """
+    """Take the lock shared. Raises UnavailableError if a compaction holds it for SHARED_WAIT_S."""
     return _locked(_path(catalog), SHARED_WAIT_S, "a compaction of this home is not finishing", shared=True)
 
 
 def changing_segments(catalog: Catalog, wait_s: float) -> AbstractAsyncContextManager[None]:
-    """
-    Raises:
-        UnavailableError: others hold the lock for `wait_s`.
-    """
+    """Take the lock exclusively. Raises UnavailableError if others hold it for `wait_s`."""
     return _locked(_path(catalog), wait_s, "a put, renewal or removal of this home is running", shared=False)
 
 
 def only_compaction(catalog: Catalog) -> AbstractAsyncContextManager[None]:
-    """A second lock, for a whole run.
-
-    Raises:
-        UnavailableError: another run has it.
-    """
+    """Take a separate lock for a whole compaction run. Raises UnavailableError if another run holds it."""
     return _locked(catalog.path.with_name("compaction.lock"), 0, "this home is being compacted already", shared=False)
 
 
 def only_sync(catalog: Catalog, wait_s: float) -> AbstractAsyncContextManager[None]:
-    """For synchronizing the catalog with the network. Take it before the others.
-
-    Raises:
-        UnavailableError: another has it for `wait_s`.
-    """
+    """Take the lock for catalog synchronization, before the other locks. Raises UnavailableError after `wait_s`."""
     busy = "a synchronization, removal or compaction of this home is running"
     return _locked(catalog.path.with_name("catalog-sync.lock"), wait_s, busy, shared=False)
 
 
 def only_packing(catalog: Catalog, wait_s: float) -> AbstractAsyncContextManager[None]:
-    """For packing the log of posts, and removing from it. Take it before `only_sync`.
-
-    Raises:
-        UnavailableError: another has it for `wait_s`.
-    """
+    """Take the lock for packing and removing posts, before `only_sync`. Raises UnavailableError after `wait_s`."""
     return _locked(catalog.path.with_name("packing.lock"), wait_s, "this home is packing its small objects", shared=False)
 
 

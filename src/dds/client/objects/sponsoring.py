@@ -1,4 +1,4 @@
-"""Paying for one content, whoever published it: sponsoring its reads, and endowing its rent.
+"""Pays for one object, whoever published it: sponsors its reads or endows its rent.
 
 Builds the transactions and reads the results from the ledger. The caller sends them, so that a command can use its wallet and
 its journal of interrupted payments. Source: docs/spec/ledger.md, "Sponsored reading" and "Endowments".
@@ -59,17 +59,17 @@ EDGES_PERCENT: Final = 50
 
 @dataclass(frozen=True, slots=True)
 class ReadSponsorship:
-    """What one account has given for the reads of one content; base units."""
+    """One account's sponsorship of one object's reads. Amounts are in base units."""
 
     content: str
     given: int
     spent: int  # claimed by nodes
     left: int
-    available: int  # of what is left: released already, so nodes can claim it now
-    returned: int  # to the sponsor's account
-    operator_share_max: int  # the most that the present nodes of one operator can still claim
+    available: int  # the part of `left` that is released, so that nodes can claim it now
+    returned: int  # refunded to the sponsor's account
+    operator_share_max: int  # the most that one operator's current nodes can still claim
     state: str  # "running", "stopped" or "closed"
-    refund_epoch: int | None = None  # of a stopped one: from when on the rest can be taken back
+    refund_epoch: int | None = None  # once stopped: the epoch from which the rest can be refunded
 
 
 async def has_rules(ledger: LedgerClient) -> bool:
@@ -78,10 +78,7 @@ async def has_rules(ledger: LedgerClient) -> bool:
 
 
 async def require_rules(ledger: LedgerClient) -> None:
-    """
-    Raises:
-        InputError: the ledger's rules are too old.
-    """
+    """Raise InputError if the ledger's rules are too old."""
     upgrade = await ledger.find(UPGRADE)
     rules = 1 if upgrade is None else upgrade.version
     if rules < UNATTENDED:
@@ -91,10 +88,7 @@ async def require_rules(ledger: LedgerClient) -> None:
 
 
 async def locate(network: Network, catalog: Catalog, content: CID) -> Adopted:
-    """
-    Raises:
-        InputError: it has too many segments. DDSError: nobody has it.
-    """
+    """Find the object's stripes. Raises InputError if it has too many segments, and DDSError if it is unavailable."""
     found = await find_foreign(network, catalog, content)
     if len(found.needs) > CONTENT_SEGMENTS_MAX:
         raise InputError(
@@ -159,10 +153,7 @@ async def sponsoring(
 
 
 async def sponsorship(ledger: LedgerClient, sponsor: bytes, content: CID) -> ReadSponsorship:
-    """
-    Raises:
-        NotFoundError: the account does not sponsor it.
-    """
+    """Read the account's sponsorship of `content`. Raises NotFoundError if there is none."""
     name = read_fund_id(sponsor, content)
     chain, fund = await ledger.find_many([(CHAIN, b""), (READ_FUNDS, name)])
     if fund is None:
@@ -188,15 +179,16 @@ async def sponsorship(ledger: LedgerClient, sponsor: bytes, content: CID) -> Rea
 
 
 async def sponsorships(ledger: LedgerClient, sponsor: bytes) -> list[ReadSponsorship]:
-    """Those of an account that are not closed, as far as the ledger's host still has their events."""
+    """Return an account's open sponsorships, as far as the ledger host still has their events."""
     named = {row.event.detail async for row in ledger.all_events(account=sponsor) if row.event.name == "reads-sponsored"}
     funds = await _funds(ledger, sponsor, [parse_cid(text) for text in sorted(named)])
     return [await sponsorship(ledger, sponsor, content) for content in funds]
 
 
 async def sponsorship_notes(network: Network, removed: Sequence[CID], versions: Sequence[CID] = ()) -> list[str]:
-    """What the home's identity should know of its sponsorships when it removes objects, or publishes the first of a site's
-    `versions`. Nothing if the ledger does not answer."""
+    """Return warnings about sponsorships that are affected by removing objects, or by publishing the site version
+    `versions[0]`. Empty if the ledger is unreachable.
+    """
     ledger, funds = network.configured_ledger(), dict[CID, ReadFund]()
     if ledger is not None and (removed or versions[1:]):
         with suppress(DDSError):
@@ -223,7 +215,7 @@ async def _funds(ledger: LedgerClient, sponsor: bytes, contents: Sequence[CID]) 
 async def stop(
     ledger: LedgerClient, sponsor: bytes, content: CID, send: Callable[[AnyBody], Awaitable[TxDone]]
 ) -> ReadSponsorship:
-    """Stop a running sponsorship; take back the rest of a stopped one if nodes can claim no longer.
+    """Stop a running sponsorship, or refund the rest of a stopped one once nodes can no longer claim it.
 
     Raises:
         NotFoundError: the account does not sponsor it.
@@ -244,10 +236,11 @@ async def stop(
 
 
 async def endowing(network: Network, ledger: LedgerClient, found: Adopted, amount: int) -> EndowContent:
-    """First publishes a manifest under a key that is then forgotten: nobody can replace it, and it outlives the publisher's.
+    """Build an endowment. First publishes a manifest under a throwaway key, so that nobody can replace it and it outlives the
+    publisher's.
 
     Raises:
-        InputError: as `sponsoring`. NotEnoughNodes: too few nodes take the manifest.
+        InputError: as `sponsoring`. NotEnoughNodes: too few nodes accepted the manifest.
         UnavailableError: a segment is being moved, so that the gift might pay for the wrong stripes.
     """
     _check_amount(amount, "amount")
@@ -265,7 +258,7 @@ async def endowing(network: Network, ledger: LedgerClient, found: Adopted, amoun
 
 
 async def endowments_of(ledger: LedgerClient, found: Adopted) -> dict[bytes, Endowment]:
-    """Those that are for this content and pay for a segment of it, by contract."""
+    """Return the object's own endowments that pay for any of its segments, by contract."""
     segments = await find_all(ledger, SEGMENTS, list(found.needs))
     contracts = list(dict.fromkeys(entry.contract for segment in segments if segment for entry in segment.sponsors))
     pools = zip(contracts, await find_all(ledger, ENDOWMENTS, contracts), strict=True)

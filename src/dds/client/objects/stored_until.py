@@ -1,4 +1,4 @@
-"""The date "stored until" in words: the only wording, for commands, the gateway's page and the S3 server.
+"""Formats the "stored until" date, identically for commands, the gateway's page and the S3 server.
 
 dependencies.py computes the date. Source: docs/spec/lifetime.md, "Stored until".
 """
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def until_text(item: ContentRow | ContentStat, now_ms: int) -> str:
-    """What follows "stored until". A prepaid date is exact, and one that depends on renewals is shown as an estimate."""
+    """Return the text after "stored until". A prepaid date is exact; one that depends on renewals is shown as an estimate."""
     if item.term == "none":
         return "no expiry"
     if item.term == "unregistered":
@@ -33,21 +33,21 @@ def until_text(item: ContentRow | ContentStat, now_ms: int) -> str:
 
 
 def earliest_text(item: ContentRow, now_ms: int, count: int) -> str:
-    """The same of `count` objects, of which `item` ends first."""
+    """Like `until_text`, for `count` objects of which `item` ends first."""
     text = until_text(item, now_ms)
     return f"{text} or later" if count > 1 and not text.startswith("after") else text
 
 
 def is_estimate(item: ContentRow | ContentStat) -> bool:
-    """Whether the date counts on renewals that have not been paid yet."""
+    """Whether the date relies on renewals that have not been paid yet."""
     return (item.stored_until_ms or 0) > (item.paid_until_ms or 0)
 
 
 def first_to_end(rows: Iterable[ContentRow]) -> ContentRow | None:
-    """The row whose date stands for all of them; None if none has a term."""
+    """Return the row that ends first, or None if no row has a term."""
     return min((row for row in rows if row.term != "none"), key=lambda row: row.stored_until_ms or 0, default=None)
 
 
 def until_fields(item: ContentRow | ContentStat | None) -> dict[str, object]:
-    """The date as JSON results have it."""
+    """Return the date as JSON fields."""
     return {"stored_until": item and item.stored_until, "stored_until_ms": item and item.stored_until_ms}

@@ -39,7 +39,7 @@ GONE_HINT: Final = f"nodes delete content that is not paid for; {PUT_AGAIN}"
 
 
 async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Catalog, now_ms: int) -> ContentStat:
-    """`stat` with its term: as the ledger has it now, else as this home noted it; without one where neither knows."""
+    """Add the term to `stat`: from the ledger, or else from this home's records. Leaves it out if neither knows it."""
     if ledger is None:
         return stat
     if stat.class_name == LOGGED_CLASS:  # its segment is not registered, and only its owner knows the log
@@ -50,7 +50,7 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
     needs = {segment.segment: sum(1 << stripe for stripe in segment.used_stripes) for segment in stat.segments}
     noted = await asyncio.to_thread(catalog.terms.end, stat.content)
     ends_ms, is_gone = None if noted is None else noted.ends_ms, False
-    is_unsure = stat.content in await asyncio.to_thread(catalog.terms.kept)  # renewed since, maybe
+    is_unsure = stat.content in await asyncio.to_thread(catalog.terms.kept)  # it may have been renewed since
     if needs and all(needs.values()):
         try:
             books = await read_books(ledger, stat.publisher, needs)
@@ -101,7 +101,7 @@ async def _sealed(ledger: LedgerClient, books: Books, needs: Mapping[SegmentID, 
 
 
 def _ahead(stat: ContentStat, books: Books, needs: Mapping[SegmentID, int], ends_ms: int | None) -> ContentStat:
-    """With what the publisher's contracts will do for it when its term ends."""
+    """Add the publisher's contracts and their automatic renewals to `stat`."""
     segments = [segment for segment_id in needs if (segment := books.segments.get(segment_id)) is not None]
     payers = dict.fromkeys(
         each.contract for segment in segments for each in segment.sponsors if each.contract in books.contracts
@@ -116,7 +116,7 @@ def _ahead(stat: ContentStat, books: Books, needs: Mapping[SegmentID, int], ends
 
 
 def term_text(stat: ContentStat, now_ms: int) -> str | None:
-    """The date "stored until" and what it rests on; None where there is no term."""
+    """Return the "stored until" date with its explanation, or None if there is no term."""
     if stat.term is None and stat.stored_until_ms is None:
         return None
     until = until_text(stat, now_ms)
@@ -136,15 +136,16 @@ def term_text(stat: ContentStat, now_ms: int) -> str | None:
 
 
 def tell_end(error: DDSError, end: End | None, now_ms: int) -> None:
-    """Nobody has a content any more: where its term is over, that is why, and trying again is no use."""
+    """If a missing object's term has ended, add that to the error, since retrying will not help."""
     if end is not None and end.ends_ms <= now_ms:
         error.message = f"{error.message}; its term ended on {date_text(end.ends_ms)}"
         error.hint = GONE_HINT
 
 
 async def tell_unpaid(error: DDSError, network: Network, ledger: LedgerClient, content: CID) -> None:
-    """The same of another's content: its manifest may still be there, and the ledger knows whether anybody pays for what it
-    names. Where that cannot be told in a moment, the error stays what it is."""
+    """Like `tell_end`, for another publisher's object. Its manifest may still exist, and the ledger knows whether its segments
+    are paid for. Leaves the error unchanged if that cannot be determined quickly.
+    """
     with suppress(DDSError, TimeoutError):
         async with asyncio.timeout(UNPAID_PATIENCE_S):
             unpaid, count = await count_unpaid(network, ledger, content)
@@ -154,10 +155,10 @@ async def tell_unpaid(error: DDSError, network: Network, ledger: LedgerClient, c
 
 
 async def count_unpaid(network: Network, ledger: LedgerClient, content: CID) -> tuple[int, int]:
-    """How many of the segments that a content's manifest names in its first section nobody pays for, and how many there are.
+    """Count the unpaid segments, and all segments, in the first section of an object's manifest.
 
     Raises:
-        DDSError: nobody has a manifest, or the ledger does not answer.
+        DDSError: no manifest is available, or the ledger is unreachable.
     """
     resolver = Resolver(network)
     try:

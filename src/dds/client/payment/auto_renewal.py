@@ -1,6 +1,6 @@
 """Automatic renewal before rules 8: keeps the escrow of a home's contracts filled, within `renew_limit` a month.
 
-The renewing itself is the ledger's. Runs after each put and in the daemon's renewal round; protocol/auto_renewal.py decides the
+The ledger does the renewing. This runs after each put and in the daemon's renewal round; protocol/auto_renewal.py decides the
 amounts. Source: docs/spec/compaction.md, "Automatic renewal".
 """
 
@@ -23,10 +23,10 @@ from dds.wire.ledger import SetContract, TopUp
 
 
 async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog, limit: int, now_ms: int) -> Funded:
-    """A deposit counts against the limit from before it is sent, so neither a crash nor a second process exceeds it.
+    """Top up the escrows. A deposit counts against the limit before it is sent, so no crash or second process exceeds it.
 
     Raises:
-        RemoteError, UnavailableError: the ledger does not answer. LedgerRefused.
+        RemoteError, UnavailableError: the ledger is unreachable. LedgerRefused.
     """
     if await is_supported(ledger):  # a home from before rules 8 moves its limit to the ledger here
         await ensure_budget(ledger, key, limit)

@@ -32,11 +32,11 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger_api import ENTRIES_PER_QUERY_MAX
 
 QUERIES_AT_ONCE: Final = 4
-ENTRIES_AT_ONCE: Final = ENTRIES_PER_QUERY_MAX - 2  # segments come with what their epochs are told by
+ENTRIES_AT_ONCE: Final = ENTRIES_PER_QUERY_MAX - 2  # a query for segments also fetches the entries that date their epochs
 
 
 async def find_all(ledger: LedgerClient, table: Table[Any], identifiers: Sequence[bytes]) -> list[Any]:
-    """Entries of one table in the order asked, some requests at a time."""
+    """Fetch entries of one table in the order given, with a few requests in parallel."""
     room = asyncio.Semaphore(QUERIES_AT_ONCE)
 
     async def find(part: Sequence[bytes]) -> list[Any]:
@@ -51,10 +51,10 @@ async def find_all(ledger: LedgerClient, table: Table[Any], identifiers: Sequenc
 async def read_books(
     ledger: LedgerClient, publisher: bytes, segments: Iterable[SegmentID], clock_ms: Callable[[], int] = wall_clock_ms
 ) -> Books:
-    """What the ledger has of these segments, and of all contracts of `publisher` that pay for any of them.
+    """Read these segments from the ledger, and every contract of `publisher` that pays for any of them.
 
     Raises:
-        RemoteError, UnavailableError: the ledger cannot be asked.
+        RemoteError, UnavailableError: the ledger is unreachable.
     """
     wanted = list(dict.fromkeys(segments))
     found = await find_all(ledger, SEGMENTS, wanted)
@@ -73,7 +73,7 @@ async def read_books(
     pools = zip(renewing, await find_all(ledger, ENDOWMENTS, renewing), strict=True)
     endowments = {identifier: each.pool for identifier, each in pools if each is not None and each.pool}
     epoch = max(chain.epoch, params.epoch_of(clock_ms()))
-    # Epochs that pass without a block count for nobody where rent is paid by rate: the ends move with them.
+    # Where rent is paid by rate, epochs without a block are not charged, so they postpone the end dates.
     later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
     budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
     return Books(params, chain, epoch, own, dict(zip(wanted, later, strict=True)), endowments, endowed, budget)
@@ -84,7 +84,7 @@ def has_budgets(upgrade: Upgrade | None) -> bool:
 
 
 async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[bytes, Contract]) -> Budget | None:
-    """The ledger cannot list an account's contracts. Those of built-in classes are looked up, and `known` has the others."""
+    """The ledger cannot list an account's contracts, so this looks up those of built-in classes; `known` has the others."""
     found, account = await ledger.find_many([(RENEWAL_BUDGETS, publisher), (ACCOUNTS, publisher)])
     if found is None:
         return None

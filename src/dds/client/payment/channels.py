@@ -36,34 +36,34 @@ from dds.wire.ledger import Deposit
 from dds.wire.retrieval import ReadingTerms, VoucherRequest
 from dds.wire.vouchers import VOUCHER_VERSION, Voucher, grant_name, open_grant, sign_voucher, stated_networks
 
-if TYPE_CHECKING:  # most reads are free, and load nothing of the ledger
+if TYPE_CHECKING:  # most reads are free and import no ledger code
     from dds.ledger_client.watch import LedgerPort
 
 log = logging.getLogger(__name__)
 
 PAID_PATHS: Final = ("/v1/fragments/", "/v1/read", "/v1/blocks/", "/v1/leaves", "/v1/edge/read")
-READING_PREFIX: Final = "/v1/reading/"  # paying is no reading
+READING_PREFIX: Final = "/v1/reading/"  # requests about payment do not count as reads
 TERMS_BYTES_MAX: Final = KIB
 ASK_TIMEOUT_S: Final = 5.0
-SETTLE_TIMEOUT_S: Final = 5.0  # all nodes together, at the end
-HUNG_TIMEOUT_S: Final = 1.0  # after the others, for nodes that left a read unanswered
-UNSETTLED_S: Final = 10.0  # who was waited for in vain is not asked again for so long: a read settles, and then its session
-NOTED_BYTES: Final = 8 * MIB  # read from a node, and it is written down: what a crash may forget
-POOR_S: Final = 10.0  # the ledger refused a deposit: it is not tried again for so long
-LIMITED_DEPOSIT: Final = TOKEN // 100  # at a time under a read limit, without reading_deposit: about 5 GiB of reads
-ROUNDS_MAX: Final = 3  # of asking and promising: a promise short of money is made again once there is some
+SETTLE_TIMEOUT_S: Final = 5.0  # for all nodes together
+HUNG_TIMEOUT_S: Final = 1.0  # extra wait for nodes that left a read unanswered
+UNSETTLED_S: Final = 10.0  # a node that timed out is skipped for this long: both a read and its session settle
+NOTED_BYTES: Final = 8 * MIB  # usage is saved after this much from one node, so a crash forgets no more
+POOR_S: Final = 10.0  # pause after the ledger refused a deposit
+LIMITED_DEPOSIT: Final = TOKEN // 100  # one top-up under a read limit without reading_deposit: about 5 GiB of reads
+ROUNDS_MAX: Final = 3  # voucher attempts: a voucher that the deposit did not cover is sent again after a top-up
 
 
 @dataclass(frozen=True, slots=True)
 class PurseTerms:
-    """What the home is willing to do. `deposit`: base units at a time, 0: nothing; `price_max`: base units per KiB."""
+    """The home's limits. `deposit`: base units per top-up, 0 to pay nothing. `price_max`: base units per KiB."""
 
     deposit: int
     price_max: int
 
 
 class Purse:
-    """One session's. Implements the `Payer` of transport/client.py; `start` before it is used, `close` at the end."""
+    """A session's payment channels. Implements `Payer` of transport/client.py. Call `start` first and `close` last."""
 
     def __init__(
         self,
@@ -75,11 +75,11 @@ class Purse:
         *,
         grant: bytes = b"",
     ) -> None:
-        """`ledger`: its host, "NODEID@host:port"; empty: this home names none. `grant`: a signed grant whose sponsor pays.
+        """`ledger`: the host as "NODEID@host:port", or empty if none is configured. `grant`: a signed grant whose sponsor pays.
 
         Raises:
-            FormatError, IntegrityError: the grant is none, or of another network.
-            ConfigError: it is made out to another key.
+            FormatError, IntegrityError: the grant is malformed or for another network.
+            ConfigError: the grant is for another key.
             StorageError
         """
         self._key, self._network, self._terms, self._ledger = key, network, terms, ledger
@@ -94,32 +94,33 @@ class Purse:
         self._limit: ReadLimit | None = None
         self._client: PeerClient | None = None
         self._asked_ledger: Callable[[], LedgerPort] | LedgerPort | None = None
-        self._read: dict[bytes, int] = {}  # since it was written down
-        self._came: dict[NodeID, int] = {}  # in this session, less what was counted of the next on its account
-        self._given_up: dict[NodeID, int] = {}  # asked for and broken off by us, and not counted as read yet
-        self._to_settle: dict[NodeID, int] = {}  # read since the node was last asked what is owed
+        self._read: dict[bytes, int] = {}  # bytes read but not saved yet
+        self._came: dict[NodeID, int] = {}  # bytes received in this session, minus the abandoned bytes counted against them
+        self._given_up: dict[NodeID, int] = {}  # bytes of requests that we abandoned, not counted as read yet
+        self._to_settle: dict[NodeID, int] = {}  # bytes read since the node was last asked for its balance
         self._paying: dict[NodeID, asyncio.Task[bool]] = {}
         self._topping_up = asyncio.Lock()
-        self._poor_until = 0.0  # in the loop's time
+        self._poor_until = 0.0  # event loop time
         self._liars: set[NodeID] = set()
-        self._hung: set[NodeID] = set()  # a read was given up there, and nothing has come since
-        self._unsettled_until: dict[NodeID, float] = {}  # in the loop's time
-        self.paid = 0  # promised in this session
-        self.unpaid: dict[NodeID, str] = {}  # who stopped serving, and why it was not paid
+        self._hung: set[NodeID] = set()  # nodes that have sent nothing since we abandoned a read
+        self._unsettled_until: dict[NodeID, float] = {}  # event loop time
+        self.paid = 0  # base units promised in this session
+        self.unpaid: dict[NodeID, str] = {}  # nodes that stopped serving, and why each was not paid
 
     def start(self, client: PeerClient, ledger: Callable[[], LedgerPort] | LedgerPort | None = None) -> None:
-        """`ledger`, or a function that gives it: one that signs with the same key already, for a key has one nonce counter."""
+        """`ledger` is a client, or a factory for one, that already signs with this key: a key has only one nonce counter."""
         self._client, self._asked_ledger = client, ledger
 
     def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
-        """Pay whether or not `reading_deposit` is set, but at most `amount` base units in any 30 days. What earlier sessions of
-        this home paid under such a limit counts."""
+        """Pay even if `reading_deposit` is not set, but at most `amount` base units in any 30 days. Payments that earlier
+        sessions of this home made under such a limit count too.
+        """
         self._limit = ReadLimit(amount, now_ms)
         self._terms = PurseTerms((self._terms.deposit or LIMITED_DEPOSIT) if amount else 0, self._terms.price_max)
 
     @property
     def is_willing(self) -> bool:
-        """Whether anything is ever paid."""
+        """Whether this home pays for reads at all."""
         return not self._book.refusal and (self._grant is not None or (self._terms.deposit > 0 and bool(self._ledger)))
 
     # ---- Payer
@@ -133,15 +134,16 @@ class Purse:
             self._count_given_up(node)
 
     def gave_up(self, node: NodeID, path: str, byte_count: int) -> None:
-        """An honest node has read and sent it, and is not to lose by it; one that sends nothing must not earn by hanging. So it
-        counts as far as as much has come from that node in this session."""
+        """Count an abandoned read, but only up to the bytes received from that node in this session. An honest node did the
+        work and should be paid, but a node that sends nothing must not earn by hanging.
+        """
         if self._is_counted(path):
             self._hung.add(node)
             self._given_up[node] = self._given_up.get(node, 0) + byte_count
             self._count_given_up(node)
 
     def _is_counted(self, path: str) -> bool:
-        """Where nobody is paid there is nothing to remember."""
+        """Usage is tracked only if payment is possible."""
         return (bool(self._ledger) or self._grant is not None) and path.startswith(PAID_PATHS)
 
     def _count_given_up(self, node: NodeID) -> None:
@@ -158,23 +160,23 @@ class Purse:
             self._note()
 
     async def pay(self, node: NodeID, path: str) -> bool:
-        """Whether the node was paid, so that it can be asked again. One payment a node at a time, whoever waits for it."""
+        """Pay the node; return whether the request can be retried. Concurrent callers share one payment per node."""
         if not path.startswith(PAID_PATHS):
             return False
         task = self._paying.get(node)
         if task is None:
             task = self._paying[node] = asyncio.create_task(self._pay_or_say_why(node))
             task.add_done_callback(lambda _: self._paying.pop(node, None))
-        return await asyncio.shield(task)  # who reads may be cancelled; a promise goes out once it is made
+        return await asyncio.shield(task)  # a voucher is sent even if the reader is cancelled
 
     def lied(self, node: NodeID) -> None:
-        """It sent wrong bytes: in this session it is paid nothing."""
+        """Stop paying a node for the rest of the session, because it sent corrupt data."""
         self._liars.add(node)
 
-    # ---- the end
+    # ---- settling
 
     async def settle(self) -> int:
-        """Pay the nodes that are owed more than small change; what was promised in this session, in base units."""
+        """Pay all but negligible debts. Returns the base units promised in this session."""
         if self.is_willing:
             self._note()
             tabs = await asyncio.to_thread(self._book.tabs)
@@ -184,20 +186,20 @@ class Purse:
         return self.paid
 
     async def close(self) -> None:
-        """Finish payments under way, write down what was read."""
+        """Finish the payments in progress and save the usage."""
         await asyncio.gather(*self._paying.values(), return_exceptions=True)
         self._note()
         self._book.close()
 
     def hint(self) -> str | None:
-        """What to do about nodes that were not paid; None where there are none."""
+        """Return advice about nodes that were not paid, or None if there are none."""
         if not self.unpaid:
             return None
         reason = next(iter(self.unpaid.values()))
         return f"{len(self.unpaid)} nodes require payment for further reads: {reason}"
 
     async def _settle_all(self, nodes: list[NodeID]) -> None:
-        """Who may hang is asked like the others, but hardly waited for unless it answers."""
+        """Nodes that may be hung are asked too, but get only a short timeout until they answer."""
         now, left = asyncio.get_running_loop().time, set(nodes)
         end = now() + SETTLE_TIMEOUT_S
         limit = asyncio.timeout_at(end)
@@ -264,10 +266,9 @@ class Purse:
         return "set reading_deposit in config.toml to the number of base units to deposit for paid reads"
 
     async def _pay(self, node: NodeID, terms: ReadingTerms) -> None:
-        """
-        Raises:
-            PaymentRequired: it asks too much, or more than was read there; or no money is to be had.
-            DDSError: the node or the ledger cannot be had.
+        """Raises:
+        PaymentRequired: the price is too high, the node charges for more than was read, or funds are insufficient.
+        DDSError: the node or the ledger is unreachable.
         """
         for round_ in range(ROUNDS_MAX):
             step = await asyncio.to_thread(self._book.promise, node, self._decide(terms), self._limit)
@@ -277,7 +278,7 @@ class Purse:
                 if _serves_again(terms):
                     return
                 if step.amount and terms.owed > before.owed:
-                    continue  # it remembered an older debt
+                    continue  # the node added an older debt
             if round_ + 1 < ROUNDS_MAX:
                 await self._top_up(node, max(step.short, 1))
         raise PaymentRequired(
@@ -305,23 +306,23 @@ class Purse:
         )
 
     async def _signed_for(self, node: NodeID) -> str:
-        """The name that vouchers are signed for, as the ledger said when the deposit was counted."""
+        """Return the network name for vouchers, as the ledger reported it when the deposit was last checked."""
         if self._grant is not None:
             return self._grant.network
         known = await asyncio.to_thread(self._book.signed_for)
-        if not known and self._ledger:  # counted by an earlier release
+        if not known and self._ledger:  # an earlier release did not save the name
             await self._count_cover(self._ledger_client(), node)
             known = await asyncio.to_thread(self._book.signed_for)
         return known or self._network
 
-    # ---- money
+    # ---- the deposit
 
     async def _top_up(self, node: NodeID, missing: int) -> None:
-        """Look at the deposit anew, and put money into it when `missing` base units are not there.
+        """Check the deposit again, and top it up if it does not cover `missing` base units.
 
         Raises:
-            PaymentRequired: the account has not so much, or a sponsor's grant is used up.
-            UnavailableError, RemoteError: the ledger cannot be asked.
+            PaymentRequired: the account has too little, or a sponsor's grant is used up.
+            UnavailableError, RemoteError: the ledger is unreachable.
         """
         if not self._ledger:
             raise PaymentRequired("the grant is used up, according to this home's records", hint=self._how_to_pay())
@@ -366,7 +367,7 @@ class Purse:
         return self._asked_ledger() if callable(self._asked_ledger) else self._asked_ledger
 
     async def _count_cover(self, ledger: LedgerPort, node: NodeID) -> int:
-        """What of the deposit no promise counts on, by the ledger."""
+        """Read the deposit from the ledger and return the part that backs no voucher yet."""
         from dds.ledger.records import CHAIN, DEPOSITS, PAID
         from dds.ledger.rules.retrieval import direct_key, grant_key
 
@@ -390,8 +391,9 @@ class Purse:
 
 
 def _is_due(tab: Tab, count: int) -> bool:
-    """Whether what was read and not promised for grew past another SETTLED_BYTES_MIN with the last `count` bytes; it may have
-    been free, so that a node is not asked after every little read."""
+    """Whether the last `count` bytes took the unpaid usage past another multiple of SETTLED_BYTES_MIN. The reads may have been
+    free, so this avoids querying the node after every small read.
+    """
     return tab.bytes // SETTLED_BYTES_MIN > max(0, tab.bytes - count) // SETTLED_BYTES_MIN
 
 

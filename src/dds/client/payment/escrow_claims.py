@@ -12,10 +12,10 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, eq=False)
 class Claim:
-    """One put's, in base units."""
+    """The escrow funds that one put relies on, in base units."""
 
-    amount: int = 0  # agreed on, and not reserved yet
-    unsent: int = 0  # of it: not in the escrow yet
+    amount: int = 0  # accepted in the quote, but not reserved yet
+    unsent: int = 0  # the part of `amount` that is not deposited yet
 
     @property
     def in_escrow(self) -> int:
@@ -23,21 +23,21 @@ class Claim:
 
 
 class EscrowClaims:
-    """By contract; one of these a session."""
+    """A session's claims, by contract."""
 
     def __init__(self) -> None:
         self._claims: dict[bytes, list[Claim]] = {}
-        self.swept: dict[bytes, int] = {}  # an epoch in which no reservation had expired; none does before the next
+        self.swept: dict[bytes, int] = {}  # last epoch found free of expired reservations; none expires within it
 
     def enter(self, contract: bytes, claim: Claim) -> None:
         self._claims.setdefault(contract, []).append(claim)
 
     def leave(self, contract: bytes, claim: Claim) -> None:
-        """Of no effect for one that is not there."""
+        """Remove the claim, if present."""
         left = [each for each in self._claims.pop(contract, ()) if each is not claim]
         if left:
             self._claims[contract] = left
 
     def of_others(self, contract: bytes, own: Claim) -> int:
-        """What is in the contract's escrow, and others count on."""
+        """Return the part of the contract's escrow that other puts rely on."""
         return sum(each.in_escrow for each in self._claims.get(contract, ()) if each is not own)

@@ -19,18 +19,18 @@ if TYPE_CHECKING:
 class Offer:
     """A quote, and how it will be paid."""
 
-    quote: PutQuote  # an upper bound: at a price that is a little above the present one
-    price: int  # now, per MiB-epoch
+    quote: PutQuote  # an upper bound, computed slightly above the current price
+    price: int  # current, per MiB-epoch
     price_max: int
     reference: int
-    escrow: int  # in the standing contract now, without what other puts of this session count on
+    escrow: int  # in the contract now, minus the claims of the session's other puts
     balance: int
-    deposit: int  # what will be moved into escrow
+    deposit: int  # to be moved into escrow
     epoch_ms: int
-    sealed: bool = False  # the quote has what seals cost
-    with_log: bool = False  # it includes the anchor of the log of posts; if it is declined, a quote without that follows
-    per_gib: int = 0  # of a stream, whose size nobody knows: the most that a GiB costs; `quote` is then that of an empty one
-    narrowed: str = ""  # the geometry and its nines, if they are less than the network's default
+    sealed: bool = False  # the quote includes sealing
+    with_log: bool = False  # the quote includes the post log's anchor; if it is declined, one without the anchor follows
+    per_gib: int = 0  # for a stream of unknown size: the maximum cost per GiB; `quote` is then for an empty stream
+    narrowed: str = ""  # the geometry and its durability, if below the network's default
 
     @property
     def total(self) -> int:
@@ -39,11 +39,11 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Reserved:
-    """A segment's drawn nodes; `id` is what their receipts must name."""
+    """The nodes selected for a segment. Their receipts must name `id`."""
 
     id: bytes
-    ticket: bytes  # proves it to the nodes
-    proven_s: float  # when, by the loop's clock
+    ticket: bytes  # proves the reservation to the nodes
+    proven_s: float  # event loop time at which the ticket was fetched
     price: int  # per MiB-epoch
     draw: Draw
     bends: tuple[str, ...]
@@ -51,7 +51,7 @@ class Reserved:
 
 @dataclass(slots=True)
 class Spent:
-    """What this put has cost so far, in base units."""
+    """The cost of a put so far, in base units."""
 
     rent: int = 0
     fee: int = 0
@@ -69,5 +69,5 @@ Confirm = Callable[[Offer], bool]
 
 
 def accept(_offer: Offer) -> bool:
-    """For programs: their limit is `price_max`."""
+    """Accept every quote. Programs limit their cost with `price_max`."""
     return True

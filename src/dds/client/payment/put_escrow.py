@@ -36,7 +36,7 @@ from dds.wire.ledger import (
 
 CONTRACT_EXISTS: Final = "contract-exists"
 NO_ESCROW: Final = "insufficient-escrow"
-COVER_ATTEMPTS_MAX: Final = 8  # for one reservation, while others use up what is put into the escrow
+COVER_ATTEMPTS_MAX: Final = 8  # per reservation, while other programs keep spending the escrow
 
 
 @dataclass(slots=True)
@@ -50,11 +50,13 @@ class PutEscrow:
     terms: PutTerms = NO_TERMS
     claim: Claim = field(default_factory=Claim)
     _agreed: list[AnyBody] = field(default_factory=list)  # not sent yet
-    _taken: int = 0  # of this put's deposits, by other programs
-    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # escrow is looked at and topped up by one segment at a time
+    _taken: int = 0  # the part of this put's deposits that other programs spent
+    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # one segment at a time checks and tops up the escrow
 
     def agree(self, contract: Contract | None, offer: Offer, claimed: int) -> None:
-        """What the ledger is told with the first thing that is paid for: a put that stores nothing moves nothing."""
+        """Queue the contract changes and the deposit. They go with the first payment, so a put that stores nothing moves no
+        money.
+        """
         k, m = self.geometry
         if contract is None:
             self._agreed = [OpenContract(self.class_name, k, m, self.terms.drawn_epochs, offer.price_max, offer.deposit)]
@@ -67,28 +69,29 @@ class PutEscrow:
         self.claims.enter(self.terms.contract, self.claim)
 
     def free(self, contract: Contract) -> int:
-        """Of the escrow, without what is reserved and what other puts of this session count on."""
+        """Return the escrow minus reservations and the claims of the session's other puts."""
         return max(0, contract.escrow - contract.reserved - self.claims.of_others(self.terms.contract, self.claim))
 
     async def restating(self, body: AnyBody) -> list[AnyBody]:
-        """What goes before `body` in the same request. The ledger charges for the contract's term, and another put may have
-        set that back to the usual one since this put shortened it."""
+        """Return the transactions that must precede `body` in its request. The ledger charges for the contract's term, and
+        another put may have reset that term since this put shortened it.
+        """
         terms = self.terms
         if terms.drawn_epochs == terms.usual_epochs or not isinstance(body, Reserve | RegisterSegments | Reencode | Sponsor):
             return []
-        if not isinstance(body, Reserve):  # with a nonce that another program has used, `body` alone would be applied
+        if not isinstance(body, Reserve):  # if another program has used our next nonce, only `body` would be applied
             await self.ledger.find_before_signing(self.key, [])
         return [SetContract(terms.contract, terms.drawn_epochs, terms.limit)]
 
     async def _send(self, body: AnyBody, before: Sequence[AnyBody], needed: int) -> TxDone:
-        """`body`, behind what was agreed on and not sent yet, and behind `before`.
+        """Send the queued transactions, then `before`, then `body`.
 
         Raises:
-            LedgerRefused: of what stands before it only where `body` was refused too.
+            LedgerRefused: `body` was refused. If an earlier transaction was refused too, that refusal is raised.
         """
         agreed, self._agreed = self._agreed, []
         for terms in [each for each in agreed if isinstance(each, SetContract)]:
-            await self.ledger.submit(self.key, terms)  # alone: nothing may be reserved by the old ones
+            await self.ledger.submit(self.key, terms)  # sent first, so nothing is reserved on the old terms
         first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
         bodies = [*first, *await self.restating(body), body]
         *outcomes, done = await self.ledger.submit_many(self.key, bodies, escrow_max=[0] * (len(bodies) - 1) + [needed])
@@ -108,9 +111,9 @@ class PutEscrow:
         return done
 
     async def pay(self, needed: int, body: AnyBody) -> TxDone:
-        """Send what takes at most `needed` from the escrow, and as much into the escrow as that lacks.
+        """Send `body`, which takes at most `needed` from the escrow, with a top-up for any shortfall.
 
-        Where a put of another program has used up what was there, the escrow gets the whole of it with the same request.
+        If another program's put keeps spending the escrow first, the top-up covers the full amount.
         """
         async with self._one:
             for attempt in range(COVER_ATTEMPTS_MAX):
@@ -129,7 +132,7 @@ class PutEscrow:
         raise AssertionError("unreachable")
 
     async def _cover(self, needed: int, *, whole: bool) -> list[AnyBody]:
-        """What puts into the escrow what a segment may take: for a stream, and what is reused, nothing was agreed."""
+        """Return the top-up for a payment that the claim does not cover, as for streams and reused segments."""
         if needed <= self.claim.amount:
             return []
         contract = None if whole else await self.ledger.find(CONTRACTS, self.terms.contract)
@@ -138,7 +141,7 @@ class PutEscrow:
 
 
 def _deposit_of(body: AnyBody) -> int:
-    """What goes into the escrow with it."""
+    """Return the amount that `body` moves into the escrow."""
     match body:
         case OpenContract():
             return body.deposit

@@ -6,9 +6,9 @@ selected its nodes, and a segment counts as stored only when the ledger has its 
 
     quote -> confirm -> escrow covers it -> per segment: reserve -> [upload] -> register with receipts
                                             reused segments: sponsor
-    on failure: reservations cancelled, this put's unspent deposit withdrawn, but not what others of this session count on
-    on interruption: what nodes have got much for stays reserved until it expires; the same put goes on there
-    what a killed put left reserved: the same, and cancelled by the next put under the contract once it has expired
+    on failure: cancel the reservations and withdraw the unspent deposit, except what the session's other puts rely on
+    on interruption: reservations with substantial uploads stay until they expire, so that the same put can resume
+    after a kill: all reservations stay, and the contract's next put cancels those that have expired
 
 Source: docs/spec/ledger.md, "Contracts", "Segments, assignments, sponsors".
 """
@@ -73,53 +73,53 @@ from dds.wire.segment import EncodingRecord, StripeShape
 T = TypeVar("T")
 told = logging.getLogger(TOLD)
 
-TICKET_RENEWED_S: Final = 120.0  # nodes take one for ten minutes (node/keep/admission.py)
+TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for ten minutes (node/keep/admission.py)
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 FEES: Final = ("fee", "fee-burned")
 NO_NODES: Final = "not-enough-nodes"
 GIVE_BACK_ATTEMPTS_MAX: Final = 4
-GIVE_BACK_S: Final = 15.0  # the longest that a put which failed waits for the ledger
+GIVE_BACK_S: Final = 15.0  # how long a failed put waits for its refund
 
 
 @dataclass(slots=True)
 class PutPayment:
-    """Use: `begin` once, then `reserve`, `register`, `reuse` as the put goes; `fail` if it ends otherwise than well."""
+    """Pays for one put. Call `begin` once, then `reserve`, `register` and `reuse` as needed, and `fail` if the put fails."""
 
     ledger: LedgerClient
     key: SigningKey
     class_name: str
     geometry: Geometry
-    term: str  # "30d", or a number of epochs; empty: what is usual for the contract
-    price_max: int | None  # per MiB-epoch; None: the contract's, or a multiple of the price quoted
+    term: str  # "30d", or a number of epochs; empty: the contract's usual term
+    price_max: int | None  # per MiB-epoch; None: the contract's limit, or a multiple of the quoted price
     confirm: Confirm
-    claims: EscrowClaims = field(default_factory=EscrowClaims)  # of all puts of this session
-    standing: StandingTerms | None = None  # of this home's contracts
-    segments: list[list[StripeShape]] | None = None  # what will be stored, where that is known: then the quote is exact
+    claims: EscrowClaims = field(default_factory=EscrowClaims)  # shared by the session's puts
+    standing: StandingTerms | None = None  # the usual terms of this home's contracts
+    segments: list[list[StripeShape]] | None = None  # the segments to store, if known; they make the quote exact
     spent: Spent = field(default_factory=Spent)
-    sealed: bool = False  # whether all that the put stores or relies on is to be
-    until_ms_min: int = 0  # the term is lengthened to reach it
-    cost_max: int = 0  # known from `begin` on: the quote, or less if that is all that the spending limits leave
-    has_budget: bool = False  # the identity has a renewal budget; known from `offer` or `begin` on
-    _paid_price: int = 0  # of the last segment
-    _ends: set[int] = field(default_factory=set)  # of all that was stored or relied on: the first epoch that is not paid
+    sealed: bool = False  # seal everything that the put stores or reuses
+    until_ms_min: int = 0  # the term is extended to reach this time
+    cost_max: int = 0  # set by `begin`: the quote, or what the spending limits leave if that is less
+    has_budget: bool = False  # the identity has a renewal budget; set by `offer` and `begin`
+    _paid_price: int = 0  # for the last segment
+    _ends: set[int] = field(default_factory=set)  # the first unpaid epoch of each stored or reused segment
     _escrow: PutEscrow = field(init=False)
-    _absent: SegmentID | None = None  # from the ledger at the time of the quote
-    _reservations: int = 0  # made under the contract, as far as known: the next one's id follows from it
+    _absent: SegmentID | None = None  # not on the ledger at the time of the quote
+    _reservations: int = 0  # the contract's last known reservation count, which determines the next ID
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
-    _left: UnusedReservations = field(default_factory=UnusedReservations)  # by earlier puts
-    _under_way: set[asyncio.Task[Any]] = field(default_factory=set)  # at the ledger, whoever waits for it
+    _left: UnusedReservations = field(default_factory=UnusedReservations)  # left by earlier puts
+    _under_way: set[asyncio.Task[Any]] = field(default_factory=set)  # ledger requests in flight
 
     def __post_init__(self) -> None:
         self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.geometry, self.claims, self.spent)
 
     @property
     def terms(self) -> PutTerms:
-        """What this put pays by. Known from `offer` or `begin` on."""
+        """The payment terms, set by `offer` and `begin`."""
         return self._escrow.terms
 
     async def offer(self, data_bytes: int | None) -> Offer:
-        """What a put of `data_bytes` costs at most, and how it would be paid. Nothing is changed by asking.
+        """Return the maximum cost of a put of `data_bytes` and how it would be paid. Changes nothing.
 
         Raises:
             InputError: the price is above the limit, or the account has too little.
@@ -127,9 +127,11 @@ class PutPayment:
         return (await self._look(data_bytes))[0]
 
     async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> None:
-        """Quote, ask, and see to the escrow. `data_bytes` None: a stream, which is paid for segment by segment. `uploads`: who
-        got the segments that an interrupted run of the same put had begun to send. `segment`: the one that the put
-        expects to store, looked up with the quote (`was_absent`).
+        """Compute the quote, have it confirmed, and claim the escrow.
+
+        `data_bytes` is None for a stream, which is paid segment by segment. `uploads` lists the holders of the segments that an
+        interrupted run had started to send. `segment` is the one that the put expects to store; it is looked up with the quote
+        (`was_absent`).
 
         Raises:
             InputError: the quote was declined, or cannot be paid.
@@ -138,13 +140,13 @@ class PutPayment:
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         self.cost_max = amount_left(offer.total)
-        if self.cost_max < offer.total:  # an earlier quote was accepted: what the price has risen since comes out of the slack
+        if self.cost_max < offer.total:  # an earlier quote was accepted, so its slack must absorb any price rise since
             price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
             self._escrow.terms = replace(self.terms, price=price)
             offer = replace(offer, deposit=max(0, self.cost_max - offer.escrow))
         if (
             self.standing is not None and self.terms.drawn_epochs != self.terms.usual_epochs
-        ):  # else the next put would inherit it
+        ):  # otherwise the next put would inherit this put's term
             await asyncio.to_thread(self.standing.note, self.terms.contract, self.terms.usual_epochs)
         self._escrow.agree(contract, offer, self.cost_max - self._left.earmarked)
         try:
@@ -154,16 +156,16 @@ class PutPayment:
             raise
 
     def storing_cost(self, packed_bytes: int) -> int:
-        """The most that so many bytes cost in new segments, at the present price."""
+        """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""
         return self.terms.cost(list(segments_of(self.geometry, packed_bytes)), self.terms.price_now, sealed=self.sealed).total
 
     def was_absent(self, segment: SegmentID) -> bool:
-        """Whether the quote came with a proof that the ledger lacks this segment. Holds once; `register` handles a race."""
+        """Whether the quote came with a proof that the ledger lacks this segment. Valid once; `register` handles races."""
         absent, self._absent = self._absent, None
         return absent == segment
 
     async def _cancel(self, reservations: Iterable[bytes]) -> None:
-        """One by one: one that is closed already must not keep the others open."""
+        """Cancel each in its own transaction, so that one that is already closed does not block the others."""
         ids = sorted(reservations)
         await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in ids])
         self._open.difference_update(ids)
@@ -181,7 +183,7 @@ class PutPayment:
         self._reservations = 0 if contract is None else contract.reservations
         if params is None or chain is None:
             raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
-        self.sealed &= self.class_name != ARCHIVE_CLASS  # that is sealed unasked
+        self.sealed &= self.class_name != ARCHIVE_CLASS  # archive data is always sealed
         if self.sealed:
             await require_seals(self.ledger)
         if contract is not None and contract.cancelled_epoch >= 0:
@@ -214,7 +216,7 @@ class PutPayment:
         return offer, contract
 
     async def _to_the_end(self, work: Coroutine[Any, Any, T]) -> T:
-        """What is at the ledger goes on when the put is cancelled, so that `fail` knows what came of it."""
+        """Let a ledger request finish even if the put is cancelled, so that `fail` knows its outcome."""
         task = asyncio.create_task(work)
         self._under_way.add(task)
         task.add_done_callback(self._under_way.discard)
@@ -223,11 +225,11 @@ class PutPayment:
     # -- new segments -----------------------------------------------------------------------------------------------------
 
     async def reserve(self, width: int, m: int, fragment_bytes_max: int, begun: Holders = ()) -> Reserved:
-        """Nodes for one segment of which each keeps at most `fragment_bytes_max` bytes; the nodes `begun`, which have got some
-        of it, where they are still reserved for it.
+        """Reserve nodes for one segment, each to hold at most `fragment_bytes_max` bytes. `begun` names the nodes of an
+        interrupted upload, which are reused if they are still reserved.
 
         Raises:
-            LedgerRefused: not enough nodes, or above the price limit.
+            LedgerRefused: there are too few nodes, or the price is above the limit.
         """
         ahead = Prefetch(
             [*self._ticket_entries(reservation_id(self.terms.contract, self._reservations)), *self.ledger.numbers.ahead()]
@@ -251,7 +253,7 @@ class PutPayment:
         return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(reservation.bends))
 
     def _take_up(self, m: int, fragment_bytes_max: int, begun: Holders) -> bytes | None:
-        """An interrupted put's reservation, if it will do for the same segment now."""
+        """Return an interrupted put's reservation, if it still suits the segment."""
         identifier, made = self._left.begun.get(begun, (b"", None))
         if (
             made is None
@@ -272,11 +274,11 @@ class PutPayment:
         return identifier
 
     async def release(self, reserved: Reserved) -> None:
-        """Give a reservation back that nothing will be stored under."""
+        """Cancel a reservation that will not be used."""
         await self._to_the_end(self._cancel([reserved.id]))
 
     async def ticket(self, reserved: Reserved) -> bytes:
-        """A ticket that is young enough for the nodes, however long the upload took."""
+        """Return a ticket that is recent enough for the nodes, however long the upload took."""
         if _now_s() - reserved.proven_s < TICKET_RENEWED_S:
             return reserved.ticket
         return (await self._prove(reserved.id))[1]
@@ -290,27 +292,26 @@ class PutPayment:
         return reservation, ticket
 
     async def register(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> bool:
-        """Close the reservation with the nodes' receipts, by ascending index: from the next epoch on they are audited and paid.
+        """Register the segment with its receipts, in index order. Its nodes are audited and paid from the next epoch.
 
         Returns:
-            whether they are; False: somebody has just registered the same segment with other nodes, and this put has joined
-            in paying for that one.
+            False if another put has just registered the same segment on other nodes; this put then sponsors that one.
 
         Raises:
             LedgerRefused
-            UnavailableError: the segment is there already, and cannot be paid for.
+            UnavailableError: the segment already exists and cannot be paid for.
         """
         entry, everything = _entry(reserved, record, payload, receipts), set(range(len(record.stripes)))
         try:
             done = await self._to_the_end(self._close(reserved, record, RegisterSegments([entry])))
         except LedgerRefused as refusal:
-            if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # the latter: the same put ran twice, and shared it
+            if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # NO_RESERVATION: a twin of this put has used it
                 raise
             await self._cancel([reserved.id])
             await self.reuse(record.segment_id, record, everything)
             return False
         agreed = quote(self.terms.params, sizes_of(record, everything), reserved.price, self.terms.epochs)
-        if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter: its own, or by a put at the same time
+        if _amount_of(done, "rent") < agreed.rent:  # the contract's term is shorter, or a concurrent put shortened it
             await self._pay_shares([(record, everything)])
         else:
             self._ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
@@ -318,10 +319,10 @@ class PutPayment:
         return True
 
     async def reencode(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> None:
-        """Put a stored segment's new encoding into the place of its old one; every index has its receipt.
+        """Replace a stored segment's encoding. Needs a receipt for every index.
 
         Raises:
-            LedgerRefused: the old encoding stays what it is.
+            LedgerRefused: the old encoding remains in place.
         """
         await self._to_the_end(self._close(reserved, record, Reencode(_entry(reserved, record, payload, receipts))))
         await self._seal(record.segment_id, set(range(len(record.stripes))))
@@ -352,7 +353,7 @@ class PutPayment:
         )
 
     def _charge(self, done: TxDone, price: int) -> None:
-        """What the ledger says that it took."""
+        """Add the amounts that the ledger reports to `spent`."""
         self._paid_price = price
         for event in done.events:
             if event.contract == self.terms.contract:
@@ -360,19 +361,19 @@ class PutPayment:
                 self.spent.fee += event.amount * (event.name in FEES)
                 self.spent.reserve += event.amount * (event.name == "repair-reserve")
 
-    # -- segments that are there already ----------------------------------------------------------------------------------
+    # -- existing segments ------------------------------------------------------------------------------------------------
 
     async def reuse(self, segment_id: SegmentID, record: EncodingRecord, stripes: set[int]) -> None:
-        """Pay for the stripes of a stored segment that this put relies on, or extend what is paid for already.
+        """Pay for the stripes that this put reuses from a stored segment, or extend an existing payment.
 
         Raises:
-            UnavailableError: it cannot be paid for, so that nobody would keep that part of the content.
+            UnavailableError: the payment failed, so that part of the content would not be kept.
         """
         assert segment_id == record.segment_id
         await self.reuse_all([(record, stripes)])
 
     async def reuse_all(self, reused: Sequence[Reused]) -> None:
-        """The same for several segments, with one request to the ledger where nothing is owed."""
+        """Like `reuse`, for several segments. Takes one ledger request if nothing is owed."""
         self.spent.sponsored += await self._pay_shares(reused)
         for record, stripes in reused:
             await self._seal(record.segment_id, stripes)
@@ -382,11 +383,11 @@ class PutPayment:
             try:
                 await self._to_the_end(self._take_part(share))
             except LedgerRefused as refusal:
-                if refusal.refusal != SEALED_ALREADY:  # by a put at the same time
+                if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
                     raise
 
     async def _pay_shares(self, reused: Sequence[Reused]) -> int:
-        """For how many anything was owed. Who joins for the contract's term may have to extend after that."""
+        """Return how many segments needed a payment. Joining covers the contract's term, so an extension may follow."""
         is_longer, owing = self.terms.epochs > self.terms.drawn_epochs, 0
         for _ in range(1 + is_longer):
             owed = await shares_owed(self.ledger, self.terms, reused)
@@ -406,14 +407,13 @@ class PutPayment:
     async def _take_part(self, share: Share) -> None:
         self._charge(await self._escrow.pay(share.needed, share.body), share.price)
 
-    # -- the end ----------------------------------------------------------------------------------------------------------
+    # -- finishing --------------------------------------------------------------------------------------------------------
 
     async def fail(self, keep: Collection[bytes] = ()) -> None:
-        """Take back what the put did not use. To be called when nothing of the put is under way any more. `keep`: reservations
-        under which the same put will go on.
+        """Refund what the put did not use. Call it after all of the put's work has stopped. `keep`: reservations to resume.
 
-        Where the ledger does not answer in time, the deposit stays in the contract's escrow, and a later put under the same
-        contract uses it; reservations expire, and that put cancels them.
+        If the ledger times out, the deposit stays in the escrow for the contract's next put, which also cancels the
+        reservations once they have expired.
         """
         try:
             async with asyncio.timeout(GIVE_BACK_S):
@@ -428,11 +428,11 @@ class PutPayment:
             self.end()
 
     def end(self) -> None:
-        """Count on nothing in the escrow any more. To be called however the put ends; `fail` does."""
+        """Release the claim on the escrow. Must be called however the put ends; `fail` calls it."""
         self.claims.leave(self.terms.contract, self._escrow.claim)
 
     async def _give_back(self, keep: Collection[bytes]) -> None:
-        """What others of this session count on stays, whoever moved it there."""
+        """Funds that the session's other puts rely on stay in the escrow, whoever deposited them."""
         await asyncio.gather(*self._under_way, return_exceptions=True)
         await self._cancel(self._open.difference(keep))
         for _ in range(GIVE_BACK_ATTEMPTS_MAX):
@@ -483,7 +483,7 @@ def open_desk(
     claims: EscrowClaims,
     standing: StandingTerms | None = None,
 ) -> PutPayment:
-    """The desk of one put. `ledger` and `claims` are those of all puts of the session."""
+    """Create the payment for one put. All puts of a session share `ledger` and `claims`."""
     geometry = class_geometry(options.class_name, options.k, options.m)
     name = contract_class(options.class_name, *geometry)
     desk = PutPayment(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)

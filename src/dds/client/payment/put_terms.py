@@ -21,50 +21,51 @@ from dds.protocol.quote import PutQuote, parse_term, price_per_tib_month, segmen
 from dds.protocol.terms import paid_until_ms
 from dds.wire.segment import StripeShape
 
-TERM: Final = "30d"  # of real time, when nobody says otherwise
-PRICE_SLACK_PPM: Final = 50_000  # a quote holds although the price rises by so much until the nodes are drawn
-PRICE_HEADROOM: Final = 2  # a new contract's limit, in multiples of the price that was quoted
+TERM: Final = "30d"  # the default, in real time
+PRICE_SLACK_PPM: Final = 50_000  # a quote allows for this price rise before the nodes are selected
+PRICE_HEADROOM: Final = 2  # a new contract's price limit, as a multiple of the quoted price
 
 
 @dataclass(frozen=True, slots=True)
 class PutTerms:
-    """Prices per MiB-epoch."""
+    """The terms of one put. Prices are per MiB-epoch."""
 
-    contract: bytes  # its id
+    contract: bytes  # the contract's ID
     params: Params
     epoch: int  # when the put began
-    epochs: int  # that everything is paid for
-    usual_epochs: int  # of this contract, where nobody names a term
-    price: int  # that the quote is made with: the most that is paid for new segments
+    epochs: int  # the term that is paid for
+    usual_epochs: int  # the contract's default term
+    price: int  # the quoted price: the maximum paid for new segments
     price_now: int
     reference: int
-    limit: int  # the contract's
+    limit: int  # the contract's price limit
 
     @property
     def drawn_epochs(self) -> int:
-        """For how long nodes are drawn, which is the contract's term too. What is wanted beyond that is paid by extending: few
-        nodes offer years, and the ledger renews all that is under a contract by its term."""
+        """The term for node selection, and the contract's term. Anything longer is paid by extending, because few nodes offer
+        years and the ledger renews everything under a contract by the contract's term.
+        """
         return min(self.epochs, self.usual_epochs)
 
     @property
     def until_ms(self) -> int:
-        """Unix time until which everything is paid at least."""
+        """The Unix time until which everything is paid, at least."""
         return paid_until_ms(self.params, self.end_epoch)
 
     @property
     def end_epoch(self) -> int:
-        """The first one that need not be paid."""
+        """The first epoch that need not be paid."""
         return self.epoch + self.epochs
 
     def cost(self, segments: Sequence[list[StripeShape]], price: int, data_bytes: int = 0, *, sealed: bool) -> PutQuote:
-        """Of these segments for the whole term, if the market's price is `price`."""
+        """Return the cost of these segments for the whole term at market price `price`."""
         price = first_term_price(price, self.epochs) if sealed else price
         return segments_quote(self.params, segments, data_bytes, price, self.epochs)
 
     def offer(
         self, segments: Sequence[list[StripeShape]], data_bytes: int, escrow: int, balance: int, *, sealed: bool = False
     ) -> Offer:
-        """What these segments cost at most. `escrow`: of the contract's, what this put may count on.
+        """Return the maximum cost of these segments. `escrow`: the part of the contract's escrow that this put may use.
 
         Raises:
             InputError: the price is above the limit, or the account has too little.
@@ -98,11 +99,11 @@ def settle_terms(
     price_max: int | None,
     until_ms_min: int = 0,
 ) -> PutTerms:
-    """`term`, `price_max`: as asked for, or empty and None. `standing_epochs`: what the home notes as usual for the contract.
-    `until_ms_min`: the term is lengthened to reach it.
+    """Determine a put's terms. An empty `term` and a `price_max` of None select the defaults. `standing_epochs`: the contract's
+    usual term as recorded in the home. `until_ms_min`: the term is extended to reach this time.
 
     Raises:
-        InputError: no such term.
+        InputError: the term is invalid.
     """
     params, chain, contract = found
     lane = chain.lane(storage_role(class_name))
@@ -111,9 +112,9 @@ def settle_terms(
     usual = standing_epochs
     if usual is None:
         usual = parse_term(TERM, params.epoch_ms) if contract is None else contract.term_epochs
-    epoch = max(chain.epoch, params.epoch_of(now_ms))  # a ledger that had nothing to do for long says an old one
+    epoch = max(chain.epoch, params.epoch_of(now_ms))  # an idle ledger reports an old epoch
     epochs = parse_term(term, params.epoch_ms) if term else usual
-    # New data gets one epoch more than its term. That alone lengthens nothing, or every put would outlast the one before.
+    # New data gets one epoch beyond its term. Ignore that epoch here, or every put would outlast the previous one.
     if until_ms_min and (needed := params.epoch_of(until_ms_min - 1) + 1 - epoch) > epochs + 1:
         epochs = needed
     return PutTerms(

@@ -19,18 +19,18 @@ from dds.placement.sizing import nodes_for_wide
 from dds.primitives.units import SLOT_BYTES_MAX
 
 PAGE_NODES: Final = 17  # one request settles the usual case, and its reply fits TCP's initial window
-LARGE_VALID_MS: Final = 3_600_000  # how long a session relies on a count that was enough
+LARGE_VALID_MS: Final = 3_600_000  # how long a session caches a sufficient count
 SMALL_VALID_MS: Final = 60_000
 SURVEYED_NODES_MAX: Final = 1_024  # entries read for one count of the available nodes
 
 
 class Supply(NamedTuple):
     nodes: int  # storage nodes of the network
-    available: int  # of them, those that can take data now
+    available: int  # those that can accept data now
 
 
 async def count_nodes(ledger: LedgerClient, role: str, enough: int) -> int:
-    """Nodes of a role that have neither left nor been expelled; counting may stop at `enough`."""
+    """Count the nodes of a role that have neither left nor been expelled. May stop at `enough`."""
     count = first = 0
     while count < enough:
         numbers = range(first, max(first * 2, enough, PAGE_NODES))
@@ -45,7 +45,7 @@ async def count_nodes(ledger: LedgerClient, role: str, enough: int) -> int:
 
 
 async def count_supply(ledger: LedgerClient, wanted: Geometry) -> Supply:
-    """Counting stops when there are enough for `wanted`, a geometry of class wide. Nodes long gone do not count."""
+    """Count nodes until there are enough for `wanted`, a geometry of class wide. Nodes long offline do not count."""
     nodes = available = first = 0
     enough = nodes_for_wide(wanted)
     while first < min(ledger.numbers.count, SURVEYED_NODES_MAX) and (nodes < enough or available <= wanted.n):
@@ -63,7 +63,7 @@ async def count_supply(ledger: LedgerClient, wanted: Geometry) -> Supply:
 
 
 async def count_established(ledger: LedgerClient, chain: Chain, params: Params, enough: int) -> int:
-    """For widening: available nodes that were registered at least `vetted_epochs` ago; counting may stop at `enough`."""
+    """For widening, count the available nodes registered at least `vetted_epochs` ago. May stop at `enough`."""
     count = 0
     for first in range(0, min(chain.nodes, SURVEYED_NODES_MAX), enough):
         numbers = range(first, min(first + enough, chain.nodes))
@@ -81,7 +81,7 @@ def _stores(node: Node, role: str) -> bool:
 
 
 def _is_available(node: Node, standing: Standing, chain: Chain, params: Params, rules: int) -> bool:
-    """The usual reasons of ledger/rules/weights.py. The others show when the ledger refuses the reservation."""
+    """Check the common conditions of ledger/rules/weights.py. The others show when the ledger refuses the reservation."""
     is_out = is_offline(standing, params) or is_suspended(standing, params, chain.epoch)
     has_room = node.capacity_bytes - node.promised_bytes >= SLOT_BYTES_MAX and node.pool_free > 0
     return not is_out and has_room and node.ask_price <= wide_ask_max(chain.lane(SSN), params, rules)
@@ -106,7 +106,7 @@ class NodeCounts:
         return count
 
     async def supply(self, ledger: LedgerClient, wanted: Geometry) -> Supply | None:
-        """After `count`. None: the network is too small for class wide."""
+        """Call after `count`. Returns None if the network is too small for class wide."""
         if ledger.numbers.count < nodes_for_wide(WIDE_LADDER[0]):
             return None
         cached = self._supplies.get(wanted)
@@ -118,7 +118,7 @@ class NodeCounts:
         self._too_wide[width] = self._clock_ms()
 
     def at_most(self, available: int) -> int:
-        """`available`, lowered by what puts have just found."""
+        """Cap `available` at the widths for which puts recently found too few nodes."""
         return min([available, *(width for width, at_ms in self._too_wide.items() if self._is_recent(at_ms))])
 
     def _is_recent(self, at_ms: int) -> bool:

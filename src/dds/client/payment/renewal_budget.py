@@ -24,19 +24,19 @@ from dds.protocol.terms import MONTH_MS, Books, Budget
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import SetRenewalBudget
 
-SHORT_MS: Final = 2 * MONTH_MS  # a balance that lasts less is reported
-AMPLE_BYTES_MIN: Final = 256 * GIB  # of fragments: a limit that the user has not chosen covers at least their rent
-AMPLE_FACTOR: Final = 4  # and so many times the busiest month, since data and prices grow while the user is away
+SHORT_MS: Final = 2 * MONTH_MS  # warn if the balance lasts less than this
+AMPLE_BYTES_MIN: Final = 256 * GIB  # a default limit covers the rent of at least this many fragment bytes
+AMPLE_FACTOR: Final = 4  # and this multiple of the busiest month, since data and prices grow while the user is away
 
 
 @dataclass(frozen=True, slots=True)
 class Funded:
-    """The state of automatic renewal. Money in base units."""
+    """The state of automatic renewal. Amounts are in base units."""
 
     month_cost: int
     deposited: int  # into escrow; only before rules 8
     covered_ms: int | None  # how long the money renews everything at today's price
-    not_renewing: list[str]  # contracts that the ledger does not renew; they get nothing
+    not_renewing: list[str]  # contracts that the ledger does not renew; they are not funded
     problem: str = ""
     budget: int | None = None  # the limit on the ledger; None: its rules have no budgets
 
@@ -52,7 +52,7 @@ async def set_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
 
 
 async def ensure_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
-    """Only if the identity never had one: what a home remembers must not undo what its owner has decided elsewhere."""
+    """Set a budget only if the identity never had one. A home's setting must not undo what its owner decided elsewhere."""
     if await budget_limit(ledger, key) is None:
         await ledger.submit(key, SetRenewalBudget(limit))
 
@@ -64,7 +64,7 @@ async def provide_budget(ledger: LedgerClient, key: SigningKey, catalog: Catalog
         LedgerRefused, RemoteError, UnavailableError
     """
     books = await read_budget_books(ledger, key, catalog)
-    if books.budget is None or books.budget.limit == replacing == 0:  # its contracts are read only once it is on
+    if books.budget is None or books.budget.limit == replacing == 0:  # contracts are read only while the budget is on
         await set_budget(ledger, key, replacing := _ample_limit(books))
         books = await read_budget_books(ledger, key, catalog)
     assert books.budget is not None
@@ -75,20 +75,20 @@ async def provide_budget(ledger: LedgerClient, key: SigningKey, catalog: Catalog
 
 
 async def budget_limit(ledger: LedgerClient, key: SigningKey) -> int | None:
-    """None if the identity has never set one."""
+    """Return the limit, or None if the identity has never set one."""
     found = await ledger.find(RENEWAL_BUDGETS, key.public)
     return None if found is None else found.limit
 
 
 def _ample_limit(books: Books) -> int:
-    """A power of ten."""
+    """Return a default limit, rounded up to a power of ten."""
     least = month_price(max(lane.price for lane in books.chain.lanes), AMPLE_BYTES_MIN, books.params)
     needed = max(least, AMPLE_FACTOR * budget_outlook(books, books.budget).limit_needed if books.budget else 0)
     return min(AMOUNT_MAX, int(10 ** len(str(needed))))
 
 
 async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Catalog) -> Books:
-    """Without segments, but with the contracts of the home's custom geometries."""
+    """Read the budget and the contracts, including those of the home's custom geometries, but no segments."""
     books = await read_books(ledger, key.public, ())
     if books.budget is None:
         return books
@@ -110,7 +110,7 @@ def budget_state(books: Books) -> Funded:
 
 
 def budget_problem(books: Books, budget: Budget) -> str:
-    """Why a budget that is on will not keep everything; empty if it will."""
+    """Explain why an enabled budget cannot renew everything; empty if it can."""
     if not budget.limit or not (cost := _month_cost(books, budget)):
         return ""
     found = budget_outlook(books, budget)

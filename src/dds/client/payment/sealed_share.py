@@ -20,14 +20,11 @@ from dds.primitives.ids import SegmentID
 from dds.wire.ledger import SealStripes
 
 SEALED_ALREADY: Final = "sealed-already"
-ROUNDED_UNITS: Final = 2  # base units: rent is rounded up, and so is what a sponsor owes of a unit
+ROUNDED_UNITS: Final = 2  # base units: both the rent and a sponsor's fractional debt are rounded up
 
 
 async def require_seals(ledger: LedgerClient) -> None:
-    """
-    Raises:
-        InputError: the ledger's rules are older.
-    """
+    """Raise InputError if the ledger's rules do not support sealing on request."""
     rules = (await ledger.find(UPGRADE) or Upgrade()).version
     if rules < ON_REQUEST:
         message = f"sealing on request requires rules {ON_REQUEST} or later, but this ledger uses rules {rules}"
@@ -35,7 +32,7 @@ async def require_seals(ledger: LedgerClient) -> None:
 
 
 async def seals_owed(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, stripes: set[int]) -> Share | None:
-    """None: they are sealed already.
+    """Return the payment that seals these stripes, or None if they are already sealed.
 
     Raises:
         InputError: it would cost more than was quoted. UnavailableError: the contract does not sponsor the segment.

@@ -30,7 +30,7 @@ UNPAID_HINT: Final = "put it again with --dedup off, or wait for the next epoch"
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """What is to be sent for it."""
+    """A transaction that pays for reused stripes."""
 
     body: AnyBody
     price: int  # per MiB-epoch
@@ -41,18 +41,17 @@ Reused = tuple[EncodingRecord, set[int]]  # a stored segment, and the stripes th
 
 
 async def shares_owed(ledger: LedgerClient, terms: PutTerms, reused: Sequence[Reused]) -> list[Share | int]:
-    """For each segment, what the contract must do to keep its stripes for the term; where it does so already, the first epoch
-    that it does not pay.
+    """For each segment, return the payment that keeps its stripes for the term or, if none is due, the first unpaid epoch.
 
     Raises:
-        UnavailableError: the ledger does not know a segment, so nobody is paid for it.
+        UnavailableError: a segment is not on the ledger, so nobody is paid to keep it.
     """
     chain, *segments = await ledger.find_many([(CHAIN, b""), *((SEGMENTS, record.segment_id) for record, _ in reused)])
     return [_share_owed(terms, chain, segment, *each) for segment, each in zip(segments, reused, strict=True)]
 
 
 def merged(shares: Sequence[Share]) -> list[Share]:
-    """Extensions by the same number of epochs as one transaction. The segments of a site end together, or nearly."""
+    """Merge extensions of equal length into one transaction. The segments of a site end at nearly the same time."""
     found: list[Share] = []
     extensions: dict[tuple[bytes, int], list[tuple[bytes, Share]]] = {}
     for share in shares:
@@ -82,14 +81,14 @@ def _share_owed(
         body = Sponsor(terms.contract, segment_id, wanted.to_bytes(8, "little"))
         return Share(body, max(segment.price, today), _joining_cost(terms, chain, segment, wanted, terms.drawn_epochs))
     if ours.end_epoch >= end:
-        without_block = max(0, terms.epoch - chain.epoch)  # such epochs count for nobody
+        without_block = max(0, terms.epoch - chain.epoch)  # epochs without a block are not charged
         return ours.end_epoch + (without_block if is_rated(segment) else 0)
     longer = ExtendSegments(terms.contract, [segment_id], end - ours.end_epoch)
     return Share(longer, max(ours.price, today), _cost_until(terms.params, segment, ours, ours.stripes, end, today))
 
 
 def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *, sealed: bool) -> int:
-    """What it costs to keep the reused stripes for the put's whole term: joining, extending and sealing together."""
+    """Return the cost of keeping the reused stripes for the put's whole term, including joining, extending and sealing."""
     wanted, ours = _wanted(segment, *reused), _ours(terms, segment)
     end, today = chain.epoch + terms.epochs, chain.lane(segment.role).price
     if ours is None or wanted & ~ours.stripes:
@@ -103,7 +102,7 @@ def term_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, *
 
 
 def _wanted(segment: Segment, record: EncodingRecord, stripes: set[int]) -> int:
-    """The stripes as bits; all of them if the segment has moved during the put."""
+    """Return the stripes as a bit mask, or all stripes if the segment has moved during the put."""
     if segment.former is not None and segment.segment_root != record.root():
         return (1 << rent.stripe_count(segment.stripes)) - 1 & ~segment.released
     return sum(1 << stripe for stripe in stripes)
@@ -114,7 +113,7 @@ def _ours(terms: PutTerms, segment: Segment) -> SponsorEntry | None:
 
 
 def _joining_cost(terms: PutTerms, chain: Chain, segment: Segment, wanted: int, epochs: int) -> int:
-    """A contract has one end for all its stripes of a segment: added ones are paid until then, and the others extended."""
+    """A contract has one end date per segment, so added stripes are paid until then and the existing ones are extended."""
     ours, today = _ours(terms, segment), chain.lane(segment.role).price
     price = today if is_rated(segment) else max(segment.price, today)
     if ours is None:
@@ -124,7 +123,7 @@ def _joining_cost(terms: PutTerms, chain: Chain, segment: Segment, wanted: int, 
 
 
 def _cost_until(params: Params, segment: Segment, ours: SponsorEntry, stripes: int, end: int, today: int) -> int:
-    """What the ledger takes to have a sponsorship paid for `stripes` until `end`."""
+    """Return the ledger's charge for a sponsorship of `stripes` until `end`."""
     if is_rated(segment):
         return quote_rent(params, rent.more_time(segment, ours, stripes, end, today)[0]).total
     size, since = rent.sponsored_bytes(segment.stripes, stripes), settled_before(segment, ours)
@@ -137,5 +136,5 @@ def unpaid(refusal: LedgerRefused) -> UnavailableError:
 
 
 def sizes_of(record: EncodingRecord, stripes: set[int]) -> list[int]:
-    """What each fragment holds of these stripes."""
+    """Return the bytes of these stripes at each fragment index."""
     return [sum(part.size for stripe, part in record.fragments_of(index) if stripe in stripes) for index in range(record.width)]

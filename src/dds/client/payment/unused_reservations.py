@@ -15,8 +15,8 @@ from dds.ledger.records import NODES, RESERVATIONS, Contract, Reservation, numbe
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.ids import NodeID
 
-LOOKED_AT_MAX: Final = 256  # of a contract's latest reservations
-EPOCHS_LEFT_MIN: Final = 2  # what expires sooner is not begun with: registering would come too late
+LOOKED_AT_MAX: Final = 256  # only this many of a contract's latest reservations are checked
+EPOCHS_LEFT_MIN: Final = 2  # a reservation that expires sooner is not resumed: registration would be too late
 
 Holders = tuple[NodeID, ...]  # by fragment index
 
@@ -24,18 +24,18 @@ Holders = tuple[NodeID, ...]  # by fragment index
 @dataclass(frozen=True, slots=True)
 class UnusedReservations:
     expired: tuple[bytes, ...] = ()
-    begun: Mapping[Holders, tuple[bytes, Reservation]] = field(default_factory=dict)  # that uploads of this put went to
+    begun: Mapping[Holders, tuple[bytes, Reservation]] = field(default_factory=dict)  # used by this put's interrupted uploads
 
     @property
     def earmarked(self) -> int:
-        """Of the escrow, for what is taken up."""
+        """The escrow held by the reservations that will be resumed."""
         return sum(made.earmarked for _, made in self.begun.values())
 
 
 async def left_reservations(
     ledger: LedgerClient, contract_id: bytes, contract: Contract, epoch: int, uploads: Sequence[Holders]
 ) -> UnusedReservations:
-    """`uploads`: the nodes of each segment that an interrupted run of the same put had begun to send."""
+    """`uploads`: the holders of each segment that an interrupted run of the same put had started to send."""
     if not contract.reserved:
         return UnusedReservations()
     first = max(contract.swept, contract.reservations - LOOKED_AT_MAX)
