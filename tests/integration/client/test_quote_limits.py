@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -96,6 +97,20 @@ async def test_only_the_stripes_that_are_hardly_used_are_copied(tmp_path: Path) 
         assert stored.reused_bytes == 3 * MIB - 1000 and any("stored again" in note for note in stored.notes)
         await client.get(stored.content, tmp_path / "copy")
         assert {name: (tmp_path / "copy" / name).read_bytes() for name in files} == files
+
+
+async def test_a_new_version_does_not_keep_an_old_one_alive_for_one_small_file(tmp_path: Path) -> None:
+    site = tree(tmp_path / "site", index=b"Hello", app=noise("first", 300_000))
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
+        first = await client.put(site, options(720))
+        (site / "app").write_bytes(noise("second", 300_000))
+        second = await client.put(site, replace(options(720), previous=first.content))
+        assert second.reused_bytes == 0
+        (site / "index").write_bytes(b"Hello again")
+        third = await client.put(site, replace(options(720), previous=second.content))
+        assert third.reused_bytes == 300_000
+        await client.get(second.content, tmp_path / "copy")
+        assert (tmp_path / "copy" / "index").read_bytes() == b"Hello"
 
 
 async def test_a_source_that_grows_after_its_quote_is_refused_also_when_the_escrow_is_full(tmp_path: Path) -> None:

@@ -301,7 +301,8 @@ class Put:
         built = reader.read(sink)
         ahead.finish(packer)
         may_copy = reader.is_repeatable and not self.packed.segments  # a pack has made the choice for all its contents
-        if may_copy and (copies := cheaper_to_copy(self._segments.stored, self.catalog, packer)):
+        is_replacing = self.options.previous is not None
+        if may_copy and (copies := cheaper_to_copy(self._segments.stored, self.catalog, packer, is_replacing=is_replacing)):
             self._copy(reader, built, copies, ahead)
         packer.finish()
         return built

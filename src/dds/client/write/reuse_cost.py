@@ -19,6 +19,7 @@ from dds.wire.segment import INDEX_ROW_BYTES
 
 SAVING_PART_MIN: Final = 4  # within the quote, the source is read a second time only to save a quarter of the cost
 COPY_MARKUP_PART: Final = 32  # a copy must be cheaper by this part of its cost: sharing saves the upload, and splits the rent
+SPARSE_PART: Final = 4  # a new version copies its blocks out of stripes of which it uses less than a quarter
 
 Copies = dict[SegmentID, dict[int, int]]  # by segment and index row, the bytes that a block takes there
 
@@ -63,6 +64,31 @@ def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, c
     if unchanged <= costs.quote and SAVING_PART_MIN * (unchanged - total(best)) < unchanged:
         return {}
     return {segment_id: each.copied for segment_id, each in best.items() if each.copied}
+
+
+def sparse_blocks(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, costs: Costs) -> Copies:
+    """For a version that replaces another: the blocks that would keep mostly unused stripes alive once that one is removed.
+
+    Sharing costs nothing while the older version is paid for, so this choice weighs bytes instead of prices.
+    """
+    weights = Costs(_stripe_bytes, lambda copied_bytes: SPARSE_PART * copied_bytes, 0)
+    copies, held_bytes, freed_bytes, stored_bytes, share_cost = Copies(), new_bytes, 0, new_bytes, 0
+    for segment, rows in reused:
+        keeping = Choice(_stripe_bytes(segment, stripes_of(segment, rows)), {})
+        best = _cheapest(segment, rows, keeping, weights)
+        held_bytes += keeping.share_cost
+        freed_bytes += keeping.share_cost - best.share_cost - best.copied_bytes
+        stored_bytes += best.copied_bytes
+        if shared := rows - best.copied.keys():
+            share_cost += costs.share(segment, stripes_of(segment, shared))
+        if best.copied:
+            copies[segment.segment_id] = best.copied
+    is_worth_it = SAVING_PART_MIN * freed_bytes >= held_bytes
+    return copies if is_worth_it and share_cost + costs.storing(stored_bytes) <= costs.quote else {}
+
+
+def _stripe_bytes(segment: Segment, stripes: set[int]) -> int:
+    return sum(shape.k * shape.slot_bytes for at, shape in enumerate(segment.record.stripes) if at in stripes)
 
 
 def _cheapest(segment: Segment, rows: set[int], keeping: Choice, costs: Costs) -> Choice:

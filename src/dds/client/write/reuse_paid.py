@@ -12,7 +12,7 @@ from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.stored_share import Reused
 from dds.client.write.packer import Packer, PlacedRun
-from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy
+from dds.client.write.reuse_cost import Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
@@ -38,7 +38,7 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
             await desk.reuse_all(reused)
 
 
-def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer) -> Copies:
+def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False) -> Copies:
     """The reused blocks that the put should store again, once the packer has seen all blocks. Blocks; call it in a thread."""
     desk = stored.desk
     if desk is None or not packer.reused_bytes:
@@ -51,7 +51,9 @@ def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer) ->
 
     new_blocks = sum(run.count for run in packer.runs if isinstance(run.segment, int))
     costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), desk.storing_cost, desk.cost_max)
-    return blocks_to_copy(reused(), packer.stored_bytes + new_blocks * INDEX_ROW_BYTES, costs)
+    new_bytes = packer.stored_bytes + new_blocks * INDEX_ROW_BYTES
+    copies = blocks_to_copy(reused(), new_bytes, costs)
+    return sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies
 
 
 def _reused_rows(runs: Sequence[PlacedRun]) -> dict[SegmentID, set[int]]:
