@@ -58,7 +58,7 @@ if TYPE_CHECKING:
         UnsupportedVersion,
     )
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = [
     "AuditProblem", "Audited", "Client", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed", "Entry",
