@@ -1,7 +1,7 @@
 """The local copy of a bucket index, and of the pieces that are only in the log so far.
 
-It is a scratch file without a name: the network has everything, and each start reads it again. Every change gets the next
-*stamp*, so a checkpoint finds what has changed since an earlier one. Source: docs/spec/buckets.md.
+It is an unnamed temporary file: the network has everything, and each start reads it again. Every change gets the next *stamp*,
+so a checkpoint finds what has changed since an earlier one. Source: docs/spec/buckets.md.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.sqlite_file import connect_scratch
 
 CACHE_KIB: Final = 32 * 1024
-ROWS_AT_ONCE: Final = 64  # in one statement, which takes a third less time than one for each
+ROWS_AT_ONCE: Final = 64  # per statement: a third faster than one statement per row
 _SCHEMA: Final = """
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA synchronous = OFF;
@@ -36,7 +36,7 @@ _COUNT_CHANGES: Final = "SELECT (SELECT count(*) FROM rows WHERE stamp > ?) + (S
 
 
 class BucketIndex:
-    """For one thread. Methods raise StorageError; after one from `apply` the copy must be discarded."""
+    """Not thread-safe. Methods raise StorageError; if `apply` does, discard the copy."""
 
     def __init__(self, directory: Path) -> None:
         self.stamp, self._directory = 0, directory
@@ -74,7 +74,7 @@ class BucketIndex:
 
     @contextmanager
     def applying(self) -> Iterator[None]:
-        """Around many calls of `apply`, so that a page is not written for each. After any error, discard the copy."""
+        """Batch many calls of `apply`, so that each does not write a page. After any error, discard the copy."""
         with self._errors():
             if is_outermost := not self._db.in_transaction:
                 self._db.execute("BEGIN")
@@ -104,7 +104,7 @@ class BucketIndex:
         self._query("DELETE FROM removals WHERE stamp <= ?", until)
 
     def body(self, piece: bytes) -> bytes:
-        """Empty if the log has lost it."""
+        """Return an empty body if the log has lost it."""
         rows = self._query("SELECT body FROM bodies WHERE piece = ?", piece)
         return bytes(rows[0][0]) if rows else b""
 

@@ -1,15 +1,15 @@
 """The records that a home's daemon works from: the last health checks, renewal settings, and job schedules.
 
-    looks     one row a content: how many fragments its worst segment had when the nodes were asked last
-    keeps     one row a content that its owner wants paid for again and again: for how long at a time, and what went wrong
-    deposits  one row a deposit for automatic renewal: they count against its monthly limit
-    rounds    one row a job of the daemon's: when it is due, so that a restart does not begin anew
-    manifests one row a content: the manifest that this home signed, for when no node has it any more
-    privates  one row a private content: what is inside, and its salt, from which the home's identity gives its key
-    guarded   one row a name that was put privately, or begun to be: it is not published unless its owner says so
-    partials  one row a content of which only a part is stored; void once it is put again
-    unfindable one row a content whose manifest no node had at the last look; void once it is put again
-    lacks     one row a segment that is not whole: since when it was found so, so that a restart waits no longer
+    looks       per object: the fragments of its worst segment at the last health check
+    keeps       per automatically renewed object: the renewal term and the last error
+    deposits    per deposit for automatic renewal; they count against the monthly limit
+    rounds      per daemon job: when it is due, so that a restart keeps the schedule
+    manifests   per object: the manifest that this home signed, in case all nodes lose it
+    privates    per private object: its kind and size, and the salt that derives its key from the home's identity
+    guarded     per name of a private put, finished or not: it is published only if its owner confirms
+    partials    per partly stored object; the next put invalidates the row
+    unfindable  per object whose manifest no node had at the last check; the next put invalidates the row
+    lacks       per degraded segment: when that was first seen, so that a restart does not postpone its repair
 
 These tables are part of the catalog (storage/client_state/catalog.py); older releases ignore them. node/home schedules checks
 and payments, and client/objects/health.py interprets the records.
@@ -47,7 +47,7 @@ TABLES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """Of the segment that is worst off: `live` of `n` fragments were there, and any `k` give it back."""
+    """A health check of an object's worst segment: `live` of its `n` fragments were found, and any `k` rebuild it."""
 
     looked_ms: int
     live: int
@@ -57,17 +57,17 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """That a content is to be paid for again whenever its term nears its end."""
+    """The setting to renew an object whenever its term nears its end."""
 
     term: str  # as for 'dds renew --term'
-    paying_ms: int = 0  # a payment began then, and nobody has noted its end
+    paying_ms: int = 0  # start of a payment whose outcome is not recorded yet
     problem: str = ""  # why it could not be renewed
     hint: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Private:
-    """`kind` and `size_bytes` are of what was encrypted."""
+    """`kind` and `size_bytes` describe the plaintext."""
 
     salt: bytes
     kind: str
@@ -75,12 +75,12 @@ class Private:
 
 
 class CareNotes:
-    """The catalog's; `run` is its own way to its database."""
+    """Owned by the catalog, which passes in `run` for database access."""
 
     def __init__(self, db: Database, run: Run) -> None:
         self._db, self._run = db, run
 
-    # Looks
+    # Health checks
 
     def note_looks(self, found: Mapping[CID, Look]) -> None:
         rows = [(cid, look.looked_ms, look.live, look.k, look.n) for cid, look in found.items()]
@@ -91,11 +91,10 @@ class CareNotes:
         rows = self._run("looking up content health", lambda: self._db.execute("SELECT * FROM looks").fetchall())
         return {CID(cid): Look(*row) for cid, *row in rows}
 
-    # Keeps
+    # Automatic renewal
 
     def keep(self, cids: Iterable[CID], term: str) -> None:
-        """They are to be kept from now on, `term` at a time; what went wrong before is forgotten, and a payment under way is
-        not."""
+        """Renew these objects from now on, `term` at a time. Clears earlier errors, but not a payment in progress."""
         rows = [(cid, term) for cid in cids]
         statement = (
             "INSERT INTO keeps VALUES (?, ?, 0, '', '') "
@@ -112,19 +111,20 @@ class CareNotes:
         return {CID(cid): Keep(*row) for cid, *row in rows}
 
     def note_paying(self, cids: Iterable[CID], now_ms: int) -> None:
-        """A payment for them begins. Whoever finds this note later does not know how it ended. A power loss may take the note:
-        the machine then needs longer to start than a ledger to settle."""
+        """Record the start of a payment; if the record is still there later, the outcome is unknown. A power loss may undo it,
+        which is safe because a reboot takes longer than the ledger needs to settle.
+        """
         rows = [(now_ms, cid) for cid in cids]
         self._run("recording a payment", lambda: self._db.executemany("UPDATE keeps SET paying_ms = ? WHERE cid = ?", rows))
 
     def note_paid(self, problems: Mapping[CID, tuple[str, str]]) -> None:
-        """How it ended for each: (problem, hint), empty where it went well."""
+        """Record each payment's outcome as (problem, hint); both are empty on success."""
         rows = [(problem, hint, cid) for cid, (problem, hint) in problems.items()]
         statement = "UPDATE keeps SET paying_ms = 0, problem = ?, hint = ? WHERE cid = ?"
         self._run("recording a payment", lambda: self._db.executemany(statement, rows))
 
     def count_deposit(self, amount: int, limit: int, now_ms: int, window_ms: int) -> int:
-        """How much of `amount` the deposits of the last `window_ms` leave room for; that is counted. Negative: taken back."""
+        """Record and return the part of `amount` that `limit` allows within `window_ms`. Negative amounts are refunds."""
 
         def count() -> int:
             self._db.execute("DELETE FROM deposits WHERE abs(? - at_ms) >= ?", (now_ms, window_ms))
@@ -135,10 +135,10 @@ class CareNotes:
 
         return self._run("noting a deposit", lambda: in_transaction(self._db, count))
 
-    # Rounds
+    # Job schedules
 
     def due_ms(self, name: str) -> int:
-        """0 where it was never noted."""
+        """Return 0 if the job was never scheduled."""
         query = "SELECT due_ms FROM rounds WHERE name = ?"
         row = self._run("looking up a round", lambda: self._db.execute(query, (name,)).fetchone())
         return 0 if row is None else int(row[0])
@@ -153,13 +153,13 @@ class CareNotes:
         self._run("recording a manifest", lambda: self._db.execute(statement, (cid, raw)))
 
     def manifest(self, cid: CID) -> bytes | None:
-        """Signed; None where it was put by an older release, and was not seen since."""
+        """Return the signed manifest, or None if an older release put the object and it has not been fetched since."""
         query = "SELECT raw FROM manifests WHERE cid = ?"
         row = self._run("looking up a manifest", lambda: self._db.execute(query, (cid,)).fetchone())
         return None if row is None else bytes(row[0])
 
     def note_partial(self, cid: CID, put_ms: int | None) -> None:
-        """The put of that time stored only a part. None: the content is complete."""
+        """Record that the put at this time stored only part of the content; None marks it complete."""
         self._run("recording partial content", lambda: self._db.execute("REPLACE INTO partials VALUES (?, ?)", (cid, put_ms)))
 
     def partials(self) -> set[CID]:
@@ -167,7 +167,7 @@ class CareNotes:
         return {CID(cid) for (cid,) in self._run("looking up partial content", lambda: self._db.execute(query).fetchall())}
 
     def note_unfindable(self, cids: Iterable[CID]) -> None:
-        """No node has the manifests of these, and of no others."""
+        """Replace the set of objects whose manifest no node has."""
         rows = [(cid,) for cid in cids]
 
         def note() -> None:
@@ -180,7 +180,7 @@ class CareNotes:
         query = "SELECT cid FROM unfindable JOIN contents USING(cid, put_ms)"
         return {CID(cid) for (cid,) in self._run("looking up missing manifests", lambda: self._db.execute(query).fetchall())}
 
-    # Private contents
+    # Private objects
 
     def note_private(self, cid: CID, note: Private) -> None:
         row = cid, note.salt, note.kind, note.size_bytes
@@ -198,7 +198,7 @@ class CareNotes:
         names = os.fsencode(name), os.fsencode(valid_name(name))  # the log of posts has only the second
         return bool(self._run("looking up a private name", lambda: self._db.execute(query, names).fetchone()))
 
-    # Segments whose hooks a put has announced: of no others may a repair do so
+    # Segments whose deduplication fingerprints a put has announced; a repair may announce only these
 
     def note_hooked(self, segments: Iterable[SegmentID]) -> None:
         rows = [(segment,) for segment in segments]
@@ -220,10 +220,10 @@ class CareNotes:
         row = self._run("looking up indexed blocks", lambda: self._db.execute(query, (segment,)).fetchone())
         return 0 if row is None else int.from_bytes(row[0], "little")
 
-    # Segments that are not whole
+    # Degraded segments
 
     def note_lacking(self, segments: Iterable[SegmentID], now_ms: int) -> dict[SegmentID, int]:
-        """These lack fragments now, and no others do; since when each was found so."""
+        """Replace the set of degraded segments, and return when each was first seen degraded."""
         rows = [(segment, now_ms) for segment in segments]
 
         def note() -> dict[SegmentID, int]:
@@ -240,6 +240,6 @@ class CareNotes:
         return self._run("looking up degraded segments", lambda: self._db.execute(query).fetchone()) is not None
 
     def forget(self, cid: CID) -> None:
-        """Inside a transaction of the catalog's."""
+        """Call inside a catalog transaction."""
         for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

@@ -36,7 +36,7 @@ from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.wire.segment import decode_index
 
 CATALOG_VERSION = 1
-LOG_BYTES = 128 << 10  # of the write-ahead log: a few puts
+LOG_BYTES = 128 << 10  # size of the write-ahead log: a few puts
 CACHE_KIB = 4096
 _CIDS_PER_QUERY = 500
 
@@ -63,17 +63,17 @@ CREATE TABLE IF NOT EXISTS tiers(
     cid BLOB PRIMARY KEY, k INT, m INT, archive_after_days INT, before_class TEXT, before_k INT, before_m INT
 ) WITHOUT ROWID
 """
-_SYNC_TABLES = (  # of sync_notes.py, which most sessions never load
+_SYNC_TABLES = (  # used by sync_notes.py, which most sessions never load
     "CREATE TABLE IF NOT EXISTS synced(key BLOB PRIMARY KEY, value BLOB, is_removed INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS sync_state(name TEXT PRIMARY KEY, value BLOB)",
     "CREATE TABLE IF NOT EXISTS unchecked(cid BLOB PRIMARY KEY) WITHOUT ROWID",
 )
 AFTER_SALVAGE = (
-    "DELETE FROM synced",  # the catalog on the network is read again, whole
+    "DELETE FROM synced",  # forces a full read of the network's catalog
     "DELETE FROM sync_state",
     "DELETE FROM chunks WHERE segment NOT IN (SELECT id FROM segments)",  # the next segment would inherit them with the id
-    "DELETE FROM retiring",  # a content whose row was lost may need them
-    "DELETE FROM reading_cover",  # the purse asks the ledger again, and learns what it has paid
+    "DELETE FROM retiring",  # an object whose row was lost may need them
+    "DELETE FROM reading_cover",  # the payment state is then reloaded from the ledger
 )
 LOSS_ADVICE = (
     "Content that 'dds list' no longer shows is still stored, but this home does not renew or repair it: "
@@ -92,7 +92,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *_SYNC_TABLES,
     ):  # older releases ignore them
         add_table(db, statement)
-    with suppress(sqlite3.OperationalError):  # on a full or read-only disk all is found without them
+    with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
         for statement in _INDEXES:
             db.execute(statement)
 
@@ -119,7 +119,7 @@ class Location(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CachedSegment:
-    """What is needed to use a segment again without asking anyone: checked when it was put here, hints afterwards."""
+    """What is needed to reuse a segment without a lookup. It was verified when cached, and may be stale since."""
 
     segment_id: SegmentID
     holders: tuple[NodeID, ...]  # by fragment index
@@ -129,7 +129,7 @@ class CachedSegment:
 
 @dataclass(frozen=True, slots=True)
 class UploadNote:
-    """One segment of one put that is under way."""
+    """One segment of an unfinished put."""
 
     upload_id: UploadID
     nodes: tuple[NodeID, ...]  # by fragment index
@@ -143,7 +143,7 @@ class ContentNote:
     class_name: str
     kind: str  # "file", "directory", "symlink"
     put_ms: int
-    holders: tuple[NodeID, ...] = ()  # of the manifest, when it was put: asked first
+    holders: tuple[NodeID, ...] = ()  # the manifest's holders at put time; asked first
 
     @property
     def holds_catalog(self) -> bool:
@@ -152,7 +152,7 @@ class ContentNote:
 
 @dataclass(frozen=True, slots=True)
 class MoveNote:
-    """That a content was moved to another class from this home."""
+    """A move of an object to another class, made from this home."""
 
     class_name: str
     moved_ms: int
@@ -160,20 +160,20 @@ class MoveNote:
 
 @dataclass(frozen=True, slots=True)
 class TierNote:
-    """What tiering must know of a content beside its class."""
+    """What tiering needs to know about an object besides its class."""
 
-    k: int | None = None  # where the class does not say it; in class standard, where the put named no class
+    k: int | None = None  # set if the class does not fix it; in class standard, if the put named no class
     m: int | None = None
-    archive_after_days: int | None = None  # of the class policy's rule by which it was put; None: no rule says so
-    before: Tier | None = None  # what it was before it moved to its present class
+    archive_after_days: int | None = None  # from the policy rule that the put matched; None if unset
+    before: Tier | None = None  # the tier before the move to its present class
 
 
 class Catalog:
     """Safe to use from several threads, and from several processes at once."""
 
     def __init__(self, path: Path) -> None:
-        """Open the catalog file, making it (mode 0600) and its directory where there is none. One that may only be read is
-        opened as it is: then `refusal` says why, and nothing can be noted.
+        """Open the catalog file, creating it (mode 0600) and its directory if needed. A read-only file is opened as it is;
+        `refusal` then gives the reason, and nothing can be recorded.
 
         Raises:
             ConfigError: it is of a newer release.
@@ -203,7 +203,7 @@ class Catalog:
     def check_writable(self) -> None:
         """
         Raises:
-            ConfigError: nothing can be noted here. CorruptError: the catalog is damaged and cannot be rebuilt.
+            ConfigError: the catalog is read-only. CorruptError: the catalog is damaged and cannot be rebuilt.
         """
         self._db.check_intact()
         if self.refusal:
@@ -221,7 +221,7 @@ class Catalog:
     # Chunks
 
     def lookup(self, cids: Sequence[CID]) -> dict[CID, Location]:
-        """Where those of `cids` that are known lie."""
+        """Return the locations of the known blocks among `cids`."""
 
         def look() -> dict[CID, Location]:
             found: dict[CID, Location] = {}
@@ -243,9 +243,9 @@ class Catalog:
         index_raw: bytes,
         only: Collection[CID] | None = None,
     ) -> None:
-        """Remember a segment and the chunks of its index; one that is known gets the new holders and record.
+        """Remember a segment and the chunks of its index; a known segment gets the new holders and record.
 
-        A chunk that is known in another segment stays there. `only`: the chunks that may be relied on (all where it is None).
+        A chunk that is already mapped to another segment stays there. `only` limits which chunks are recorded.
 
         Raises:
             FormatError: `index_raw` is not a segment index.
@@ -274,7 +274,7 @@ class Catalog:
         return self._db.run("looking up a segment", look)
 
     def holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, tuple[NodeID, ...]]:
-        """By segment, who took its fragments; those that are not known are left out."""
+        """Return the holders of each known segment."""
 
         def look() -> dict[SegmentID, tuple[NodeID, ...]]:
             query = "SELECT holders FROM segments WHERE segment = ?"
@@ -284,7 +284,7 @@ class Catalog:
         return self._db.run("looking up holders", look)
 
     def segment_ids(self) -> set[SegmentID]:
-        """Of every segment that this home has stored in, or that its contents need."""
+        """List every segment that this home has written or that its objects need."""
 
         def look() -> set[SegmentID]:
             return {SegmentID(segment) for (segment,) in self._db.execute("SELECT segment FROM segments")}
@@ -293,7 +293,7 @@ class Catalog:
         return self._db.run("looking up segments", look).union(needed)
 
     def forget_segment(self, segment_id: SegmentID) -> None:
-        """Forget a segment and its chunks: it is gone, or cannot be read back."""
+        """Forget a lost or unreadable segment, and its chunks."""
 
         def forget() -> None:
             for (at,) in self._db.execute("DELETE FROM segments WHERE segment = ? RETURNING id", (segment_id,)).fetchall():
@@ -304,10 +304,10 @@ class Catalog:
 
         self._db.write("deleting a segment record", forget)
 
-    # Uploads under way
+    # Unfinished uploads
 
     def open_upload(self, source_key: bytes, segment_number: int) -> UploadNote | None:
-        """The upload of a source's segment that an earlier run began and did not finish.
+        """Return the upload of a source's segment that an earlier run left unfinished.
 
         `source_key` identifies what is being put, how it is cut and its class: the same key must mean the same segments.
         """
@@ -320,7 +320,7 @@ class Catalog:
         return self._db.run("looking up an upload", look)
 
     def open_uploads(self, source_key: bytes) -> list[UploadNote]:
-        """All of a source's uploads that an earlier run began and did not finish."""
+        """Return all uploads of a source that an earlier run left unfinished."""
 
         def look() -> list[UploadNote]:
             rows = self._db.execute("SELECT upload, nodes FROM uploads WHERE source = ? ORDER BY number", (source_key,))
@@ -329,10 +329,9 @@ class Catalog:
         return self._db.run("looking up uploads", look)
 
     def note_upload(self, source_key: bytes, segment_number: int, upload_id: UploadID, nodes: Sequence[NodeID]) -> UploadNote:
-        """Note an upload's nodes by fragment index; returns what is noted.
+        """Record an upload's nodes by fragment index, and return the stored record.
 
-        Where another process began the same segment first, its upload id wins and is returned; nodes are replaced only by
-        the upload that is noted.
+        If another process began the same segment first, its upload id wins. Only the winning upload can replace the nodes.
         """
 
         def note() -> UploadNote:
@@ -346,11 +345,11 @@ class Catalog:
         return self._db.write("recording an upload", note)
 
     def note_staged(self, upload_id: UploadID, root: FragmentRoot, node: NodeID) -> None:
-        """A node acknowledged that it has staged a fragment."""
+        """Record that a node has staged a fragment."""
         self.note_staged_many(upload_id, [(root, node)])
 
     def note_staged_many(self, upload_id: UploadID, pairs: Iterable[tuple[FragmentRoot, NodeID]]) -> None:
-        """The same for several (root, node) in one transaction."""
+        """Record several staged (root, node) pairs in one transaction."""
         rows = [(upload_id, root, node) for root, node in pairs]
 
         def note() -> None:
@@ -370,7 +369,7 @@ class Catalog:
         return self._db.run("looking up an upload", look)
 
     def close_upload(self, upload_id: UploadID) -> None:
-        """The segment has its receipts, or was given up: forget the upload."""
+        """Forget an upload that has its receipts or was abandoned."""
 
         def close() -> None:
             self._db.execute("DELETE FROM acks WHERE upload = ?", (upload_id,))
@@ -378,10 +377,10 @@ class Catalog:
 
         self._db.write("closing an upload", close)
 
-    # Contents
+    # Objects
 
     def add_content(self, note: ContentNote, tier: TierNote | None = None) -> None:
-        """Remember what was put from this home; a second put of the same content renews it."""
+        """Record an object put from this home. A second put of the same content replaces the record."""
         row = (note.cid, note.name, note.size_bytes, note.class_name, note.kind, note.put_ms, b"".join(note.holders))
 
         def add() -> None:
@@ -396,28 +395,29 @@ class Catalog:
         return rows[0] if rows else None
 
     def contents(self, *, after: ContentNote | None = None, limit: int = 1000, with_own: bool = False) -> list[ContentNote]:
-        """Newest first, at most `limit`; go on with `after` = the last one of the page before. `with_own`: also the objects
-        that hold the catalog on the network."""
+        """List up to `limit` objects, newest first. For the next page, pass the last one as `after`. `with_own` includes the
+        objects that store the catalog on the network.
+        """
         where, values = ("1", ()) if after is None else ("(-put_ms, cid) > (?, ?)", (-after.put_ms, after.cid))
         where = f"WHERE {where} " + ("" if with_own else f"AND name NOT GLOB '{OWN_PREFIX}*' ")
         page = self._contents(where + "ORDER BY put_ms DESC, cid LIMIT ?", (*values, limit))
-        self._db.check_intact()  # an empty list would be a lie
+        self._db.check_intact()  # a damaged catalog must not look empty
         return page
 
     def named(self, pattern: str) -> list[ContentNote]:
-        """Contents whose name matches a GLOB pattern, the newest first."""
+        """List the objects whose name matches a GLOB pattern, newest first."""
         return self._contents("WHERE name GLOB ? ORDER BY put_ms DESC, cid", (pattern,))
 
     def rename(self, cid: CID, name: str) -> None:
         self._db.run("renaming a content", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
 
     def namesakes(self, cid: CID) -> list[ContentNote]:
-        """Other contents that have the same name, the newest first."""
+        """List the other objects with the same name, newest first."""
         where = "WHERE name = (SELECT name FROM contents WHERE cid = ?) AND cid != ? ORDER BY put_ms DESC, cid"
         return self._contents(where, (cid, cid))
 
     def note_move(self, cid: CID, to: Tier, moved_ms: int, holders: Sequence[NodeID]) -> None:
-        """The content is of another class from now on, and its manifest lies with other nodes."""
+        """Record an object's new class and the new holders of its manifest."""
 
         def note() -> None:
             was = self._db.execute("SELECT class FROM contents WHERE cid = ?", (cid,)).fetchone()
@@ -433,7 +433,7 @@ class Catalog:
         self._db.write("recording a move", note)
 
     def note_keepers(self, cid: CID, holders: Sequence[NodeID]) -> None:
-        """The content's manifest lies with these nodes now."""
+        """Record the current holders of an object's manifest."""
         update = "UPDATE contents SET holders = ? WHERE cid = ?"
 
         def note() -> None:
@@ -450,7 +450,7 @@ class Catalog:
         return self._db.run("looking up a move", look)
 
     def geometries(self) -> set[tuple[int, int]]:
-        """The k and m of contents whose class does not say them, now or before they were moved."""
+        """Return k and m for objects whose current or previous class does not fix them."""
         queries = (
             "SELECT k, m FROM tiers WHERE k IS NOT NULL",
             "SELECT before_k, before_m FROM tiers WHERE before_k IS NOT NULL",
@@ -458,7 +458,7 @@ class Catalog:
         return self._db.run("looking up classes", lambda: {(k, m) for query in queries for k, m in self._db.execute(query)})
 
     def tier(self, cid: CID) -> TierNote:
-        """Empty where an older release put the content."""
+        """The result is empty if an older release put the object."""
         return self._db.run("looking up a storage class", lambda: self._tier(cid))
 
     def _tier(self, cid: CID) -> TierNote:

@@ -1,12 +1,12 @@
 """The journal of compaction, and the locks that keep it apart from the home's other writers.
 
-    retiring   one row a segment that is to be released as soon as no content needs it
-    switching  one row a content whose new manifest may not be published yet: what it needs once that is done
-    forgotten  one row a segment that this home no longer uses, while the ledger may still count it
-    leaving    one row a sponsorship of a forgotten segment: before which epoch the ledger certainly counts it
+    retiring   per segment to be released as soon as no object needs it
+    switching  per object whose new manifest may be unpublished: the segments that it will need afterwards
+    forgotten  per segment that this home no longer uses, but that the ledger may still count
+    leaving    per sponsorship of a forgotten segment: the epoch until which the ledger certainly counts it
 
-Part of the catalog (catalog.py); older releases leave these tables alone. Unlike the rest of it, the journal is synced:
-segments are released on its word. Source: docs/spec/compaction.md.
+Part of the catalog (catalog.py); older releases leave these tables alone. Unlike the rest of it, the journal is synced, because
+it decides which segments are released. Source: docs/spec/compaction.md.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ TABLES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """One content's change to a new manifest."""
+    """One object's change to a new manifest."""
 
     content: CID
     manifest: bytes  # signed
@@ -48,26 +48,26 @@ class Switch:
 
 
 class CompactionNotes:
-    """The catalog's; `run` is its own way to its database."""
+    """Owned by the catalog, which passes in `run` for database access."""
 
     def __init__(self, db: Database, run: Run) -> None:
         self._db, self._run = db, run
 
     def retire(self, segment: SegmentID, now_ms: int) -> None:
-        """Call before a new segment is registered: after a crash it is released unless a content has come to need it."""
+        """Call before a new segment is registered: after a crash it is released unless an object needs it by then."""
         self._synced(lambda: self._db.execute("REPLACE INTO retiring VALUES (?, ?)", (segment, now_ms)))
 
     def retiring(self) -> dict[SegmentID, int]:
-        """Since when."""
+        """Return the retiring segments, with the time at which each was marked."""
         return {SegmentID(segment): since_ms for segment, since_ms in self._rows("SELECT * FROM retiring")}
 
     def settle(self, segments: Iterable[SegmentID]) -> None:
-        """They are released, or needed."""
+        """Unmark segments that were released or turned out to be needed."""
         rows = [(each,) for each in segments]
         self._synced(lambda: self._db.executemany("DELETE FROM retiring WHERE segment = ?", rows))
 
     def begin(self, switches: Sequence[Switch], target: SegmentID, blocks: Sequence[CID], now_ms: int) -> None:
-        """Until `finish`, each content needs its old and its new segments. Later puts find `blocks` in `target`, in order."""
+        """Until `finish`, each object needs its old and its new segments. Later puts find `blocks` in `target`, in order."""
 
         def write() -> None:
             for each in switches:
@@ -87,7 +87,7 @@ class CompactionNotes:
         return [CID(cid) for (cid,) in self._rows("SELECT cid FROM switching")]
 
     def finish(self, contents: Iterable[CID]) -> None:
-        """Their new manifests are published. What was put or moved since keeps the needs that this gave it."""
+        """Record that the new manifests are published. An object that was put or moved meanwhile keeps its newer needs."""
         rows = [(each,) for each in contents]
         update = (
             "UPDATE needs SET segments = s.segments FROM switching s "
@@ -109,7 +109,7 @@ class CompactionNotes:
         return {SegmentID(segment) for (segment,) in self._rows("SELECT segment FROM forgotten")}
 
     def note_leaving(self, rows: Iterable[tuple[SegmentID, bytes, int]], epoch: int) -> None:
-        """Segment, contract and end epoch of released sponsorships. Drops those that may have ended by `epoch`."""
+        """Record the segment, contract and end epoch of released sponsorships. Drops those that may have ended by `epoch`."""
 
         def write() -> None:
             self._db.executemany("REPLACE INTO leaving VALUES (?, ?, ?)", listed)
@@ -124,7 +124,7 @@ class CompactionNotes:
         return {(SegmentID(segment), contract) for segment, contract, end_epoch in rows if end_epoch > epoch}
 
     def prune(self, ended: Iterable[SegmentID]) -> None:
-        """The ledger no longer counts these."""
+        """Drop segments that the ledger no longer counts."""
         rows = [(each,) for each in ended]
         self._run("noting ended segments", lambda: self._db.executemany("DELETE FROM forgotten WHERE segment = ?", rows))
 
@@ -144,7 +144,7 @@ class CompactionNotes:
 
 @contextmanager
 def try_lock(path: Path, *, shared: bool) -> Iterator[bool]:
-    """Whether the lock is held inside the block. Never waits; the end of the process releases it.
+    """Try the lock without waiting, and yield whether it is held. It is released if the process dies.
 
     Raises:
         StorageError

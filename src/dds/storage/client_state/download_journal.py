@@ -23,13 +23,15 @@ from dds.storage.disk.fileops import close_locked
 
 KEPT_S: Final = 7 * 86_400  # after its last write
 FREE_BYTES_MIN: Final = GIB  # left on the disk, beyond what the output needs
-RECORDS_MAX: Final = 1 << 18  # 256 GiB of whole fragments; the index takes about 300 bytes of memory for each
+RECORDS_MAX: Final = 1 << 18  # 256 GiB of full fragments; each takes about 300 bytes of memory
 _CRC: Final = struct.Struct(">I")
 _HEADER: Final = struct.Struct(">64sII")
 
 
 class DownloadJournal:
-    """Thread-safe; all methods but `has` block on the disk. Of two concurrent gets with one name, the first has the journal."""
+    """Thread-safe; all methods but `has` block on the disk. Of two concurrent gets with the same name, only the first uses the
+    journal.
+    """
 
     def __init__(self, path: Path) -> None:
         self.output_bytes = 0  # still to be written, perhaps to the same disk
@@ -49,11 +51,11 @@ class DownloadJournal:
             self._open(0)
 
     def has(self, source: bytes) -> bool:
-        """`source`: a NodeID followed by a fragment root. A node is only ever blamed for bytes that it sent."""
+        """`source` is a NodeID followed by a fragment root. A node is only ever blamed for bytes that it sent."""
         return source in self._ranges
 
     def read(self, source: bytes, lo: int, hi: int) -> bytes:
-        """The longest prefix of [lo, hi) that is here."""
+        """Return the longest journaled prefix of [lo, hi)."""
         found = b""
         with self._lock, suppress(OSError):
             for offset, length, position in sorted(self._ranges.get(source, ())):
@@ -85,7 +87,7 @@ class DownloadJournal:
             with suppress(OSError):
                 if not keep:
                     self._path.unlink()
-                    self._path.parent.rmdir()  # only an empty one
+                    self._path.parent.rmdir()  # only if it is empty
             close_locked(fd)
 
     def _open(self, flags: int) -> int:

@@ -26,7 +26,7 @@ class PostRow(NamedTuple):
     kind: str
     put_ms: int
     ends_ms: int
-    class_name: str  # that it is packed in
+    class_name: str  # the class that it will be packed in
     k: int | None
     m: int | None
 
@@ -39,15 +39,15 @@ class PostNotes:
         self._db.run("recording a post", lambda: self._add([row]))
 
     def get(self, cid: CID) -> PostRow | None:
-        """Also one that is packed already, while the log still has it."""
+        """Also finds a packed post, as long as the log still has it."""
         return next(iter(self._rows("WHERE cid = ?", cid)), None)
 
     def unpacked(self, limit: int = -1) -> list[PostRow]:
-        """The newest first."""
+        """List the unpacked posts, newest first."""
         return self._rows("WHERE cid NOT IN (SELECT cid FROM contents) ORDER BY position DESC LIMIT ?", limit)
 
     def replace(self, end: int, rows: Iterable[PostRow] = (), stale: Iterable[PostRow] = ()) -> None:
-        """Below position `end` the log has only `rows`. `stale` are deleted wherever they are, unless they were put again."""
+        """Replace the entries below position `end` with `rows`. Deletes `stale` at any position, unless they were put again."""
         rows, keys = list(rows), [(row.cid, row.position, row.put_ms) for row in stale]
 
         def write() -> None:
@@ -61,7 +61,7 @@ class PostNotes:
         self._db.run("deleting a post's record", lambda: self._db.execute("DELETE FROM posts WHERE cid = ?", (cid,)))
 
     def note_packed_elsewhere(self, cid: CID) -> None:
-        """By a home that shares no catalog with this one, so its segment may hold posts that this home has never seen."""
+        """Record a post packed by a home with a separate catalog; its segment may hold posts unknown to this home."""
         self._db.run("recording a post", lambda: self._db.execute("REPLACE INTO packed_elsewhere VALUES (?)", (cid,)))
 
     def packed_elsewhere(self) -> set[CID]:

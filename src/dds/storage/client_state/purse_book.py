@@ -1,9 +1,9 @@
 """A home's payment channels: the amounts read from and promised to each node. Stored in the catalog; safe across processes.
 
-    reading_tabs     one row a (network, payer, node): the cumulative promise, and the bytes read that none was made for
-    reading_cover    one row a (network, payer): the money of its deposit that no promise counts on, and the ledger's last epoch
-    reading_names    one row a network: the name that vouchers are signed for
-    reading_spent    one row a (network, payer, hour): what was promised under a read limit
+    reading_tabs     per (network, payer, node): the cumulative promise, and the bytes read since
+    reading_cover    per (network, payer): the uncommitted part of its deposit, and the ledger's last epoch
+    reading_names    per network: the name that vouchers are signed for
+    reading_spent    per (network, payer, hour): what was promised under a read limit
 
 Each promise is made in one transaction that sees those of other processes, and is written before the voucher is signed, so
 cumulative amounts never decrease. protocol/reading_purse.py computes the amounts.
@@ -22,7 +22,7 @@ from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import connect_scratch
 
 HOUR_MS: Final = 3_600_000
-LIMIT_HOURS: Final = 30 * 24  # over which a read limit counts
+LIMIT_HOURS: Final = 30 * 24  # the window of a read limit
 
 _TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS reading_tabs(network TEXT, payer BLOB, node BLOB, promised INT, bytes INT, "
@@ -51,11 +51,11 @@ class ReadLimit:
 
 
 class PurseBook:
-    """`payer`: an account, followed by a grant's name where its sponsor pays. Safe to use from several threads."""
+    """`payer` is an account, followed by a grant's name if a sponsor pays. Thread-safe."""
 
     def __init__(self, path: Path, network: str, payer: bytes) -> None:
-        """Where the file may only be read, `refusal` says why: what is read is counted for this session, and nothing may be
-        promised, because nobody would remember it.
+        """If the file is read-only, `refusal` gives the reason. Reads are then counted for this session only, and promises are
+        refused because they could not be recorded.
 
         Raises:
             StorageError
@@ -71,11 +71,11 @@ class PurseBook:
         self._db.close()
 
     def tab(self, node: bytes) -> Tab:
-        """Of this payer at this node."""
+        """Return this payer's balance with one node."""
         return self._db.run("reading the payment channels", lambda: self._tab(node))
 
     def tabs(self) -> dict[bytes, Tab]:
-        """By node."""
+        """Return this payer's balances by node."""
         query = "SELECT node, promised, bytes FROM reading_tabs WHERE network = ? AND payer = ? ORDER BY node"
         rows = self._db.run(
             "reading the payment channels", lambda: self._db.execute(query, (self._network, self._payer)).fetchall()
@@ -83,17 +83,14 @@ class PurseBook:
         return {node: Tab(promised, count) for node, promised, count in rows}
 
     def add_bytes(self, read: Mapping[bytes, int]) -> None:
-        """So many more bytes were read from these nodes."""
+        """Add to the bytes read from each of these nodes."""
         statement = "INSERT INTO reading_tabs VALUES (?, ?, ?, 0, ?) ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes"
         rows = [(self._network, self._payer, node, count) for node, count in sorted(read.items())]
         self._db.write("recording reads", lambda: self._db.executemany(statement, rows))
 
     def promise(self, node: bytes, decide: Callable[[Tab, int, int], Step], limit: ReadLimit | None = None) -> Step:
-        """Make a promise: `decide(tab, money at hand, what other payers promised this node)` says which. With a
-        `limit`, only what that leaves is at hand.
-
-        Raises:
-            what `decide` raises; then nothing has changed.
+        """Record the promise that `decide(tab, available money, other payers' promises to this node)` returns. A `limit` caps
+        the available money. If `decide` raises, nothing changes.
         """
         assert not self.refusal, "a promise is written down"
 
@@ -121,7 +118,7 @@ class PurseBook:
         return self._db.write("recording a voucher", act)
 
     def left(self, limit: ReadLimit) -> int:
-        """What may still be promised now."""
+        """Return the amount that may still be promised."""
         return self._db.run("reading the payment channels", lambda: self._left(limit))
 
     def _left(self, limit: ReadLimit) -> int:
@@ -131,18 +128,19 @@ class PurseBook:
         return max(0, limit.amount - spent)
 
     def cover(self) -> tuple[int, int]:
-        """Money that no promise counts on, as far as is known here; the ledger's epoch when it was last asked."""
+        """Return the uncommitted deposit as known locally, and the ledger's epoch at the last query."""
         return self._db.run("reading the payment channels", self._cover)
 
     def signed_for(self) -> str:
-        """The name that vouchers are signed for, as of the last `set_cover`; empty: none was said."""
+        """Return the name that vouchers are signed for, as of the last `set_cover`; empty if it gave none."""
         query = "SELECT name FROM reading_names WHERE network = ?"
         row = self._db.run("reading the payment channels", lambda: self._db.execute(query, (self._network,)).fetchone())
         return row[0] if row else ""
 
     def set_cover(self, available: int, epoch: int, paid: Mapping[bytes, int], signed_for: str = "") -> int:
-        """`available`: the deposit as it is on the ledger; `paid`: cumulative, by node, as it is there. A node that was paid
-        more than this file remembers was promised it by a file that is lost. Returns what no promise counts on."""
+        """Update from the ledger's deposit (`available`) and cumulative payments by node (`paid`), and return the uncommitted
+        deposit. A payment above the recorded promise means that an earlier file was lost, and raises the promise.
+        """
 
         def act() -> int:
             if signed_for:

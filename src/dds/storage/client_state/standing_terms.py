@@ -23,7 +23,7 @@ class StandingTerms:
     directory: Path
 
     def of(self, contract: bytes) -> int | None:
-        """In epochs; None where no put and no command of this home has set it."""
+        """Return the term in epochs, or None if this home has never set it."""
         try:
             text = (self.directory / id_text(contract)).read_text("ascii")
             return int(text) if int(text) > 0 else None
@@ -31,7 +31,7 @@ class StandingTerms:
             return None
 
     def contracts(self) -> list[bytes]:
-        """Those that have one, of any wallet."""
+        """List the contracts, of any wallet, that have a saved term."""
         found = []
         for path in sorted(self.directory.glob("*")):
             with suppress(InputError):  # a file that is being written

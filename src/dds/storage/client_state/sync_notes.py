@@ -1,11 +1,11 @@
 """What a home knows of its catalog on the network, and the translation between its tables and entries.
 
-    synced     one row a key: its value on the network at the last synchronization, and whether this home has removed it since
+    synced     per key: its value on the network at the last synchronization, and whether this home has removed it since
     sync_state the last root, this home's id as a writer, and whether an update of its own is unconfirmed
-    unchecked  one row an object whose segments another home may have released before it learned of the object
+    unchecked  per object whose segments another home may have released before it learned of the object
 
 Pending changes are the difference between `synced` and the other tables, so a put records nothing extra. A row that is merely
-missing is no removal, and is restored. Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
+missing is not a removal, and is restored. Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ SELECT max(CASE WHEN EXISTS (SELECT 1 FROM own WHERE (own.class, own.k, own.m) I
 FROM ends JOIN contents c USING(cid) LEFT JOIN tiers t USING(cid) LEFT JOIN aheads USING(cid, ends_ms) WHERE name NOT GLOB :own
 """
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
-_ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # that an entry replaces
+_ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
 
 
@@ -54,7 +54,7 @@ class SyncNotes:
         self._db = db
 
     def root(self) -> Root | None:
-        """None if this home has never read or written one."""
+        """Return None if this home has never read or written a root."""
         return self._db.run("looking up the network's catalog", self._root)
 
     def writer(self) -> bytes:
@@ -69,11 +69,11 @@ class SyncNotes:
         return bool(self._db.run("looking up the network's catalog", lambda: self._state("unconfirmed")))
 
     def own(self) -> dict[CID, Entry]:
-        """The objects that hold the catalog itself."""
+        """List the objects that store the catalog itself."""
         return self._db.run("listing the catalog's packs", lambda: self._entries("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
 
     def pending(self) -> Changes:
-        """What the network does not have yet."""
+        """Return the changes that the network does not have yet."""
 
         def look() -> Changes:
             self._db.check_intact()
@@ -91,10 +91,10 @@ class SyncNotes:
         return self._db.run("comparing the catalog with the network's", look)
 
     def apply(self, root: Root, changes: Changes, own: Mapping[CID, Entry], *, is_complete: bool) -> int:
-        """Merge what was read; how many objects changed here. `is_complete`: `changes` is the whole catalog."""
+        """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
 
         def write() -> int:
-            if not descends(root, self._root()):  # then an absence says nothing: both sides are united
+            if not descends(root, self._root()):  # absence then proves nothing, so take the union
                 self._db.execute("DELETE FROM synced")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
@@ -109,7 +109,7 @@ class SyncNotes:
         return self._db.write("merging the network's catalog", write)
 
     def adopt(self, entries: Mapping[CID, Entry]) -> None:
-        """List those that are not listed yet. They need not come from the network's catalog."""
+        """Add the entries that are not listed yet. They need not come from the network's catalog."""
 
         def write() -> None:
             for cid, entry in entries.items():
@@ -119,7 +119,7 @@ class SyncNotes:
         self._db.write("recording another home's objects", write)
 
     def reset(self) -> None:
-        """The network has no catalog, so everything is pending."""
+        """Mark everything as pending, because the network has no catalog."""
 
         def write() -> None:
             self._db.execute("DELETE FROM synced")
@@ -128,7 +128,7 @@ class SyncNotes:
         self._db.write("resetting the network's catalog", write)
 
     def begin(self, changes: Changes) -> None:
-        """Call before the update that carries them."""
+        """Call before sending the update that carries these changes."""
 
         def write() -> None:
             self._set("unconfirmed", b"1")
@@ -143,7 +143,7 @@ class SyncNotes:
         self._db.write("recording a catalog update", write)
 
     def commit(self, root: Root, changes: Changes) -> None:
-        """The update was acknowledged."""
+        """Record that the update was acknowledged."""
 
         def write() -> None:
             for key, value in changes.items():
@@ -154,7 +154,7 @@ class SyncNotes:
         self._db.write("recording a catalog update", write)
 
     def unchecked(self) -> dict[CID, Entry]:
-        """As the network has them: a listing may since have noted a shortened term here."""
+        """Return the network's entries, since a listing may have recorded a shorter term locally."""
 
         def look() -> dict[CID, Entry]:
             cids = self._db.execute("SELECT cid FROM unchecked JOIN contents USING(cid)").fetchall()
@@ -167,8 +167,9 @@ class SyncNotes:
         self._db.write("recording new objects", lambda: self._db.executemany("DELETE FROM unchecked WHERE cid = ?", rows))
 
     def last_end_ms(self, kept_ms_max: int) -> int:
-        """Until when the longest object lasts. Renewals from escrow count up to `kept_ms_max`, unless the whole catalog is
-        under the same contract and so is renewed with the object."""
+        """Return when the longest-lasting object ends. Renewals from escrow count up to `kept_ms_max`, unless the whole catalog
+        is under the same contract and so is renewed with the object.
+        """
         values = {"own": OWN_PREFIX + "*", "most": kept_ms_max}
         return int(self._db.run("looking up terms", lambda: self._db.execute(_LAST_END, values).fetchone())[0] or 0)
 
@@ -254,7 +255,7 @@ class SyncNotes:
 
 
 def _entry_of(row: Any) -> Entry:
-    """From a row of `_ENTRIES`."""
+    """Build an entry from a row of `_ENTRIES`."""
     return Entry(
         name=row[1],
         size_bytes=row[2],

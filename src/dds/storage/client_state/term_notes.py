@@ -1,10 +1,10 @@
 """A home's records of its content's terms: when each object's term ends, and which stripes it needs.
 
-    ends     one row a content: until when it was paid for when the ledger was asked last, and when that was new
-    needs    one row a content: the stripes that it lies in, as its manifest said; void when it was put or moved since
-    aheads   one row a content that its ledger renews by itself: what was to become of it when `ends` was as it says
-    begun    one row a content that is being renewed: for how long, until which epoch, since when
-    unregistered   one row a content that the ledger did not know when last asked, though it was paid for
+    ends     per object: the end of its term at the last ledger query, and when that term began
+    needs    per object: its stripes according to its manifest; a later put or move invalidates the row
+    aheads   per object that the ledger renews from escrow: the forecast, valid while `ends` is unchanged
+    begun    per renewal in progress: its length, target epoch and start time
+    unregistered   per paid object that the ledger did not know at the last query
 
 These tables are part of the catalog (storage/client_state/catalog.py); older releases ignore them. They are not authoritative:
 another home or an endowment may have extended a term since. `ends_soon` is for warnings only: it never waits, and returns
@@ -29,13 +29,13 @@ from dds.storage.disk.sqlite_file import connect_read_only
 
 T = TypeVar("T")
 DAY_MS: Final = 86_400_000
-SOON_MS: Final = 7 * DAY_MS  # before its end a content is warned of, or for the last SOON_PART-th of a shorter term
+SOON_MS: Final = 7 * DAY_MS  # warning period before a term ends; at most 1/SOON_PART of the term
 SOON_PART: Final = 5
-NEW_TERM_PART: Final = 10  # an end that moves by more than this part of the term is that of a new one
-REPEAT_MS_MAX: Final = 20 * 3_600_000  # after that an equal renewal is a new one, and not one that was cut off
-ENDED_TOLD_MS: Final = 7 * DAY_MS  # and for so long after it
-WARNING_PATIENCE_S: Final = 0.1  # for another process that holds the file
-OWN_PREFIX: Final = "catalog/"  # names the objects that hold the catalog on the network; no file that is put has such a name
+NEW_TERM_PART: Final = 10  # an end that moves by more than this fraction of the term starts a new term
+REPEAT_MS_MAX: Final = 20 * 3_600_000  # after this, an identical renewal is a new one, not a retry
+ENDED_TOLD_MS: Final = 7 * DAY_MS  # warning period after a term has ended
+WARNING_PATIENCE_S: Final = 0.1  # wait for another process that holds the file
+OWN_PREFIX: Final = "catalog/"  # names the objects that store the catalog on the network; no user file has such a name
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS ends(cid BLOB PRIMARY KEY, since_ms INT, ends_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS needs(cid BLOB PRIMARY KEY, put_ms INT, moved_ms INT, segments BLOB) WITHOUT ROWID",
@@ -48,21 +48,21 @@ _NEED: Final = struct.Struct("<32sQBB")
 
 
 class Run(Protocol):
-    """How the catalog runs something on its database, named for errors; `action` may be repeated whole."""
+    """Runs `action` on the catalog's database, with a description for errors. The action may be retried."""
 
     def __call__(self, doing: str, action: Callable[[], T]) -> T: ...
 
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """Until when a content is paid for."""
+    """The end of an object's paid term."""
 
     ends_ms: int
-    since_ms: int  # when that was noted first: about when its term began
+    since_ms: int  # when this end was first recorded: roughly the start of the term
 
 
 class Ahead(IntEnum):
-    """How a content stood when its ledger, which renews by itself, was asked last."""
+    """The state of an object that the ledger renews from escrow, at the last query."""
 
     PAID = 0
     GRACE = 1  # its term was over, and its repair reserve pays
@@ -71,7 +71,7 @@ class Ahead(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """About until when a content goes on without anybody's doing, and how it stood then."""
+    """Roughly how long an object lasts without further action, and its state at the time of that forecast."""
 
     kept_ms: int
     state: Ahead = Ahead.PAID
@@ -79,7 +79,7 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """What a content needs of one segment: `stripes` (bit s: stripe s), each of which any k of n fragments rebuild."""
+    """The stripes that an object needs from one segment (bit s: stripe s). Any k of n fragments rebuild each."""
 
     stripes: int
     k: int
@@ -88,32 +88,33 @@ class Need:
 
 @dataclass(frozen=True, slots=True)
 class Soon:
-    """What of a home ends soon, or has just ended."""
+    """Counts of a home's objects that end soon or have just ended."""
 
     ending: int = 0
-    first_ms: int = 0  # of those that end
+    first_ms: int = 0  # the earliest end among `ending`
     ended: int = 0
-    ended_ms: int = 0  # the last of those that have
-    not_renewed: int = 0  # of those that the home's daemon is to keep
-    grace: int = 0  # whose term is over, and whose repair reserve pays
-    grace_ms: int = 0  # until when the first of them is kept
-    unsure: int = 0  # that the ledger may have renewed since this home asked it
-    unsure_ms: int = 0  # when the money of the first of them was to end
+    ended_ms: int = 0  # the latest end among `ended`
+    not_renewed: int = 0  # automatic renewals that failed
+    grace: int = 0  # past their term, and paid from the repair reserve
+    grace_ms: int = 0  # the earliest end among `grace`
+    unsure: int = 0  # the ledger may have renewed these since the last query
+    unsure_ms: int = 0  # the earliest expected end among `unsure`
 
 
 class TermNotes:
-    """The catalog's; `run` is its own way to its database."""
+    """Owned by the catalog, which passes in `run` for database access."""
 
     def __init__(self, db: Database, run: Run) -> None:
         self._db, self._run = db, run
 
     def note_end(self, cid: CID, ends_ms: int, now_ms: int) -> None:
-        """The content is paid for until then."""
+        """Record the end of an object's term."""
         self.note_ends({cid: ends_ms}, now_ms)
 
     def note_ends(self, ends: Mapping[CID, int], now_ms: int) -> None:
-        """The same for several. A term that was not noted yet began with the put; one that is clearly later begins anew, and a
-        small correction changes no beginning."""
+        """Record the ends of several terms. A first term starts at the put, and a clearly later end starts a new term now. A
+        small correction keeps the start.
+        """
         statement = (
             "INSERT INTO ends VALUES (:cid, min(:now, coalesce((SELECT put_ms FROM contents WHERE cid = :cid), :now)), :ends) "
             "ON CONFLICT(cid) DO UPDATE SET ends_ms = :ends, "
@@ -123,11 +124,11 @@ class TermNotes:
         self._run("recording terms", lambda: self._db.executemany(statement, rows))
 
     def end(self, cid: CID) -> End | None:
-        """None where none was noted."""
+        """Return None if no end was recorded."""
         return self.ends([cid]).get(cid)
 
     def ends(self, only: Iterable[CID] | None = None) -> dict[CID, End]:
-        """Of all contents, or only of these."""
+        """Return the ends of all objects, or only of the given ones."""
         query = "SELECT cid, ends_ms, since_ms FROM ends"
 
         def look() -> dict[CID, End]:
@@ -140,13 +141,13 @@ class TermNotes:
         return self._run("looking up terms", look)
 
     def note_kept(self, kept: Mapping[CID, Kept]) -> None:
-        """What is to become of contents whose ends are noted; it holds as long as those stay what they are."""
+        """Record forecasts for objects with a recorded end. Each is valid until that end changes."""
         statement = "INSERT OR REPLACE INTO aheads SELECT cid, ends_ms, ?, ? FROM ends WHERE cid = ?"
         rows = [(each.kept_ms, int(each.state), cid) for cid, each in kept.items()]
         self._run("recording renewal forecasts", lambda: self._db.executemany(statement, rows))
 
     def kept(self) -> dict[CID, Kept]:
-        """Of those that their ledger renews by itself."""
+        """Return the forecasts of the objects that the ledger renews from escrow."""
         query = "SELECT cid, kept_ms, state FROM aheads JOIN ends USING(cid) WHERE aheads.ends_ms = ends.ends_ms"
         rows = self._run("looking up renewal forecasts", lambda: self._db.execute(query).fetchall())
         return {CID(cid): Kept(kept_ms, Ahead(state)) for cid, kept_ms, state in rows}
@@ -156,7 +157,7 @@ class TermNotes:
         return {CID(cid) for (cid,) in rows}
 
     def note_unregistered(self, asked: Iterable[CID], unknown: set[CID]) -> None:
-        """The ledger was asked about these contents, and has lost `unknown`."""
+        """Record which of the queried objects the ledger has lost (`unknown`)."""
         before = self.unregistered()
         changes = {
             "INSERT OR IGNORE INTO unregistered VALUES (?)": unknown - before,
@@ -167,7 +168,7 @@ class TermNotes:
                 self._run("recording terms", partial(self._db.executemany, statement, [(cid,) for cid in cids]))
 
     def begin(self, ends: Mapping[CID, int], epochs: int, now_ms: int) -> None:
-        """They are about to be paid for until these epochs, `epochs` longer. Who is cut off in it finds that here."""
+        """Record renewals by `epochs`, up to the given epochs, before paying, so that an interrupted one can be resumed."""
         rows = [(cid, epochs, end_epoch, now_ms) for cid, end_epoch in ends.items()]
         statement = "INSERT OR REPLACE INTO begun VALUES (?, ?, ?, ?)"
         self._run("recording a renewal", lambda: self._db.executemany(statement, rows))
@@ -177,7 +178,7 @@ class TermNotes:
         self._run("recording a renewal", lambda: self._db.executemany("DELETE FROM begun WHERE cid = ?", rows))
 
     def begun(self, epochs: int, now_ms: int) -> dict[CID, int]:
-        """Until which epoch renewals by `epochs` were to pay that began and never ended."""
+        """Return the target epochs of recent renewals by `epochs` that were never finished."""
         query = "SELECT cid, end_epoch FROM begun WHERE epochs = ? AND abs(? - began_ms) < ?"
         values = (epochs, now_ms, REPEAT_MS_MAX)
         return {
@@ -185,12 +186,12 @@ class TermNotes:
         }
 
     def set_needs(self, cid: CID, needs: Mapping[SegmentID, Need]) -> None:
-        """What the content needs, until it is put or moved again. Of no effect where it is not this home's."""
+        """Record the stripes that an object needs, until its next put or move. Ignores objects of other homes."""
         statement = f"INSERT OR REPLACE INTO needs SELECT cid, put_ms, {_MOVED}, ? FROM contents WHERE cid = ?"  # noqa: S608 - our own text
         self._run("recording an object's segments", lambda: self._db.execute(statement, (pack_needs(needs), cid)))
 
     def needs(self) -> dict[CID, dict[SegmentID, Need]]:
-        """Of every content for which it is known."""
+        """Return the needs of every object that has them recorded."""
         query = (
             "SELECT contents.cid, segments FROM contents JOIN needs ON needs.cid = contents.cid "  # noqa: S608 - no foreign text
             f"AND needs.put_ms = contents.put_ms AND needs.moved_ms = {_MOVED}"
@@ -199,7 +200,7 @@ class TermNotes:
         return {CID(cid): unpack_needs(packed) for cid, packed in rows}
 
     def segments_beside(self, segment: SegmentID) -> list[SegmentID]:
-        """What the newest content that needs this segment needs, from it on, and then the rest. Only a hint."""
+        """List the segments of the newest object that needs this one, rotated to start with it. This is only a hint."""
         query = "SELECT segments FROM needs WHERE instr(segments, ?) ORDER BY put_ms DESC LIMIT 1"
         row = self._run("looking up the segments of an object", lambda: self._db.execute(query, (segment,)).fetchone())
         segments = [] if row is None else list(unpack_needs(row[0]))
@@ -207,13 +208,13 @@ class TermNotes:
         return segments[at:] + segments[:at]
 
     def forget(self, cid: CID) -> None:
-        """Inside a transaction of the catalog's."""
+        """Call inside a catalog transaction."""
         for table in ("ends", "needs", "aheads", "begun", "unregistered"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names
 
 
 def pack_needs(needs: Mapping[SegmentID, Need]) -> bytes:
-    """As the column `needs.segments` has them."""
+    """Encode needs for the column `needs.segments`."""
     return b"".join(_NEED.pack(segment, need.stripes, need.k, need.n) for segment, need in needs.items())
 
 
@@ -222,7 +223,7 @@ def unpack_needs(packed: bytes) -> dict[SegmentID, Need]:
 
 
 def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
-    """What a home should be warned of. Nothing where there is no catalog, or another process holds it."""
+    """Summarize the terms to warn about. The result is empty if the catalog is missing or locked."""
     if not catalog_file.exists():
         return Soon()
     try:
@@ -234,7 +235,7 @@ def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
             query = f"SELECT ends_ms, since_ms, {kept} FROM ends JOIN contents USING(cid) {join}"  # noqa: S608 - our own names
             query += f" WHERE name NOT GLOB '{OWN_PREFIX}*'"
             rows = db.execute(query + " AND ends_ms <= ?", (now_ms + SOON_MS,)).fetchall()
-            if "aheads" in tables:  # a grace is told of however long it is
+            if "aheads" in tables:  # a grace period is always reported, however long it is
                 rows += db.execute(query + " AND state = ? AND +ends_ms > ?", (Ahead.GRACE, now_ms + SOON_MS)).fetchall()
             failed = db.execute("SELECT count(*) FROM keeps WHERE problem > ''").fetchone()[0] if "keeps" in tables else 0
         finally:
@@ -245,8 +246,9 @@ def ends_soon(catalog_file: Path, now_ms: int) -> Soon:
 
 
 def _soon(rows: Iterable[tuple[int, int, int | None, int | None]], failed: int, now_ms: int) -> Soon:
-    """What was to renew itself is told of before its money ends, and when that time has come without a word of the ledger's it
-    has not ended for sure."""
+    """An object that renews from escrow is reported before its money runs out. After that time it counts as unsure, not as
+    ended, until the ledger is queried.
+    """
     ending: list[int] = []
     ended: list[int] = []
     grace: list[int] = []
@@ -277,5 +279,5 @@ def _soon(rows: Iterable[tuple[int, int, int | None, int | None]], failed: int, 
 
 
 def soon_ms(term_ms: int) -> int:
-    """How long before its end a content of such a term is warned of."""
+    """Return the warning period for a term of this length."""
     return min(SOON_MS, term_ms // SOON_PART)

@@ -1,4 +1,4 @@
-"""The upgrade that a home has under way, written before money moves so that the next run can finish it after a crash."""
+"""A home's upgrade in progress, written before money moves so that the next run can finish it after a crash."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ class Handover:
     source: bytes
     target: bytes
     end_epoch: int  # it stays paid until then
-    source_escrow: int  # what the source keeps for its other segments
+    source_escrow: int  # the escrow left for the source's other segments
     target_escrow: int  # what the target had, plus this segment's share of the source's escrow
     moved_max: int  # bounds either transfer, in case the owner has used the contracts since
-    term_epochs: int  # the target's
+    term_epochs: int  # the target's term
     renews: bool
 
 

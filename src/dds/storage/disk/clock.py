@@ -6,5 +6,5 @@ import time
 
 
 def wall_clock_ms() -> int:
-    """Milliseconds since 1970, as the system's clock says: it may be wrong, and may jump."""
+    """Return milliseconds since 1970 by the system clock, which may be wrong and may jump."""
     return time.time_ns() // 1_000_000

@@ -26,8 +26,8 @@ from dds.storage.disk.fileops import write_atomic
 from dds.wire.codec import UPGRADE_HINT, newer
 
 CONFIG_FILE_BYTES_MAX: Final = MIB
-CONFIG_VERSION: Final = 1  # of every file in TOML here
-SHOWN_CHARS_MAX: Final = 60  # of a value, in a message
+CONFIG_VERSION: Final = 1  # shared by all TOML files
+SHOWN_CHARS_MAX: Final = 60  # when a message quotes a value
 _HEAD: Final = "# Commented lines show the defaults. Remove the # to change a setting.\n"
 C = TypeVar("C")
 
@@ -39,7 +39,7 @@ def _seconds(text: str) -> int:
 
 
 def _base_units(text: str) -> int:
-    if not text.upper().endswith(SYMBOL):  # without it, nobody could tell tokens from base units
+    if not text.upper().endswith(SYMBOL):  # otherwise tokens and base units would be ambiguous
         raise InputError(f"invalid amount: {text[:40]!r}", hint=f'write "0.5 {SYMBOL}", or base units without quotes')
     return parse_tokens(text)
 
@@ -60,7 +60,7 @@ def seconds(least: int, most: int) -> msgspec.Meta:
 
 
 def load_config(path: Path, kind: type[C]) -> C:
-    """A TOML file as the dataclass `kind`.
+    """Load a TOML file as the dataclass `kind`.
 
     Raises:
         ConfigError: naming the file, and the line or the key.
@@ -69,15 +69,15 @@ def load_config(path: Path, kind: type[C]) -> C:
 
 
 def parse_config(path: Path, text: str, kind: type[C]) -> C:
-    """The same of its text."""
+    """Like `load_config`, but from text."""
     return _convert(path, parse_toml(text, str(path)), kind)
 
 
 def read_text(path: Path, bytes_max: int) -> str:
-    """A file that a person edited.
+    """Read a hand-edited file.
 
     Raises:
-        ConfigError: it cannot be read, is too large, or no text.
+        ConfigError: it cannot be read, is too large, or is not text.
     """
     try:
         with path.open("rb") as file:
@@ -90,16 +90,16 @@ def read_text(path: Path, bytes_max: int) -> str:
 
 
 def write_config(path: Path, config: Any, *, before: Any = None, chosen: Collection[str] = ()) -> None:
-    """Write a dataclass of numbers, texts and tuples of texts as TOML.
+    """Write a dataclass of numbers, strings and tuples of strings as TOML.
 
-    In a file that is there only what differs is changed; `before`: what it is known to say, where that is not all in the file.
-    A new one has the fields without a default, those with another value and those that are `chosen`; the rest are comments.
+    In an existing file, only values that differ are changed; `before` gives the effective values if some are not in the file. A
+    new file sets the fields that lack a default, differ from it or are `chosen`; the rest become comments.
 
     Raises:
-        ConfigError: what is there does not hold, or the new values would not.
+        ConfigError: the existing or the new values are invalid.
     """
     table = dataclasses.asdict(config)
-    _convert(path, table, type(config))  # what is written can be read again
+    _convert(path, table, type(config))  # check that the result can be loaded again
     if path.exists():
         before = before or load_config(path, type(config))
         changed = {name: value for name, value in table.items() if value != getattr(before, name)}
@@ -119,7 +119,7 @@ def write_config(path: Path, config: Any, *, before: Any = None, chosen: Collect
 
 
 def _with_values(text: str, changed: dict[str, object]) -> str:
-    import tomlkit  # here: most commands change no file
+    import tomlkit  # imported late: most commands change no file
 
     document = tomlkit.parse(plain_spaces(text))
     for name, value in changed.items():
@@ -169,10 +169,10 @@ def _convert(path: Path, table: dict[str, Any], kind: type[C]) -> C:
 
 
 def _is_known(path: Path, table: dict[str, Any]) -> bool:
-    """Whether the file names its version, and it is this one. No release has written one yet; the first that has to will.
+    """Return whether the file declares the current version. No release writes a version yet.
 
     Raises:
-        ConfigError: a newer one.
+        ConfigError: it declares a newer version.
     """
     version = table.get("version")
     if type(version) is int and version > CONFIG_VERSION:
@@ -186,10 +186,10 @@ def _hints(kind: type) -> dict[str, Any]:
 
 
 def checked(value: Any, hint: Any) -> Any:
-    """`value` as the annotated type `hint` has it.
+    """Validate and convert `value` to the annotated type `hint`.
 
     Raises:
-        InputError: saying in words what would be allowed.
+        InputError: the message describes the allowed values.
     """
     kind, metas = (hint.__origin__, hint.__metadata__) if get_origin(hint) is Annotated else (hint, ())
     if isinstance(value, str):
@@ -212,7 +212,7 @@ def _shown(value: object) -> str:
 
 
 def _allowed(kind: Any, metas: tuple[msgspec.Meta, ...]) -> str:
-    """In words, for `x is not ...`."""
+    """Describe the allowed values, to complete `x is not ...`."""
     if words := next((meta.description for meta in metas if meta.description), None):
         return words
     if get_origin(kind) is Literal:

@@ -1,4 +1,4 @@
-"""An SQLite file that stays open for long: safe for threads, safe across fork, and rebuilt when it is found damaged.
+"""An SQLite file that stays open: safe for threads, safe across fork, and rebuilt when it is found damaged.
 
 Fork. A child inherits SQLite's record of the locks that its parent holds, but not the locks. Even a connection that the child
 opens itself then runs unlocked, and loses its writes when the parent closes the last locked one. So every connection is closed
@@ -54,25 +54,25 @@ _told: Final = logging.getLogger("dds.told.storage")  # shown without --verbose
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """One kind of file."""
+    """The schema and settings of one kind of database."""
 
     what: str  # "the announce queue"
-    loss: str  # a sentence: what follows from a rebuild, and what to do
+    loss: str  # a sentence on the effect of a rebuild, and what to do
     durability: Durability | None = None  # None: SQLite's default, or as another user of the file set it
-    version: int = 0  # 0: it has none of its own
+    version: int = 0  # 0: unversioned
     schema: str = ""  # CREATE statements of that version
     extend: Callable[[sqlite3.Connection], object] | None = None  # run at each opening, for tables that came later
     cache_kib: int | None = None
     is_shared: bool = False  # between processes
     is_derived: bool = False  # it fills again by itself, so only the latest damaged file is kept
-    is_salvaged: bool = True  # False: some of its rows without the others would mislead
+    is_salvaged: bool = True  # False if a subset of its rows would mislead
     after_salvage: tuple[str, ...] = ()  # statements that delete what must not outlive lost rows
-    page_bytes: int = PAGE_BYTES  # of a new file. A commit adds whole pages to the write-ahead log, however small its rows
-    log_bytes: int = 1000 * PAGE_BYTES  # of the write-ahead log, from which on a commit is followed by a checkpoint
+    page_bytes: int = PAGE_BYTES  # for a new file; a commit logs full pages, however small its rows
+    log_bytes: int = 1000 * PAGE_BYTES  # write-ahead log size that triggers a checkpoint
 
 
 def damaged_copies(path: Path) -> list[Path]:
-    """The damaged files that were set aside for `path` and are still there."""
+    """List the damaged copies of `path` that were set aside."""
     found = path.parent.glob(f"{path.name}.damaged*")
     return sorted(each for each in found if not each.name.endswith((*_LOGS, "-shm")))
 
@@ -88,13 +88,13 @@ class Database:
         read_only: Callable[[Path], sqlite3.Connection] | None = None,
         on_open: Callable[[sqlite3.Connection], object] | None = None,
     ) -> None:
-        """Open the file, making it (mode 0600) where there is none. `on_open` is called with each new connection.
+        """Open the file, creating it (mode 0600) if needed. `on_open` is called with each new connection.
 
-        `read_only`: for a file that the caller can do without. It opens one that cannot be written; `refusal` then says why.
-        A damaged one that cannot be rebuilt is replaced by an empty database in memory, and `check_intact` raises.
+        `read_only` is for optional files. It allows opening an unwritable file; `refusal` then gives the reason. A damaged file
+        that cannot be rebuilt is replaced by an empty database in memory, and `check_intact` raises.
 
         Raises:
-            ConfigError: it is of a newer release, or SQLite is too old.
+            ConfigError: it is from a newer release, or SQLite is too old.
             StorageError
         """
         self.path, self._layout, self._read_only, self._on_open = path, layout, read_only, on_open
@@ -133,8 +133,8 @@ class Database:
     # ---- operations
 
     def run(self, doing: str, action: Callable[[], T]) -> T:
-        """What `action` gives. It is repeated after a rebuild, and where SQLite says "locked" without waiting (a change of
-        journal mode, a recovery by another process). `doing` completes "while ...".
+        """Run `action` and return its result. It is retried after a rebuild, and when SQLite reports "locked" without waiting
+        (a change of journal mode, a recovery by another process). `doing` completes "while ...".
 
         Raises:
             StorageError
@@ -150,7 +150,7 @@ class Database:
 
     @contextmanager
     def using(self, doing: str) -> Iterator[None]:
-        """As `run`, for work that cannot be repeated: damage rebuilds the file and fails this one operation."""
+        """Like `run`, for work that cannot be repeated: damage rebuilds the file and fails this one operation."""
         with self._errors(doing), self._lock:
             try:
                 with self._connected():
@@ -163,13 +163,13 @@ class Database:
 
     @contextmanager
     def transaction(self, doing: str) -> Iterator[None]:
-        """As `using`; all that is written inside, or nothing."""
+        """Like `using`, in one transaction."""
         with self.using(doing), self._connection:
             self.execute("BEGIN IMMEDIATE")
             yield
 
     def write(self, doing: str, action: Callable[[], T]) -> T:
-        """As `run`; all that `action` writes, or nothing."""
+        """Like `run`, in one transaction."""
         return self.run(doing, lambda: in_transaction(self._connection, action))
 
     def execute(self, statement: str, values: Any = ()) -> sqlite3.Cursor:
@@ -220,7 +220,7 @@ class Database:
 
     @contextmanager
     def _guarded(self, how: int) -> Iterator[None]:
-        """Where the lock file cannot be made, nothing can be rebuilt either."""
+        """Hold the lock file, if it can be created. Without it, no rebuild is possible either."""
         if self._layout.is_shared and self._guard is None:
             with suppress(OSError):
                 self._guard = os.open(f"{self.path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
@@ -279,7 +279,7 @@ class Database:
             db.close()
 
     def _suspend(self) -> None:
-        """Keep nothing open. Closing may checkpoint and delete the log, so it waits for a rebuild to end."""
+        """Close all descriptors. Closing may checkpoint and delete the log, so it waits for a rebuild to end."""
         if self._db is not None:
             with suppress(StorageError), self._guarded(fcntl.LOCK_SH):
                 self._disconnect()
@@ -337,7 +337,7 @@ def _create(db: sqlite3.Connection, layout: Layout) -> None:
 
 
 def _rebuild(path: Path, layout: Layout) -> tuple[Path, int]:
-    """Where the damaged file is kept, and how many rows were salvaged. Until the last step `path` is the damaged file."""
+    """Return the path of the damaged copy and the number of salvaged rows. `path` is replaced only in the last step."""
     from dds.storage.disk.salvage import salvage
 
     names = (Path(f"{path}.damaged" + (f"-{number}" if number > 1 else "")) for number in count(1))
@@ -392,12 +392,12 @@ _paused: Final[list[Database]] = []
 
 
 def _before_fork() -> None:
-    """Waits for operations under way, and lets none begin."""
+    """Wait for running operations, and block new ones."""
     _registry_lock.acquire()
     for database in list(_registry):
         database._lock.acquire()
         _paused.append(database)
-        if not database._is_in_use:  # by this very thread, in a signal handler
+        if not database._is_in_use:  # by this thread, interrupted by a signal handler
             database._suspend()
 
 

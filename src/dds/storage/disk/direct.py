@@ -1,4 +1,4 @@
-"""Moves large files between the disk and reused buffers, past the page cache (O_DIRECT).
+"""Moves large files between the disk and reused buffers, bypassing the page cache (O_DIRECT).
 
 New pages of the cache cost more CPU time than everything else in writing a file. Where the platform or the file system has no
 direct I/O, the same bytes go through the cache. Direct I/O makes nothing durable: the caller still syncs.
@@ -36,7 +36,7 @@ class _Loan(ctypes.Array[ctypes.c_ubyte]):
 
 
 def borrow() -> memoryview:
-    """An aligned buffer of DIRECT_BYTES_MAX that holds old bytes. It is reused once the last view of it has been dropped."""
+    """Lend an uncleared, aligned buffer of DIRECT_BYTES_MAX. It is reused once its last view has been dropped."""
     try:
         pages = _idle.pop()
     except IndexError:
@@ -74,7 +74,7 @@ def write_aligned(ops: FileOps, fd: int, data: memoryview, at: int = 0) -> int:
 
 
 def write_each_aligned(ops: FileOps, by_fd: Mapping[int, memoryview], at: int = 0) -> list[int]:
-    """`write_aligned` for several files, step by step for all: a direct write sleeps, and code runs slowly after each sleep."""
+    """`write_aligned` for several files, in lockstep: a direct write sleeps, and code runs slowly after a sleep."""
     written = dict.fromkeys(by_fd, 0)
     direct = {fd: data[: len(data) - len(data) % ALIGNMENT_BYTES] for fd, data in by_fd.items() if ops.set_direct(fd, True)}
     try:
@@ -93,7 +93,7 @@ def write_each_aligned(ops: FileOps, by_fd: Mapping[int, memoryview], at: int = 
 
 
 def read_uncached(ops: FileOps, fd: int, size_bytes: int) -> memoryview | None:
-    """The first `size_bytes` of a file, in a borrowed buffer. None: read it through the cache, also if it is shorter.
+    """Read the first `size_bytes` of a file into a borrowed buffer. None, also for a shorter file, means: use the cache.
 
     Raises:
         OSError

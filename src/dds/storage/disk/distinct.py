@@ -1,7 +1,6 @@
-"""A set of CIDs that may be larger than memory: which blocks have been counted already.
+"""A set of CIDs that may be larger than memory, for counting distinct blocks.
 
-Kept in a temporary database that SQLite holds in memory while it is small, spills to a nameless file when it grows, and that
-is gone when it is closed.
+It is a temporary SQLite database, which spills from memory to an unnamed file as it grows, and is deleted on close.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ class DistinctBlocks:
             self._db.execute("CREATE TABLE blocks(cid BLOB PRIMARY KEY) WITHOUT ROWID")
 
     def add(self, cids: Sequence[CID]) -> list[bool]:
-        """For each whether it is new, to the set and among those before it; now all are in.
+        """Add the CIDs in order, and return for each whether it was new.
 
         Raises:
             StorageError: the disk is full.

@@ -1,11 +1,11 @@
-"""The few operating-system calls by which the fragment store touches its files, in one place.
+"""The system calls through which the fragment store accesses its files.
 
-Everything that must survive a power loss goes through here: writes, syncs of files and directories, renames, unlinks. So a test
-can put another `FileOps` in their place which records their order, stops half-way, or answers "disk full" - and what is shown
-about that order is shown about the store. It decides nothing; it also maps the system's errors to ours (`disk_errors`).
+Everything that must survive a power loss goes through here: writes, syncs of files and directories, renames and unlinks. A test
+can therefore substitute a `FileOps` that records their order, stops halfway or reports a full disk. `disk_errors` maps system
+errors to DDS errors.
 
 Source: open(2), pwritev(2), fdatasync(2): a file's bytes and size are durable after fdatasync, its name only after an fsync of
-the directory which holds it.
+its directory.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ def close_locked(fd: int) -> None:
 
 
 class FileOps:
-    """The real thing. Every method raises OSError; the store's public calls wrap them in `disk_errors`."""
+    """The real system calls. Every method raises OSError; the store's public calls wrap them in `disk_errors`."""
 
     def create(self, path: Path) -> int:
-        """A new, empty file for reading and writing; it must not exist."""
+        """Create a file for reading and writing; it must not exist."""
         return os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, FILE_MODE)
 
     def open(self, path: Path, *, write: bool = False) -> int:
@@ -88,14 +88,14 @@ class FileOps:
         os.rename(source, target)
 
     def unlink(self, path: Path) -> None:
-        """Remove a file; one that is gone already is no error."""
+        """Remove a file, if it exists."""
         path.unlink(missing_ok=True)
 
     def make_directory(self, path: Path) -> None:
         path.mkdir(DIRECTORY_MODE, exist_ok=True)
 
     def read(self, fd: int, length: int, at: int) -> bytes:
-        """Up to `length` bytes; fewer only at the end of the file."""
+        """Read `length` bytes, or fewer at the end of the file."""
         first = os.pread(fd, length, at)
         if len(first) == length or not first:
             return first
@@ -106,11 +106,11 @@ class FileOps:
         return b"".join(parts)
 
     def read_into(self, fd: int, buffer: memoryview, at: int) -> int:
-        """One read; returns the number of bytes."""
+        """Read once, and return the number of bytes."""
         return os.preadv(fd, [buffer], at)
 
     def set_direct(self, fd: int, is_direct: bool) -> bool:
-        """Make reads and writes bypass the page cache, or use it again. False where the file cannot."""
+        """Turn direct I/O on or off. Returns False if the file does not support it."""
         flag = getattr(os, "O_DIRECT", 0)
         try:
             fcntl.fcntl(fd, fcntl.F_SETFL, flag if is_direct else 0)
@@ -119,7 +119,7 @@ class FileOps:
         return bool(flag)
 
     def free_bytes(self, path: Path) -> int:
-        """What this user may still write to the device."""
+        """Return the space that this user may still use on the device."""
         status = os.statvfs(path)
         return status.f_bavail * status.f_frsize
 
@@ -133,8 +133,8 @@ class FileOps:
 
 @contextmanager
 def disk_errors(doing: str, *, database: str = "the index", if_damaged: str = "") -> Iterator[None]:
-    """Turn what the system says into the store's own errors; `doing` completes "while ...". `database` names the SQLite file
-    that is used inside, if it is not the store's index, and `if_damaged` is the advice for that case.
+    """Translate system errors into storage errors; `doing` completes "while ...". `database` names the SQLite file that is used
+    inside, if it is not the store's index, and `if_damaged` is the advice for that case.
 
     Raises:
         DiskFullError: the device or the user's disk quota is full.
@@ -159,7 +159,7 @@ _DISK_HINT = "check the disk, and the permissions of the file and its directory"
 
 
 def is_damage(error: sqlite3.Error) -> bool:
-    """Whether the file's bytes are at fault, and not the disk, a lock or a permission."""
+    """Return whether the error means a corrupt file, rather than a problem with the disk, a lock or a permission."""
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # without the extended part
     return code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or str(error).startswith(_DAMAGE_WITHOUT_CODE)
 
@@ -172,8 +172,8 @@ def _mapped(error: OSError, doing: str) -> StorageError:
 
 
 def write_atomic(path: Path, content: bytes) -> None:
-    """Replace `path` by `content`, private to its owner; a crash leaves the old file or the new one, whole. A symbolic link
-    stays one: what it leads to is replaced.
+    """Atomically replace `path` with `content`, readable only by its owner. If `path` is a symbolic link, its target is
+    replaced.
 
     Raises:
         ConfigError: it cannot be written.
@@ -194,7 +194,7 @@ def write_atomic(path: Path, content: bytes) -> None:
 
 
 def write_file_durably(ops: FileOps, path: Path, data: bytes) -> None:
-    """Create or replace a small file so that, whenever the power goes, either the old or the new one is there whole."""
+    """Create or replace a small file so that a power loss leaves either the old or the new version."""
     temporary = path.with_name(path.name + ".new")
     ops.unlink(temporary)
     fd = ops.create(temporary)

@@ -1,7 +1,7 @@
 """Temporary names for writing next to a destination, and cleanup after killed processes.
 
-    .dds-0123456789abcdef.part    what is being written: a file or a directory, locked as long as its process lives
-    .dds-0123456789abcdef.old     a directory: what was replaced, until all is in its place
+    .dds-0123456789abcdef.part    the file or directory being written, locked while its process lives
+    .dds-0123456789abcdef.old     a directory that holds replaced entries until the write is complete
 
 An unlocked part is abandoned, and is removed when the next one is written there. Replaced files are never removed
 automatically, because they may be the only copy. Parts are kept on file systems without locks, as are those of older releases,
@@ -23,13 +23,13 @@ from typing import Final
 
 from dds.storage.disk.removal import remove
 
-STRAY_S: Final = 60  # a part is locked at once; a younger one may be about to be
+STRAY_S: Final = 60  # a younger part may be about to be locked
 _NAME_BYTES: Final = 8
 _PART: Final = re.compile(r"\.dds-[0-9a-f]{16}\.(part|old)")
 
 
 def new_part(directory: Path) -> Path:
-    """Where nothing is yet."""
+    """Return an unused temporary path."""
     return directory / f".dds-{os.urandom(_NAME_BYTES).hex()}.part"
 
 
@@ -38,23 +38,23 @@ def old_of(part: Path) -> Path:
 
 
 def hold(descriptor: int) -> int:
-    """Show that whoever writes a part lives, until the descriptor that is returned is closed."""
+    """Lock a part to show that its writer is alive, until the returned descriptor is closed."""
     held = os.dup(descriptor)
-    with suppress(OSError):  # no locks here: then nobody sweeps either
+    with suppress(OSError):  # no locks on this file system, so nothing is swept either
         fcntl.flock(held, fcntl.LOCK_EX)
     return held
 
 
 def sweep(directory: Path) -> None:
-    """Remove the parts in `directory` whose processes are gone. What cannot be removed stays, without a word."""
+    """Remove the parts in `directory` whose processes are gone. Failures are ignored."""
     with suppress(OSError):
         found = [entry.name for entry in os.scandir(directory) if _PART.fullmatch(entry.name)]
-        for path in sorted((directory / name for name in found), reverse=True):  # a part before its old
+        for path in sorted((directory / name for name in found), reverse=True):  # a .part before its .old
             if path.suffix == ".part":
                 _sweep_part(path)
             elif not os.path.lexists(path.with_suffix(".part")) and _is_stray(path.lstat()):
                 with suppress(OSError):
-                    path.rmdir()  # only an empty one
+                    path.rmdir()  # only if it is empty
 
 
 def _sweep_part(path: Path) -> None:

@@ -20,11 +20,11 @@ from dds.storage.disk.sqlite_file import connect_read_only, connect_scratch
 
 _SYSTEM: Final = (errno.EROFS, errno.EACCES, errno.EPERM)
 _SQLITE: Final = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM)
-_PRIMARY: Final = 0xFF  # of an extended result code
+_PRIMARY: Final = 0xFF  # mask for an extended result code
 
 
 def refusal(error: OSError | sqlite3.Error) -> str:
-    """Why something cannot be written to, for people; empty where the error is another."""
+    """Explain why a file is read-only; empty if the error has another cause."""
     if isinstance(error, OSError):
         return (error.strerror or str(error)) if error.errno in _SYSTEM else ""
     code = getattr(error, "sqlite_errorcode", 0) & _PRIMARY
@@ -39,10 +39,10 @@ def not_writable(home: Path, why: str) -> ConfigError:
 
 
 def touch(path: Path) -> None:
-    """Make the file (mode 0600) where there is none.
+    """Create the file (mode 0600) if it is missing.
 
     Raises:
-        OSError: it cannot be written to, or nothing beside it.
+        OSError: the file or its directory is not writable.
     """
     path.touch(mode=FILE_MODE)
     by_rights = os.access in os.supports_effective_ids
@@ -51,8 +51,8 @@ def touch(path: Path) -> None:
 
 
 def open_read_only(path: Path) -> sqlite3.Connection:
-    """The file as it is; an empty database in memory where there is none or it cannot be read. With a log of changes beside it
-    that cannot be used, what is only in that is not seen.
+    """Open the file as it is, or an empty in-memory database if it is missing or unreadable. If its write-ahead log cannot be
+    used, the changes that are only in the log are not seen.
 
     Raises:
         sqlite3.Error: it is damaged.
@@ -71,7 +71,7 @@ def open_read_only(path: Path) -> sqlite3.Connection:
 
 
 def has_rows(path: Path, table: str) -> bool:
-    """Whether there is anything in a table, or may be, because the file is damaged; not where it has none of that name."""
+    """Return whether a table has rows: True if the file is damaged, False if the table does not exist."""
     try:
         with closing(open_read_only(path)) as db:
             return db.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchone() is not None  # noqa: S608 - our own name
@@ -80,7 +80,7 @@ def has_rows(path: Path, table: str) -> bool:
 
 
 def add_table(db: sqlite3.Connection, statement: str) -> None:
-    """CREATE TABLE IF NOT EXISTS: beside a file that can only be read, for as long as it is open."""
+    """CREATE TABLE IF NOT EXISTS. For a read-only file, the table is temporary."""
     try:
         db.execute(statement)
     except sqlite3.OperationalError as error:

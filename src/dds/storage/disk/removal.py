@@ -1,4 +1,4 @@
-"""Removing a file or a tree, whatever its depth, following nothing.
+"""Removes a file or a tree of any depth, without following symbolic links.
 
 `shutil.rmtree` recurses and holds a descriptor for each level, so a tree of a thousand levels defeats it; this walks with one.
 Another process may remove the same tree at the same time.
@@ -14,8 +14,7 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def remove(path: Path) -> bool:
-    """Remove what is at `path`, if anything. Whether nothing is left there; refusals of the disk are not raised, because this
-    clears up after something else."""
+    """Remove `path` if it exists, and return whether it is gone. Disk errors are not raised, because this is cleanup."""
     try:
         if path.is_dir() and not path.is_symlink():
             _empty(path)
@@ -52,7 +51,7 @@ def _empty(path: Path) -> None:
 
 
 def _unlink_files(cwd: int) -> list[str]:
-    """Unlink everything but directories; returns those."""
+    """Unlink everything but directories, and return the directories."""
     with os.scandir(cwd) as listing:
         entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in listing]
     for name, is_directory in entries:

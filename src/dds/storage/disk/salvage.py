@@ -185,7 +185,7 @@ def _record(payload: bytes) -> list[Any]:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """The signed 64-bit number, and where it ends."""
+    """Return the signed 64-bit number and the offset of its end."""
     value = 0
     for end in range(at, at + 8):
         value = value << 7 | data[end] & 0x7F

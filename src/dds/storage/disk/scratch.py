@@ -14,7 +14,7 @@ PREFIX: Final = "put-"
 
 
 def make_scratch(spool: Path) -> Path:
-    """A new one, for its owner only."""
+    """Create a scratch directory that only its owner can access."""
     spool.mkdir(mode=0o700, parents=True, exist_ok=True)
     for left in spool.glob(f"{PREFIX}*"):
         with suppress(OSError):

@@ -1,13 +1,13 @@
-"""Opening SQLite files: the one place where connections are made, each by what its file must promise.
+"""Opens all SQLite connections, each with the durability that its file needs.
 
-    DURABLE     what was committed survives a power loss: WAL, synchronous FULL. Money and ledgers.
-    LOSABLE     a power loss may take the last moments, never the file's order: WAL, synchronous NORMAL. Memories and indexes
-                that can be made again.
-    scratch     gone when it is closed: no journal, and no name where none is given
-    read-only   as it lies there; nothing is waited for longer than the caller says
+    DURABLE     commits survive a power loss: WAL, synchronous FULL. For money and ledgers.
+    LOSABLE     a power loss may undo the latest commits, but never corrupts the file: WAL, synchronous NORMAL. For caches
+                and indexes that can be rebuilt.
+    scratch     deleted on close: no journal, and unnamed unless a path is given
+    read-only   opened as it is, with the caller's lock timeout
 
-Every connection waits BUSY_TIMEOUT_S for another process's lock. Files that stay open go through database.py, but for two that
-have their own recovery: the fragment store's index is rebuilt from its journal, and a ledger is restored, never salvaged.
+Every connection waits BUSY_TIMEOUT_S for another process's lock. Files that stay open go through database.py, except two with
+their own recovery: the fragment store's index is rebuilt from its journal, and a ledger is restored, never salvaged.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from dds.primitives.errors import ConfigError
 
 T = TypeVar("T")
 PAGE_BYTES: Final = 4096  # SQLite's default
-SMALL_PAGE_BYTES: Final = 1024  # where most commits change a few small rows
+SMALL_PAGE_BYTES: Final = 1024  # for files where most commits change a few small rows
 BUSY_TIMEOUT_S: Final = 30.0
 SQLITE_VERSION_MIN: Final = (3, 35)  # RETURNING, and ON CONFLICT without a target
 
 
 class Durability(Enum):
-    """By SQLite's setting `synchronous`."""
+    """The values of SQLite's `synchronous` setting."""
 
     DURABLE = "FULL"
     LOSABLE = "NORMAL"
@@ -37,7 +37,7 @@ class Durability(Enum):
 def connect(
     path: Path, *, cache_kib: int | None = None, factory: type[sqlite3.Connection] = sqlite3.Connection
 ) -> sqlite3.Connection:
-    """A connection for any thread, one at a time; transactions are begun by hand. Makes no promise yet (`promise`).
+    """Connect for use by any one thread at a time, with explicit transactions. `promise` sets the durability.
 
     Raises:
         ConfigError: this Python's SQLite is too old.
@@ -55,7 +55,7 @@ def connect(
 
 
 def connect_read_only(path: Path, *, patience_s: float = BUSY_TIMEOUT_S, is_still: bool = False) -> sqlite3.Connection:
-    """`is_still`: nobody else has it open, and what lies beside it cannot be used.
+    """`is_still` opens the file as immutable, for when no other process has it open and its log cannot be used.
 
     Raises:
         sqlite3.Error
@@ -65,7 +65,7 @@ def connect_read_only(path: Path, *, patience_s: float = BUSY_TIMEOUT_S, is_stil
 
 
 def connect_scratch(path: Path | None = None, *, in_memory: bool = False, cache_kib: int | None = None) -> sqlite3.Connection:
-    """Without a path a file that has no name, made when the cache is full; or nothing but memory.
+    """Without a path, use an unnamed file that is created when the cache is full, or memory only.
 
     Raises:
         sqlite3.Error
@@ -74,7 +74,7 @@ def connect_scratch(path: Path | None = None, *, in_memory: bool = False, cache_
     db = sqlite3.connect(where, isolation_level=None, check_same_thread=False)
     if cache_kib is not None:
         db.execute(f"PRAGMA cache_size = -{cache_kib}")
-    if not in_memory:  # what is in memory can be rolled back without a file
+    if not in_memory:  # an in-memory database can roll back without a file
         db.execute("PRAGMA journal_mode = OFF")
     return db
 
@@ -89,18 +89,18 @@ def promise(db: sqlite3.Connection, wanted: Durability) -> None:
 
 
 def reuse_log(db: sqlite3.Connection) -> None:
-    """After a file was created: later commits overwrite what that wrote to the write-ahead log, instead of adding to it."""
+    """Call after creating a file, so that later commits overwrite the write-ahead log instead of extending it."""
     db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 def version_of(db: sqlite3.Connection) -> int:
-    """0: new, or nobody has given it any."""
+    """Return 0 for a new or unversioned file."""
     version: int = db.execute("PRAGMA user_version").fetchone()[0]
     return version
 
 
 class Connection(Protocol):
-    """SQLite's own, or a Database inside one of its operations."""
+    """An SQLite connection, or a Database inside one of its operations."""
 
     @property
     def in_transaction(self) -> bool: ...
@@ -109,7 +109,7 @@ class Connection(Protocol):
 
 
 def in_transaction(db: Connection, action: Callable[[], T]) -> T:
-    """What `action` gives; all of what it writes, or nothing."""
+    """Run `action` in one transaction, and return its result."""
     db.execute("BEGIN IMMEDIATE")
     try:
         result = action()

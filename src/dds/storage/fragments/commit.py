@@ -1,7 +1,7 @@
-"""What a commit or a manifest writes to the journal: requests as functions of the index.
+"""Turns commits and manifests into journal operations, given the current index.
 
-Everything is validated against the index before anything is drafted; the draft is one record of the journal, so that a commit
-is there whole or not at all. The encoding record and the manifest are the caller's word; their signatures are checked before.
+Everything is validated against the index before anything is drafted. The draft is one journal record, so a commit is atomic.
+The caller has already verified the signatures of the encoding record and the manifest.
 """
 
 from __future__ import annotations
@@ -26,26 +26,26 @@ from dds.wire.api import ENCODINGS_PER_SEGMENT_MAX, MANIFESTS_PER_CONTENT_MAX
 from dds.wire.segment import FragmentRecord
 
 T = TypeVar("T")
-ReadBack = Callable[[Blob], bytes | None]  # a record that the index knows; None if it is damaged, and then it is written again
+ReadBack = Callable[[Blob], bytes | None]  # reads an indexed record; None if it is damaged and must be written again
 INLINE_IMAGES_BYTES_MAX = 16 * MIB
 
-# Room for manifests that came without a segment, of all publishers together and of one. That of small content has some 600
-# bytes; what comes with a segment is not counted.
+# Quotas for manifests that arrive without a segment, for all publishers together and for each. The manifest of a small object
+# takes about 600 bytes. Manifests that arrive with a segment are not counted.
 STRANGERS_SHARE_OF_CAPACITY = 32
 STRANGER_SHARE_OF_CAPACITY = 512
-OWNERS_SHARE_OF_CAPACITY = 8  # of publishers who have stored a segment here that the manifest names, strangers' included
+OWNERS_SHARE_OF_CAPACITY = 8  # with publishers that stored a listed segment here; includes the strangers' quota
 OWNER_SHARE_OF_CAPACITY = 64
-MANIFEST_ROOM_BYTES_MIN = MIB  # each of these shares has at least so much
-MANIFEST_EXTRA_BYTES = KIB  # that each counts for beside its own: it is indexed, announced and looked at
+MANIFEST_ROOM_BYTES_MIN = MIB  # the minimum of each quota
+MANIFEST_EXTRA_BYTES = KIB  # charged per manifest for indexing, announcing and checking it
 
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """What a receipt says: sums over the segment's stripes."""
+    """The data for a receipt: sums over the segment's stripes."""
 
     fragment_bytes: int
     leaf_count: int
-    manifest_kept: bool | None = None  # whether the manifest that came along is held; None where none came
+    manifest_kept: bool | None = None  # whether the attached manifest is held; None if there was none
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,24 +60,24 @@ class ManifestNote:
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """What became of a commit that had all that it needs."""
+    """The outcome of a commit that had all its fragments."""
 
     manifest_kept: bool | None
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Fragments that came in, against what was here when they were compared."""
+    """Incoming fragments, compared with those already stored."""
 
     images: dict[FragmentRoot, Image]
-    present: frozenset[FragmentRoot]  # the very bytes can be read back here already
+    present: frozenset[FragmentRoot]  # identical bytes are already stored and readable
 
     @property
     def fresh(self) -> list[Image]:
         return [image for root, image in self.images.items() if root not in self.present]
 
     def still_holds(self, rows: Index) -> bool:
-        """Whether what is present still is, and nothing fresh would replace a longer fragment of the same root."""
+        """Return whether the present fragments are still stored, and no fresh one would replace a longer one of its root."""
         for root, image in self.images.items():
             place = rows.place_of(root)
             if root in self.present:
@@ -102,12 +102,12 @@ class CommitPlan:
     encoding_raw: bytes
     manifest: ManifestNote | None
     read_back: ReadBack
-    room: bytes = b""  # its terms: no fragments are needed, and a share that has its filler keeps it
+    room: bytes = b""  # a room's terms; a room needs no fragments, and keeps any filler that it has
 
     def prepare(self, rows: Index) -> Draft[Prepared | None]:
-        """Check that every fragment is there, then say what to write: nothing at all where everything is held already.
+        """Check that every fragment is present, and draft the operations; there are none if everything is already held.
 
-        The result is None when what was carried must be compared again with what is here.
+        The result is None if the inline fragments must be compared with the store again.
         """
         if not self.carried.still_holds(rows):
             return Draft(None)
@@ -125,7 +125,7 @@ class CommitPlan:
         lacks_encoding = encoding is None or self.read_back(encoding) is None
         is_absent = hold is None or hold[2] is not None or not (hold[1] or self.room)
         has_news = lacks_encoding or is_absent or fresh or rows.staged(self.upload, self.owner)
-        if has_news or draft.operations:  # a hold in its record says that a manifest came with a segment
+        if has_news or draft.operations:  # a hold in the same record marks a manifest as sent with a segment
             draft.add_images(fresh)
             if lacks_encoding:
                 self._add_encoding(rows, draft)
@@ -154,7 +154,7 @@ class CommitPlan:
             )
 
     def _kept_size(self, rows: Index, root: FragmentRoot) -> int | None:
-        """Bytes of a sound fragment that this upload has staged, or that the segment holds already."""
+        """Return the size of an intact fragment that this upload has staged or that the segment already holds."""
         place = rows.place_of(root)
         if place is None or place.bad:
             return None
@@ -173,11 +173,11 @@ class CommitPlan:
 def manifest_ops(
     index: Index, manifest: ManifestNote, draft: Draft[T], rank: Rank, read_back: ReadBack, *, is_own_word: bool = False
 ) -> bool:
-    """Add what keeps a manifest, if it is to be kept; whether this very one is held afterwards.
+    """Draft the operations that store a manifest if it qualifies, and return whether it is held afterwards.
 
-    Whoever stores a segment with it, or has stored one that it names, always has a place. All others share a few places for
-    each content, and nobody's manifest makes room for another's: anyone may name any content and date what he signs, and could
-    have every honest manifest of it forgotten. `is_own_word`: the publisher itself sends it, with a segment.
+    A publisher that stores a segment with it, or has stored one that it lists, always gets a slot. All others share a few slots
+    per object. One publisher's manifest never evicts another's, because anyone can sign any ContentID with any date and could
+    otherwise displace every honest manifest. `is_own_word` means that the publisher itself sends it, with a segment.
     """
     held = index.manifest_of(manifest.cid, manifest.publisher)
     crc = crc32(manifest.raw)
@@ -197,8 +197,9 @@ def manifest_ops(
 
 
 def _replaces(index: Index, new: ManifestNote, held_ms: int, held_raw: bytes | None, is_own_word: bool) -> bool:
-    """Of one publisher's manifests the larger wins, as long as a segment that it names is held. Else the later date wins, or
-    what the publisher sends with a segment: its clock may have been wrong."""
+    """Between two manifests of one publisher the larger wins, as long as a segment that it lists is held. Otherwise the later
+    one wins, or the one that the publisher sends with a segment, since its clock may have been wrong.
+    """
     offered, held = parse_stored(new.raw), parse_stored(held_raw)
     if offered is not None and held is not None and offered.dag_bytes != held.dag_bytes:
         is_larger = offered.dag_bytes > held.dag_bytes
@@ -209,10 +210,10 @@ def _replaces(index: Index, new: ManifestNote, held_ms: int, held_raw: bytes | N
 
 
 def draft_manifest(index: Index, manifest: ManifestNote, rank: Rank, capacity_bytes: int, read_back: ReadBack) -> Draft[bool]:
-    """What keeps a manifest that comes without a segment; the result says whether it is held afterwards.
+    """Draft a manifest that arrives without a segment. The result says whether it is held afterwards.
 
     Raises:
-        LimitError: there is no room for more of these.
+        LimitError: the quota for such manifests is used up.
     """
     draft: Draft[bool] = Draft(False)
     draft.result = manifest_ops(index, manifest, draft, rank, read_back)
@@ -222,7 +223,7 @@ def draft_manifest(index: Index, manifest: ManifestNote, rank: Rank, capacity_by
 
 
 def _check_manifest_room(index: Index, manifest: ManifestNote, rank: Rank, capacity_bytes: int) -> None:
-    """Whether a manifest that comes without a segment still has room, so that what comes with one always finds some.
+    """Enforce the quotas for manifests without a segment, so that those sent with one always fit.
 
     Raises:
         LimitError
@@ -243,7 +244,7 @@ def _check_manifest_room(index: Index, manifest: ManifestNote, rank: Rank, capac
 
 
 def check_inline(records: list[FragmentRecord], carried: list[Image]) -> None:
-    """Every fragment carried in a commit is one of its records, at its size.
+    """Check that every inline fragment matches one of the commit's records, including its size.
 
     Raises:
         InputError, IntegrityError, LimitError.

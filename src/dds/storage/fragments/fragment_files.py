@@ -1,8 +1,8 @@
 """Large fragments, one file each: frags/DDDDDDD/NNNNNNNNNN.frag, numbered in sequence, 1,024 to a directory.
 
-Sequence numbers make neighbours in time neighbours on disk, so that one sync of a directory serves all files just written. A
-file is complete and synced before the journal names it; a file which the journal never named is a leftover of a crash and is
-removed at the next start. Numbers are never used twice while the index lives.
+Files written together share a directory, so one directory sync covers them all. A file is complete and synced before the
+journal names it; a file that it never named was left by a crash, and is removed at the next start. Numbers are never reused
+while the index exists.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ class FragmentFiles:
         self._ops, self.directory = ops, directory
         self._lock = threading.Lock()
         self._next = 0
-        self._made: int | None = None  # the directory that was made last
+        self._made: int | None = None  # the directory created last
 
     def start_at(self, number: int) -> None:
-        """The first free number."""
+        """Set the first free number."""
         self._next = number
 
     def directory_of(self, number: int) -> Path:
@@ -96,7 +96,7 @@ class FragmentFiles:
         return number
 
     def unlink(self, numbers: list[int]) -> None:
-        """Remove files for good: their directories are synced, so that no power loss brings one back unseen."""
+        """Remove files and sync their directories, so that a power loss cannot bring them back."""
         for number in numbers:
             self._ops.unlink(self.path(number))
         self.sync_directories(numbers)
@@ -108,7 +108,7 @@ class FragmentFiles:
                 self._ops.sync_directory(directory)
 
     def listing(self, first: int = 0) -> Iterator[tuple[int, int]]:
-        """(number, bytes) of every file in the directories from that of number `first` on."""
+        """List (number, bytes) of every file, starting with the directory that holds number `first`."""
         floor = first // FILES_PER_DIRECTORY
         names = sorted(name for name in os.listdir(self.directory) if _DIRECTORY.fullmatch(name))
         for name in names:

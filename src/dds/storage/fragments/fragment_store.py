@@ -43,8 +43,8 @@ PACKED_BYTES_MAX = 128 * KIB  # smaller fragments go into packs, larger ones int
 STAGED_TTL_MS = 24 * 3600 * 1000
 TRASH_WINDOW_MS = 7 * 24 * 3600 * 1000
 OWNER_BYTES_MAX = 64
-STAGE_MANY_BYTES_MAX = 16 * MIB  # of small fragments in one request
-_HEADROOM_BYTES = 64 * KIB  # of journal and index for one request, beside its blobs
+STAGE_MANY_BYTES_MAX = 16 * MIB  # total of the small fragments in one request
+_HEADROOM_BYTES = 64 * KIB  # journal and index space for one request, besides its blobs
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class StoreConfig:
     trash_window_ms: int = TRASH_WINDOW_MS
     packed_bytes_max: int = PACKED_BYTES_MAX
     pack_bytes: int = PACK_BYTES
-    device_reserve_bytes: int = 16 * MIB  # left free on the device, so that giving back space always works
+    device_reserve_bytes: int = 16 * MIB  # left free on the device, so that freeing space always works
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,14 +67,14 @@ class Stats:
     trash_bytes: int
     table_bytes: int  # overhead: leaf hashes and checksums of fragments
     journal_bytes: int  # overhead: packs without the fragments in them
-    condemned_bytes: int  # overhead: files that are gone from the index and wait to be unlinked
+    condemned_bytes: int  # overhead: files that await unlinking
     index_bytes: int  # overhead
     other_bytes: int  # overhead: format, lock, quarantine
     committed_count: int
     staged_count: int
     trash_count: int
     hold_count: int
-    room_bytes: int = 0  # reserved for heads and logs, which lie outside the store
+    room_bytes: int = 0  # reserved for heads and logs, which are stored elsewhere
 
     @property
     def overhead_bytes(self) -> int:
@@ -100,12 +100,12 @@ class FragmentStore(FragmentReader):
         clock: Callable[[], int] = wall_clock_ms,
         ops: FileOps | None = None,
     ) -> None:
-        """Open, making the directory first where there is none, and recover from whatever happened before.
+        """Open the store, creating its directory if needed, and recover from any crash.
 
         `clock` gives milliseconds since the epoch; it may jump.
 
         Raises:
-            ConfigError: in use by another process, not ours, open to others, or not a store.
+            ConfigError: in use by another process, owned by another user, open to others, or not a store.
             UnsupportedVersion: made by a newer release.
             StorageError: the disk failed.
         """
@@ -141,7 +141,7 @@ class FragmentStore(FragmentReader):
         self.time = StoreTime(clock, index.newest_ms(), index.get("wall_ms"))
 
     def close(self) -> None:
-        """Note in the journal that all is durable, and let go of the directory. Calling it twice is harmless."""
+        """Record a clean shutdown in the journal, and unlock the directory. Idempotent."""
         if self.writer.closed:
             return
         try:
@@ -172,10 +172,10 @@ class FragmentStore(FragmentReader):
     def stage(
         self, upload_id: bytes, owner: bytes, data: Buffer | ImageBuffer, *, root: FragmentRoot | None = None
     ) -> FragmentRoot:
-        """Keep a fragment durably under (upload, owner); the same one twice is kept once. Returns its root.
+        """Store a fragment durably under (upload, owner), and return its root. Idempotent.
 
         Raises:
-            IntegrityError: the bytes do not give `root`; nothing is kept.
+            IntegrityError: the bytes do not match `root`; nothing is kept.
             DiskFullError: the quota or the device is full.
             StorageError
         """
@@ -192,7 +192,7 @@ class FragmentStore(FragmentReader):
         """Stage several fragments, all or none, with one sync of the journal. Returns their roots in order.
 
         Raises:
-            IntegrityError: the bytes do not give `roots`.
+            IntegrityError: the bytes do not match `roots`.
             DiskFullError, StorageError.
             LimitError: more than 16 MiB of small fragments together.
         """
@@ -204,7 +204,7 @@ class FragmentStore(FragmentReader):
             raise LimitError("too many bytes of small fragments in one request")
         with disk_errors("staging a fragment"), self._reserving(staged):
             while not self._stage_once(upload_id, owner, self._compare(staged)):
-                continue  # what was there has changed meanwhile: look again
+                continue  # the stored fragments changed meanwhile: compare again
         return [image.root for image in staged]
 
     def _stage_once(self, upload: bytes, owner: bytes, wanted: Wanted) -> bool:
@@ -222,10 +222,10 @@ class FragmentStore(FragmentReader):
         return self._submit_with_files(prepare, files)
 
     def _compare(self, incoming: list[Image]) -> Wanted:
-        """Set what comes in against what is here.
+        """Compare incoming fragments with the stored ones.
 
         A root does not bind the zero bytes that pad its last leaf, so fragments that differ in trailing zeros share one root.
-        They are one fragment, kept at the longest length seen; each record's own size says how much of it is meant.
+        They are one fragment, kept at the longest length seen; each record's own size says how much of it is used.
         """
         images: dict[FragmentRoot, Image] = {}
         for image in sorted(incoming, key=lambda image: len(image.data)):
@@ -243,7 +243,7 @@ class FragmentStore(FragmentReader):
         return Wanted(images, frozenset(present))
 
     def _is_there(self, image: Image, place: FragmentPlace) -> bool:
-        """Whether these very bytes can be read back; a damaged copy is none, and is then replaced."""
+        """Return whether identical bytes can be read back. A damaged copy does not count, and is then replaced."""
         if place.size < len(image.data):
             return False
         try:
@@ -264,7 +264,7 @@ class FragmentStore(FragmentReader):
         return {self.files.directory_of(number) for number in files.values()}
 
     def _submit_with_files(self, prepare: Callable[[Index], Draft[bool]], files: dict[FragmentRoot, int]) -> bool:
-        """Submit; files that the journal then does not name are removed again. In doubt they stay until the next start."""
+        """Submit a request, and remove the files that the journal does not name. If unsure, leave them until the next start."""
         try:
             outcome = self.writer.submit(prepare)
         except StorageError:
@@ -300,17 +300,17 @@ class FragmentStore(FragmentReader):
         manifest: ManifestNote | None = None,
         room: Room | None = None,
     ) -> Committed:
-        """Make all fragments of `index` permanent, together with the encoding record and a manifest: all or nothing, durable.
+        """Make all fragments of `index` permanent, together with the encoding record and a manifest: atomically and durably.
 
-        Each must be staged under (upload, owner), carried in `inline`, or be held for this segment already - even in the
-        trash, from which a commit restores. `encoding_raw` is `encoding` as signed, kept as it is. Twice is harmless.
-        A `room` needs no fragments, and takes their bytes from the quota.
+        Each must be staged under (upload, owner), carried in `inline`, or be held for this segment already; a commit also
+        restores from the trash. `encoding_raw` is `encoding` as signed, kept as it is. Idempotent. A `room` needs no fragments,
+        and takes their bytes from the quota.
 
         Raises:
             InputError: the segment has no such index, or an inline fragment belongs to none of its records.
             NotFoundError: fragments are missing; field `missing` lists their roots in hex.
             IntegrityError: a fragment's size is not its record's.
-            LimitError: more encodings of one segment, or inline bytes, than are kept.
+            LimitError: more encodings of one segment, or inline bytes, than allowed.
             DiskFullError, StorageError.
         """
         _check_upload(upload_id, owner)
@@ -339,7 +339,7 @@ class FragmentStore(FragmentReader):
         return Committed(size, sum(record.leaf_count for record in records), done.manifest_kept)
 
     def drop_filler(self, hold: HoldKey, room: Room, size: int) -> bool:
-        """Make a share of `size` bytes a room, and give its fragments up for good; whether it had any."""
+        """Turn a share of `size` bytes into a room and delete its fragments. Returns whether it had any."""
 
         def prepare(rows: Index) -> Draft[bool]:
             found = rows.hold_of(*hold)
@@ -352,9 +352,9 @@ class FragmentStore(FragmentReader):
             return self.writer.submit(prepare)
 
     def release(self, segment_id: SegmentID, index: int, segment_root: SegmentRoot | None = None) -> int:
-        """Move what is held for an index (of one encoding, or of all) to the trash; returns how many holds. Idempotent.
+        """Move a share (of one encoding, or of all) to the trash, and return the number of holds. Idempotent.
 
-        The trash keeps it for the window of the configuration; a commit within it restores, after it `sweep` purges.
+        Within the configured trash window a commit restores it; afterwards `sweep` purges it.
         """
 
         def prepare(rows: Index) -> Draft[int]:
@@ -370,7 +370,7 @@ class FragmentStore(FragmentReader):
             return self.writer.submit(prepare)
 
     def restore(self, hold: HoldKey) -> bool:
-        """Take a share out of the trash again; whether it was there."""
+        """Restore a share from the trash, and return whether it was there."""
 
         def prepare(rows: Index) -> Draft[bool]:
             found = rows.hold_of(*hold)
@@ -384,8 +384,8 @@ class FragmentStore(FragmentReader):
     # Sealing
 
     def seal(self, root: FragmentRoot, holder: bytes) -> bool:
-        """Replace a fragment's image by one that is sealed for `holder`; it reads as before. The old one goes when the new one
-        is durable. False: it is not here, is sealed already, or was moved or replaced meanwhile.
+        """Replace a fragment's image with one sealed for `holder`; reads are unaffected. The old image is deleted once the new
+        one is durable. Returns False if the fragment is missing, already sealed, or was moved or replaced meanwhile.
 
         Raises:
             NotFoundError, CorruptError, DiskFullError, StorageError: it stays as it was.
@@ -411,11 +411,11 @@ class FragmentStore(FragmentReader):
     # Manifests
 
     def put_manifest(self, manifest: ManifestNote, rank: Rank = Rank.ALONE) -> bool:
-        """Keep a manifest durably that comes without a segment; whether it is held now. False when a better one of the same
-        publisher, or those of enough others, are.
+        """Durably store a manifest that arrives without a segment. Returns False if the store has a better one from the same
+        publisher, or enough from others.
 
         Raises:
-            LimitError: there is no room for more that come alone.
+            LimitError: the quota for such manifests is used up.
             DiskFullError, StorageError.
         """
         capacity_bytes = self.config.capacity_bytes
@@ -423,7 +423,7 @@ class FragmentStore(FragmentReader):
             return self.writer.submit(lambda index: draft_manifest(index, manifest, rank, capacity_bytes, self.read_back))
 
     def drop_manifests(self, cid: CID, publisher: PublisherID | None = None) -> int:
-        """Forget a content's manifests, of one publisher or all; returns how many."""
+        """Delete an object's manifests, of one publisher or of all, and return how many."""
 
         def prepare(index: Index) -> Draft[int]:
             rows = [row[0] for row in index.manifest_rows(cid) if publisher in (None, row[0])]
@@ -435,7 +435,7 @@ class FragmentStore(FragmentReader):
     # Space
 
     def stats(self) -> Stats:
-        """What is used for what, exact to the byte at an instant without writers."""
+        """Return the space usage, exact to the byte. Writers are paused meanwhile."""
         with self.writer.quiet():
             totals, room_bytes = dict(self.index.totals), self.index.room_bytes
             packs = self.log.bytes_total
@@ -458,14 +458,14 @@ class FragmentStore(FragmentReader):
         )
 
     def _used_estimate(self) -> int:
-        """`used` and the rooms, without holding writers off."""
+        """Estimate `used` plus the rooms, without pausing writers."""
         t = self.index.totals
         own_files = t["committed_bytes"] + t["staged_bytes"] + t["trash_bytes"] + t["table_bytes"] - t["packed_bytes"]
         return own_files + t["doomed_bytes"] + self.log.bytes_total + self.home.index_bytes() + self.index.room_bytes
 
     @contextmanager
     def _reserving(self, incoming: list[Image], extra: int = 0) -> Iterator[None]:
-        """Claim room under the quota before anything is written."""
+        """Reserve space under the quota before anything is written."""
         wanted = sum(image.length for image in incoming) + extra + _HEADROOM_BYTES
         room = self.ops.free_bytes(self.home.path) - self.config.device_reserve_bytes
         with self._reserve_lock:

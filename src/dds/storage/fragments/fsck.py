@@ -1,10 +1,9 @@
-"""Checking a store that no process uses: is every byte what it should be, and is every byte accounted for?
+"""Checks an offline store: every byte must be intact and accounted for.
 
-The journal is read from its first record and an index built from it, apart from the store's own. Then: every fragment, encoding
-record and manifest that is named is read and checked (`deep` recomputes Merkle roots); the store's own index must say the same;
-every file in the directory must be accounted for, and their sizes must add up to committed + staged + trash + overhead, to the
-byte. What a crash may leave behind - a torn tail, a file that was not named yet - is a note, not a problem: the next start
-removes it. Nothing is changed without `repair`.
+A second index is built from the full journal. Every fragment, encoding record and manifest in it is read and checked (`deep`
+recomputes Merkle roots), and the store's own index must agree with it. Every file in the directory must be accounted for, and
+the sizes must add up exactly to committed + staged + trash + overhead. Crash leftovers (a torn tail, a file not yet in the
+journal) are notes, not problems, because the next start removes them. Nothing is changed without `repair`.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from dds.storage.fragments.recovery import Recovery, quarantine, replay
 from dds.storage.fragments.store_home import INDEX_FILES, StoreHome
 
 PROBLEMS_MAX = 1000  # listed one by one; more are only counted
-_INDEX_ONLY = ("doomed_bytes", "file_count")  # of the totals: what waits to be unlinked is not in the journal
+_INDEX_ONLY = ("doomed_bytes", "file_count")  # these totals include pending unlinks, which are not in the journal
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +46,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Report:
-    """What was found. Sizes in bytes; `space` holds every label of used space, `walked_bytes` what the directory adds up to."""
+    """The findings, in bytes. `space` breaks down the used space by label; `walked_bytes` is the directory's total."""
 
     path: str
     deep: bool
@@ -94,11 +93,11 @@ class Report:
 
 
 def fsck(path: Path, *, repair: bool = False, deep: bool = False, ops: FileOps | None = None) -> Report:
-    """Check a store; with `repair` also bring it into order, never deleting what may be somebody's bytes.
+    """Check a store; `repair` also fixes it, but never deletes anything that may be stored data.
 
     Raises:
-        ConfigError: not a store, not ours, or in use by another process.
-        StorageError: the disk failed in another way than by wrong bytes.
+        ConfigError: not a store, owned by another user, or in use by another process.
+        StorageError: a disk failure other than corruption.
     """
     ops = ops or FileOps()
     with disk_errors("checking the store"):
@@ -152,7 +151,7 @@ class _Check:
         self._orphans: list[int] = []
         self._rotten: list[bytes] = []
         self._torn_bytes = 0
-        self._doomed: set[int] = set()  # files that the store's own index will unlink: their records may be compacted away
+        self._doomed: set[int] = set()  # files due to be unlinked; compaction may have dropped their records
 
     def run(self) -> _Checked:
         own = self._copy_index()
@@ -172,7 +171,7 @@ class _Check:
     # The store's own index
 
     def _copy_index(self) -> Index | None:
-        """A copy of the index, brought up to the end of the journal as the next start would. None: it must be rebuilt."""
+        """Copy the index and replay the rest of the journal, as the next start would. None means that it must be rebuilt."""
         self._floor = 0
         self._applied = (0, 0)
         if not self._home.index.exists():
@@ -201,7 +200,7 @@ class _Check:
         return Index(self._scratch / "own.db")
 
     def _same(self, own: Index, true: Index) -> bool:
-        """Whether two indexes say the same; the first difference of each table is reported."""
+        """Compare two indexes, and report the first difference in each table."""
         same = True
         for table in CONTENTS:
             for mine, truth in zip_longest(own.contents(table), true.contents(table)):
@@ -216,7 +215,7 @@ class _Check:
                 same = False
         return same
 
-    # What the journal says
+    # The journal's contents
 
     def _read_journal(self, true: Index, own: Index | None) -> None:
         torn = replay(true, self._log, self._found, self._applied)
@@ -304,7 +303,7 @@ class _Check:
             self._report.problem("orphan", f"{size} bytes in a file that the journal does not list", file=number)
 
     def _add_up(self, true: Index) -> None:
-        """Used space by label from the journal, and the same from the directory: they must agree to the byte."""
+        """Total the used space from the journal and from the directory. The two must agree exactly."""
         totals, home = true.totals, self._home
         walked, strangers = 0, 0
         for file in _walk(home.path):
@@ -365,7 +364,7 @@ def _shown(row: tuple[object, ...] | None) -> str:
 
 
 def _repair(path: Path, ops: FileOps, checked: _Checked) -> list[Finding]:
-    """Bring a store into order: set damage and orphans aside, rebuild a wrong index, recover, mark what is rotten."""
+    """Quarantine damage and orphans, rebuild a wrong index, recover, and mark corrupt fragments."""
     done: list[Finding] = []
     home = StoreHome(path, ops, create=False)
     try:
@@ -396,7 +395,7 @@ def _fill(log: PackLog, damage: Damage) -> None:
 
 
 def _reopen(path: Path, ops: FileOps, rotten: list[bytes]) -> None:
-    """A start recovers; then what is rotten is remembered, so that it no longer counts as held."""
+    """Open the store to run recovery, then mark the corrupt fragments so that they no longer count as held."""
     with FragmentStore(path, StoreConfig(capacity_bytes=0), ops=ops) as store, store.writer.quiet():
         store.index.begin()
         store.index.db.executemany("UPDATE fragments SET bad = 1 WHERE root = ?", [(root,) for root in rotten])

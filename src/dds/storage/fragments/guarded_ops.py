@@ -15,7 +15,7 @@ from dds.storage.disk.fileops import FileOps
 
 
 class GuardedOps(FileOps):
-    """Checks before whatever takes a path, and before each write."""
+    """Checks the store's path before every operation that takes a path, and before each write."""
 
     def __init__(self, ops: FileOps, is_in_place: Callable[[], bool]) -> None:
         self._ops, self._is_in_place = ops, is_in_place

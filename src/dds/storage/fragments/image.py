@@ -1,16 +1,16 @@
-"""The image of a fragment at rest: its bytes with everything that is needed to check them alone (docs/spec/fragment-store.md).
+"""The image of a fragment at rest: its bytes, and everything needed to verify them (docs/spec/fragment-store.md).
 
     head        b"DDSFRAG1" | root 32 | size u32 | CRC of the leaf hashes u32 | CRC of the head so far and the block table u32
     block table CRC-32 of every 64 KiB block of the data, u32 each
     leaf hashes 32 bytes for each leaf of 3,968 bytes
     data        the fragment itself
 
-A sealed image begins with b"DDSSEAL1", has its holder's NodeID behind the head, and whole sealed leaves for data: the block
-table is of those, the leaf hashes are the fragment's own. It reads like any other.
+A sealed image begins with b"DDSSEAL1", has its holder's NodeID after the head, and full sealed leaves as data. Its block table
+covers those, while the leaf hashes are the original fragment's. It reads like any other.
 
-All numbers are big endian. The same image is a file of its own or lies inside a pack. A range read checks the head and the
-blocks that it touches, nothing else; a proof reads the leaf hashes and the leaves asked for, so an audit never reads a whole
-fragment. A CRC finds what a disk did by accident; against an adversary stands the Merkle root, which `verify_deep` recomputes.
+All numbers are big endian. An image is either a file or part of a pack. A range read checks the head and the blocks that it
+touches, nothing else; a proof reads the leaf hashes and the leaves asked for, so an audit never reads a whole fragment. The
+CRCs detect disk errors. The Merkle root, which a deep `verify` recomputes, detects tampering.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ ViewAt = Callable[[int, int], bytes | memoryview]  # the same, but need not copy
 
 
 class Layout(NamedTuple):
-    """Where things lie in an image, in bytes from its start."""
+    """The offsets of an image's parts, in bytes from its start."""
 
     leaves_at: int
     data_at: int
@@ -74,7 +74,7 @@ class Image:
 
 
 class ImageBuffer:
-    """Room for one fragment. A large one lies where its image needs it, so that it goes to the disk without a copy.
+    """A buffer for one fragment. A large one is placed at its offset in the image, so that it is written without a copy.
 
     Fill all of `data`, and leave it unchanged while the store has it.
     """
@@ -101,10 +101,10 @@ def build_image(fragment: Buffer | ImageBuffer) -> Image:
 
 
 def build_sealed(root: FragmentRoot, data: bytes, holder: bytes) -> Image:
-    """The image that is to replace a fragment's, proven to give it back. Costs about half a second for 1 MiB.
+    """Build a fragment's sealed image, and check that it unseals correctly. Takes about half a second for 1 MiB.
 
     Raises:
-        CorruptError: it would not.
+        CorruptError: it does not.
     """
     assert len(holder) == ID_BYTES
     sealed = seal_leaves(seal_key(holder, root), data)
@@ -135,7 +135,7 @@ class _Head(NamedTuple):
 
 
 def _read_head(read: ViewAt, root: FragmentRoot, size: int) -> _Head:
-    """The checked head and block table of the fragment that should be there."""
+    """Read and verify the head and block table of the expected fragment."""
     where, table_at = layout_of(size), HEAD_BYTES
     raw = bytes(read(where.leaves_at, 0))
     if raw.startswith(SEALED_MAGIC):
@@ -158,7 +158,7 @@ def corrupt(root: bytes, why: str) -> CorruptError:
 
 
 def read_range(read: ViewAt, root: FragmentRoot, size: int, offset: int, length: int) -> bytes | memoryview:
-    """Bytes [offset, offset + length) of a fragment, every touched block checked.
+    """Read bytes [offset, offset + length) of a fragment, verifying every block touched.
 
     Raises:
         CorruptError: a checksum fails, or the image is not this fragment's.
@@ -175,7 +175,7 @@ def _read_plain(read: ViewAt, root: FragmentRoot, head: _Head, offset: int, leng
 
 
 def read_sealed(read: ReadAt, root: FragmentRoot, size: int, holder: bytes, first: int, count: int) -> bytes:
-    """Leaves [first, first + count) as `holder` seals them: read where they lie so, and else made, which is slow.
+    """Return leaves [first, first + count) sealed for `holder`. This is slow unless they are stored sealed.
 
     Raises:
         CorruptError

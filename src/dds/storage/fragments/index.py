@@ -1,11 +1,11 @@
-"""The index of a store: where every fragment lies and who names it, in SQLite (docs/spec/fragment-store.md).
+"""A store's SQLite index: where each fragment is, and what refers to it (docs/spec/fragment-store.md).
 
-It is only an index. All of it follows from applying the journal's operations in order (`apply`), it notes in the same
-transaction how far it has come, and it can be thrown away. So it runs with synchronous=NORMAL: after a power loss it may be
-behind, never wrong, and the rest is replayed.
+The index is derived by applying the journal's operations in order (`apply`), and records its journal position in the same
+transaction. It can be discarded, so it runs with synchronous=NORMAL: after a power loss it may lag, and the rest is replayed.
 
-A fragment's state follows from what names it: an unreleased hold makes it committed, else a stage staged, else a released hold
-trash; what nothing names is gone, and its file doomed to be unlinked. Totals are counted in the same transaction, to the byte.
+A fragment's references set its state: committed with an unreleased hold, else staged with a stage, else trash with a released
+hold. An unreferenced fragment is dropped, and its file is queued for unlinking ("doomed"). Totals are exact, and are updated in
+the same transaction.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from dds.storage.fragments.journal import (
 from dds.storage.fragments.storetime import StoreTime
 
 OWN_FILE = 0  # `home` of a fragment that is not in a pack
-CACHE_KIB = 2048  # of SQLite's page cache, per connection
+CACHE_KIB = 2048  # SQLite's page cache, per connection
 _ROOT = 32
 
 _SCHEMA = """
@@ -63,7 +63,7 @@ CREATE TABLE manifests(cid BLOB, publisher BLOB, created_ms INT, pack INT, at IN
 """
 _ROOMS_SCHEMA = "CREATE TABLE IF NOT EXISTS rooms(hid INTEGER PRIMARY KEY, terms BLOB, size INT)"
 
-# Every table's content without the numbers that only this file knows (hid) and what is not in the journal (bad).
+# Every table's content, without the local ids (hid) and the flags that are not in the journal (bad).
 CONTENTS = {
     "fragments": "SELECT root, size, home, place, length, state FROM fragments ORDER BY root",
     "files": "SELECT id, length FROM files WHERE NOT doomed ORDER BY id",
@@ -82,11 +82,11 @@ class State(IntEnum):
     COMMITTED = 0
     STAGED = 1
     TRASH = 2
-    UNNAMED = 3  # within a replay only: what names it may come later in the journal
+    UNNAMED = 3  # only during a replay: a reference may follow later in the journal
 
 
 class FragmentPlace(NamedTuple):
-    """Where a fragment's image lies: in pack `home` at offset `place`, or (home 0) in file number `place`."""
+    """The location of a fragment's image: offset `place` in pack `home`, or file number `place` if `home` is 0."""
 
     size: int
     home: int
@@ -121,7 +121,7 @@ FROM fragments WHERE root = ?1
 
 
 def connect(path: Path, *, read_only: bool = False) -> sqlite3.Connection:
-    """Read-only is a matter of this connection: the file is another one's to write, and its log has to be shared."""
+    """Read-only applies to this connection only, because it must share the write-ahead log with the writer."""
     db = sqlite_file.connect(path, cache_kib=CACHE_KIB)
     db.execute("PRAGMA temp_store = MEMORY")
     if read_only:
@@ -194,7 +194,7 @@ class Index:
         self.set("applied_offset", offset)
 
     def newest_ms(self) -> int:
-        """The latest moment of the store's time that is known here."""
+        """The latest store time that the index has seen."""
         query = (
             "SELECT max((SELECT ifnull(max(at_ms), 0) FROM staged), "
             "(SELECT ifnull(max(released_ms), 0) FROM holds WHERE released_ms IS NOT NULL))"
@@ -220,11 +220,11 @@ class Index:
             self._settle(root)
 
     def begin_replay(self) -> None:
-        """From here on nothing is dropped for want of a name: compaction may have moved the name further down the journal."""
+        """Stop dropping unreferenced entries: compaction may have moved their references later in the journal."""
         self._replaying = True
 
     def end_replay(self) -> None:
-        """The journal is at its end: what nothing names or holds now is gone."""
+        """Drop the entries that are still unreferenced at the end of the journal."""
         self._replaying = False
         for (root,) in self.db.execute("SELECT root FROM fragments WHERE state = 3").fetchall():
             self._settle(root)
@@ -265,7 +265,7 @@ class Index:
                 assert_never(op)
 
     def _place(self, root: bytes, place: FragmentPlace, touched: dict[bytes, None]) -> None:
-        """A fragment's image lies here now, wherever it lay before."""
+        """Set the location of a fragment's image, replacing any earlier one."""
         old = self.place_of(root)
         if old is not None:
             self._count(old, -1)
@@ -301,7 +301,7 @@ class Index:
             totals["packed_bytes"] += sign * place.length
 
     def _settle(self, root: bytes) -> None:
-        """Give a fragment the state that follows from what names it now."""
+        """Update a fragment's state from its current references."""
         row = self.db.execute(_PLACE_AND_NAMES, (root,)).fetchone()
         if row is None:
             return
@@ -319,7 +319,7 @@ class Index:
             self.db.execute("UPDATE fragments SET state = ? WHERE root = ?", (int(state), root))
 
     def _state_of(self, held: int | None, is_staged: int) -> State | None:
-        """`held`: None without a hold, 0 if all are released."""
+        """`held` is None without a hold, and 0 if all holds are released."""
         if held:
             return State.COMMITTED
         if is_staged:
@@ -415,7 +415,7 @@ class Index:
         for (length,) in self.db.execute(delete, (segment, segment_root)).fetchall():
             self.totals["blob_bytes"] -= length
 
-    # Looking things up
+    # Lookups
 
     def place_of(self, root: bytes) -> FragmentPlace | None:
         query = "SELECT size, home, place, length, state, bad FROM fragments WHERE root = ?"
@@ -429,7 +429,7 @@ class Index:
         return row
 
     def room_of(self, segment: bytes, segment_root: bytes, index: int) -> Reserve | None:
-        """What makes a hold a room."""
+        """Return the reservation of a hold that is a room."""
         query = "SELECT terms, size FROM holds JOIN rooms USING(hid) WHERE segment = ? AND segment_root = ? AND idx = ?"
         row = self.db.execute(query, (segment, segment_root, index)).fetchone()
         return None if row is None else Reserve(segment, segment_root, index, *row)
@@ -481,7 +481,7 @@ class Index:
         return None if row is None else (row[0], Blob(*row[1:]))
 
     def manifests_to_read(self, cid: bytes, limit: int) -> list[tuple[bytes, int, Blob]]:
-        """(publisher, rank, blob) of at most `limit`, the highest rank first, in it the newest."""
+        """List up to `limit` (publisher, rank, blob), by descending rank, then newest first."""
         query = (
             "SELECT publisher, ifnull(rank, 0), pack, at, length, crc FROM manifests "
             "LEFT JOIN manifest_ranks USING(cid, publisher) WHERE cid = ? ORDER BY 2 DESC, created_ms DESC, publisher LIMIT ?"
@@ -489,7 +489,7 @@ class Index:
         return [(row[0], row[1], Blob(*row[2:])) for row in self.db.execute(query, (cid, limit)).fetchall()]
 
     def contents(self, table: str) -> Iterator[tuple[object, ...]]:
-        """All rows of one of CONTENTS, in key order: two indexes of one journal give the same."""
+        """List the rows of one of CONTENTS in key order. Two indexes of the same journal give the same rows."""
         yield from self.db.execute(CONTENTS[table])
 
 

@@ -1,9 +1,9 @@
-"""What a record of the store's journal says: the operations, their bytes and their limits (docs/spec/fragment-store.md).
+"""The operations in a store's journal, with their encoding and limits (docs/spec/fragment-store.md).
 
 A record is one acknowledged request: a list of operations and the blobs they name (fragment images, encoding records,
-manifests), which lie end to end behind it. Applied in the order of the journal they give the index, always the same one: each
-operation is a plain fact about one key, the newest wins, and nothing in it depends on a clock or on what a disk says today.
-This module is pure; `packs` frames records, `index` applies them.
+manifests), which follow it end to end. Applying the records in order always gives the same index: each operation is a plain
+fact about one key, the newest wins, and none depends on a clock or on the current state of the disk. This module is pure;
+`packs` frames records, `index` applies them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ BODY_BYTES_MAX = 32 * MIB
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Base of all. Blob positions (`at`) are bytes from the start of the record's body."""
+    """The base class. Blob positions (`at`) are offsets into the record's body."""
 
 
 class Put(Operation, frozen=True, tag=1):
@@ -73,7 +73,7 @@ class Encoding(Operation, frozen=True, tag=5):
 class Hold(Operation, frozen=True, tag=6):
     """The fragments `roots` (end to end, 32 bytes each) are held for an index of a segment; they leave `upload`'s stage.
 
-    `released_ms` is set only by compaction, which writes a hold that is in the trash as what it is.
+    `released_ms` is set only by compaction, when it rewrites a hold that is in the trash.
     """
 
     segment: bytes
@@ -119,11 +119,11 @@ class DropManifest(Operation, frozen=True, tag=10):
 
 
 class Close(Operation, frozen=True, tag=11):
-    """The store was closed in good order: all before is durable."""
+    """The store was closed cleanly, so all earlier records are durable."""
 
 
 class Reserve(Operation, frozen=True, tag=12):
-    """A hold is a room (`terms`: wire/rooms.py): it names no fragments any more, and `size` bytes of the quota are its own."""
+    """A hold becomes a room (`terms`: wire/rooms.py): it drops its fragments, and reserves `size` bytes of the quota."""
 
     segment: bytes
     segment_root: bytes

@@ -1,8 +1,8 @@
 """Finds a store's manifests by segment, without reading all of them.
 
 A manifest is filed under its *anchors*: at most three of the segments that it names, so the table stays small and the copies of
-a large content's manifest stay few. The table is derived. Triggers queue every manifest that changes, also when an older
-release or a replay writes the index, and `catch_up` files them later, off the path of a commit.
+a large object's manifest stay few. The table is derived. Triggers queue every manifest that changes, also when an older release
+or a replay writes the index, and `catch_up` files them later, off the path of a commit.
 Source: docs/spec/manifest.md, "Reconciling".
 """
 
@@ -29,7 +29,7 @@ from dds.wire.manifest_sync import DIGEST_BYTES
 
 FILED_AT_ONCE: Final = 64  # manifests; writers wait meanwhile
 FILED_BYTES_AT_ONCE: Final = 256 * KIB
-PER_SEGMENT_MAX: Final = 1 << 16  # that are looked at; a segment has fewer blocks
+PER_SEGMENT_MAX: Final = 1 << 16  # manifests examined; a segment has fewer blocks
 
 
 class Anchored(NamedTuple):
@@ -42,8 +42,9 @@ class Anchored(NamedTuple):
 
 
 def anchors_of(manifest: Manifest, is_held: Callable[[SegmentID], bool]) -> set[SegmentID]:
-    """The first and the last segment that it names, and that of its root block: where puts send it. On a node that holds none
-    of these, also the first that the node does hold."""
+    """Return the segments that puts send a manifest to: its first, its last, and that of its root block. On a node that holds
+    none of these, add the first one that it does hold.
+    """
     named, body = named_segments(manifest), manifest.body
     anchors = {*named[:1], *named[-1:], *(body.segments[run.segment].segment_id for run in body.runs[-1:])}
     if not any(map(is_held, anchors)):
@@ -52,7 +53,7 @@ def anchors_of(manifest: Manifest, is_held: Callable[[SegmentID], bool]) -> set[
 
 
 def catch_up(store: FragmentStore) -> bool:
-    """File some of the manifests that changed; whether more may be waiting.
+    """Index some of the changed manifests, and return whether more may be waiting.
 
     Raises:
         StorageError
@@ -100,7 +101,7 @@ def anchored(store: FragmentStore, segment: SegmentID, rank_min: Rank = Rank.ALO
 
 
 def digest_of(manifests: Iterable[Anchored]) -> bytes:
-    """Equal on nodes that hold the same manifests of a segment."""
+    """Return a digest that is equal on nodes that hold the same manifests of a segment."""
     parts = (
         each.cid + each.publisher + struct.pack(">QII", each.created_ms, each.blob.length, each.blob.crc) for each in manifests
     )
@@ -108,8 +109,8 @@ def digest_of(manifests: Iterable[Anchored]) -> bytes:
 
 
 def unsettled_after(store: FragmentStore, cid: bytes, limit: int) -> tuple[list[CID], CID | None]:
-    """Of the next `limit` manifests behind a content: the contents with one that came alone or has no anchor here, and the last
-    content looked at; None at the end.
+    """Scan the next `limit` manifests after a ContentID. Returns the objects whose manifest arrived alone or has no anchor
+    here, and the last ContentID scanned (None at the end).
 
     Raises:
         StorageError

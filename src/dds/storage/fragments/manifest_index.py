@@ -4,7 +4,7 @@ Anyone can sign and send a manifest for any content at no cost. So the index rec
 from a publisher that stored a segment that they list (`Rank`). Those are served first and are never displaced by the others.
 This module counts; commit.py enforces the limits.
 
-That a manifest came with a segment is visible in the journal only until compaction. After an index rebuild some manifests
+The journal shows that a manifest came with a segment only until it is compacted. After an index rebuild some manifests
 therefore rank lower, without being deleted, until the node checks them again (node/keep/manifest_keeper.py).
 Source: docs/spec/manifest.md.
 """
@@ -19,15 +19,15 @@ from dds.storage.fragments.journal import Manifest
 
 
 class Rank(IntEnum):
-    """Why a manifest is here. The order is that in which readers get them."""
+    """How a manifest arrived. Readers get the highest rank first."""
 
-    ALONE = 0  # sent by somebody who, as far as is known, has stored nothing of it here
-    OWNED = 1  # sent alone, by somebody who has stored a segment here that it names, or pays for one
+    ALONE = 0  # sent alone, by a publisher with no known segment of it here
+    OWNED = 1  # sent alone, by a publisher that stored or pays for a listed segment here
     STORED = 2  # came with a segment
 
 
 class Room(NamedTuple):
-    """What manifests take that did not come with a segment."""
+    """The space used by manifests that arrived without a segment."""
 
     size: int = 0  # bytes
     manifests: int = 0
@@ -67,7 +67,7 @@ COMMIT;
 
 
 def prepare(db: sqlite3.Connection) -> None:
-    """Make the tables where they are missing, and count anew: an older release may have written meanwhile."""
+    """Create missing tables and recount, since an older release may have written to the store."""
     db.executescript(_TABLES)
     for table, script in (("manifest_anchors", _ANCHOR_TABLES), ("pointers", _POINTER_TABLES)):
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (table,)).fetchone() is None:
@@ -75,7 +75,7 @@ def prepare(db: sqlite3.Connection) -> None:
 
 
 def put(db: sqlite3.Connection, op: Manifest, pack: int, at: int) -> int:
-    """A publisher's manifest of a content lies at `at` of `pack` now. Returns how many more bytes of manifests are held."""
+    """Record a manifest's location (`at` in `pack`), and return the change in manifest bytes."""
     rank = rank_of(db, op.cid, op.publisher)
     freed = _remove(db, op.cid, op.publisher, rank)
     row = (op.cid, op.publisher, op.created_ms, pack, at, op.length, op.crc)
@@ -86,14 +86,14 @@ def put(db: sqlite3.Connection, op: Manifest, pack: int, at: int) -> int:
 
 
 def drop(db: sqlite3.Connection, cid: bytes, publisher: bytes) -> int:
-    """Forget one; returns how many bytes it had."""
+    """Delete a manifest's entry, and return its size."""
     freed = _remove(db, cid, publisher, rank_of(db, cid, publisher))
     db.execute("DELETE FROM manifest_ranks WHERE cid = ? AND publisher = ?", (cid, publisher))
     return freed
 
 
 def raise_rank(db: sqlite3.Connection, cid: bytes, publisher: bytes, rank: Rank) -> bool:
-    """Note how a publisher's manifest came, before it is put or after; what was better already stays. Whether that is news."""
+    """Raise a manifest's rank, before or after it is put, and return whether the rank changed."""
     before = rank_of(db, cid, publisher)
     if rank <= before:
         return False
@@ -111,26 +111,26 @@ def rank_of(db: sqlite3.Connection, cid: bytes, publisher: bytes) -> Rank:
 
 
 def strangers(db: sqlite3.Connection, cid: bytes) -> int:
-    """How many manifests of a content are here that came alone, from nobody who has stored any of it."""
+    """Count an object's manifests of rank ALONE."""
     query = "SELECT count(*) FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher) WHERE cid = ? AND rank IS NULL"
     count: int = db.execute(query, (cid,)).fetchone()[0]
     return count
 
 
 def room_of(db: sqlite3.Connection, publisher: bytes = _ALL) -> Room:
-    """What one publisher's manifests take, or those of all, without those that came with a segment."""
+    """Return the space used by one publisher's manifests, or by all, excluding those that came with a segment."""
     row = db.execute("SELECT size, count FROM manifest_room WHERE publisher = ?", (publisher,)).fetchone()
     return Room() if row is None else Room(*map(int, row))
 
 
 def rooms(db: sqlite3.Connection) -> dict[bytes, Room]:
-    """`room_of` every publisher."""
+    """Return `room_of` for every publisher."""
     rows = db.execute("SELECT publisher, size, count FROM manifest_room WHERE publisher != ?", (_ALL,)).fetchall()
     return {publisher: Room(size, count) for publisher, size, count in rows}
 
 
 def came_alone(db: sqlite3.Connection, publisher: bytes, limit: int) -> list[bytes]:
-    """Contents of which this publisher's manifest came without a segment."""
+    """List the objects whose manifest from this publisher came without a segment."""
     query = (
         "SELECT cid FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher) "
         "WHERE publisher = ? AND ifnull(rank, 0) < ? LIMIT ?"

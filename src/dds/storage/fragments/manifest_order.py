@@ -1,4 +1,4 @@
-"""Which of two manifests of one content is the better: the one that covers more of the DAG, then the newer one.
+"""Orders the manifests of one object: the one that covers more of the DAG wins, then the newer one.
 
 A complete manifest counts every block in `dag_bytes`; that of a partial import counts fewer. Source: docs/spec/manifest.md.
 """
@@ -13,7 +13,7 @@ from dds.wire.signed import Signed
 
 
 def parse_stored(raw: bytes | None) -> Manifest | None:
-    """A signed manifest whose signature was checked on arrival. None: damaged, or of an unknown version."""
+    """Parse a manifest whose signature was checked on arrival. Returns None if it is damaged or of an unknown version."""
     try:
         return None if raw is None else decode_manifest(decode(raw, Signed, max_bytes=SIGNED_MANIFEST_BYTES_MAX).payload)
     except DDSError:
@@ -26,5 +26,5 @@ def covered_bytes(raw: bytes) -> int:
 
 
 def named_segments(manifest: Manifest) -> list[SegmentID]:
-    """The segments that a root section names itself, data first."""
+    """List the segments that a root section names directly, data first."""
     return [row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments]

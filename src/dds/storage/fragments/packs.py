@@ -1,16 +1,15 @@
-"""Pack files: the append-only journal of a store, and the home of its small fragments (docs/spec/fragment-store.md).
+"""Pack files: the append-only journal of a store, which also holds its small fragments (docs/spec/fragment-store.md).
 
     pack file  packs/NNNNNNNN.pack: b"DDSPACK1" | salt 8 | number u32 | CRC of these u32, then records
     record     head | operations (msgpack) | body (blobs end to end)
     head       salt 8 | own offset u32 | operations bytes u32 | body bytes u32 | durable u32 | CRC of operations u32 |
                CRC of the head so far u32                                                          (32 bytes, big endian)
 
-The salt is drawn when the store is made. Together with a record's own offset it keeps bytes that a stranger stored in a
-fragment from ever being taken for a record. `durable` is how far this pack was known to be synced when the record was written:
-what does not parse *below* some later record's `durable` is damage and is reported; what does not parse above all of them was
-never acknowledged, and the journal ends there.
+The salt is chosen at random for each store. Together with a record's own offset, it prevents uploaded bytes from being mistaken
+for a record. `durable` is how far this pack was known to be synced when the record was written. Unparsable bytes *below* a
+later record's `durable` are reported as damage. Those above all of them were never acknowledged, and the journal ends there.
 
-This module frames, appends, syncs, scans and drops. What operations mean is for `index`.
+This module frames, appends, syncs, scans and drops. `index` interprets the operations.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ _SEARCH_BYTES = MIB
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A record that parses: where it lies in its pack, and its operations."""
+    """A valid record: its position in its pack, and its operations."""
 
     pack: int
     offset: int
@@ -53,7 +52,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Bytes [offset, end) of a pack which once were durable and do not parse any more."""
+    """Bytes [offset, end) of a pack that were durable but no longer parse."""
 
     pack: int
     offset: int
@@ -81,7 +80,7 @@ class Framed:
 
 
 class PackLog:
-    """All packs of one store. Appending is for one thread at a time; reading for any."""
+    """All packs of one store. One thread at a time may append; any may read."""
 
     def __init__(self, ops: FileOps, directory: Path, salt: bytes, pack_bytes: int = PACK_BYTES) -> None:
         self._ops, self.directory, self.salt, self._pack_bytes = ops, directory, salt, pack_bytes
@@ -102,7 +101,7 @@ class PackLog:
 
     @property
     def missing(self) -> list[int]:
-        """Numbers of packs that should be there: the oldest are dropped in order, so there are no gaps."""
+        """List the numbers of missing packs. Packs are dropped oldest first, so any gap is a loss."""
         return [number for number in range(min(self.sizes, default=1), max(self.sizes, default=0)) if number not in self.sizes]
 
     @property
@@ -135,7 +134,7 @@ class PackLog:
         self._ops.sync(self._fd)
 
     def _abandon_headless(self) -> None:
-        """The newest pack has no sound head. One cut off in creation holds nothing and is made again; else go past it."""
+        """Handle a newest pack without a valid head: recreate it if its creation was interrupted, otherwise skip it."""
         number = self.current
         if self.end <= PACK_HEAD_BYTES:
             self._ops.unlink(self.path(number))
@@ -199,7 +198,7 @@ class PackLog:
         self._resize(self.current, end)
 
     def _cut_back(self, start: int) -> None:
-        """After a failed write or sync nobody knows what is on the disk behind `start`: cut it off, and go on in a new pack."""
+        """After a failed write or sync, the bytes after `start` are unknown. Truncate them, and continue in a new pack."""
         self._fresh_wanted = True
         try:
             self._ops.truncate(self._fd, start)
@@ -208,11 +207,11 @@ class PackLog:
             raise StorageError("the journal's tail is unknown after a failed write", hint="restart the node") from error
 
     def begin_new_next(self) -> None:
-        """The newest pack's tail is damaged: leave it as it is and let the next record begin another pack."""
+        """Start a new pack with the next record, leaving the damaged tail of the newest one untouched."""
         self._fresh_wanted = True
 
     def fill(self, hole: Damage) -> None:
-        """Overwrite damage with records that say nothing, so that the journal parses again. Its bytes are in quarantine."""
+        """Overwrite quarantined damage with empty records, so that the journal parses again."""
         fd = self._ops.open(self.path(hole.pack), write=True)
         try:
             if hole.offset == 0:
@@ -256,7 +255,7 @@ class PackLog:
     # Reading
 
     def read(self, number: int, length: int, at: int) -> bytes:
-        """Raw bytes of a pack; FileNotFoundError when it has been compacted away."""
+        """Read raw bytes of a pack. Raises FileNotFoundError if compaction has dropped it."""
         fd = self._ops.open(self.path(number))
         try:
             return self._ops.read(fd, length, at)
@@ -264,9 +263,9 @@ class PackLog:
             self._ops.close(fd)
 
     def scan(self, number: int, start: int, proven: int) -> Iterator[Record | Damage | Torn]:
-        """Everything from offset `start` (0: from the first record) to the end of a pack.
+        """Scan a pack from offset `start` (0: its first record) to its end.
 
-        `proven`: what lies below it is known to have been durable, whatever later records say.
+        Bytes below `proven` are known to have been durable, whatever later records say.
         """
         fd = self._ops.open(self.path(number))
         try:
@@ -335,7 +334,7 @@ class _Scanner:
         return next(blob_faults(record.operations, self.body_reader(record)), None) is None
 
     def body_reader(self, record: Record) -> Callable[[int, int], bytes]:
-        """Reads (length, offset within the record's body), never beyond it."""
+        """Return a function that reads (length, offset) within the record's body, and never beyond it."""
 
         def read(length: int, at: int) -> bytes:
             left = record.end - record.body_at - at
@@ -344,7 +343,7 @@ class _Scanner:
         return read
 
     def _after_damage(self, at: int, proven: int, half: Record | None) -> Damage | Torn:
-        """Tell damage from a torn tail. `half`: the record at `at`, if only its body is bad."""
+        """Distinguish damage from a torn tail. `half` is the record at `at`, if only its body is bad."""
         following = self._records_after(at if half is None else half.end - 1)
         first = next(following, None)
         later = first
@@ -357,7 +356,7 @@ class _Scanner:
         return Damage(self._number, at, first.offset if first is not None else self._size, "record")
 
     def _records_after(self, at: int) -> Iterator[Record]:
-        """Records found by looking for the salt byte by byte, then by walking on."""
+        """Find the records after damage by searching for the salt, then parsing on from there."""
         at += 1
         while at < self._size:
             chunk = self._ops.read(self._fd, _SEARCH_BYTES, at)

@@ -24,8 +24,9 @@ from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 
 
 def listed_keys(annotation: Annotation, record: EncodingRecord, index: int) -> Collection[ProviderKey]:
-    """What the holder of a fragment index lists: nothing if there are more keys than the segment has blocks. Each key of
-    indexed content is listed by m + 1 holders, so it survives as many losses as its block."""
+    """Return the keys that the holder of a fragment index lists; none if there are more keys than blocks. Each key of indexed
+    content is listed by m + 1 holders, so it survives as many losses as its block.
+    """
     if len(annotation.keys) > record.index_bytes // INDEX_ROW_BYTES:
         return ()
     if annotation.purpose is not Purpose.BLOCKS:
@@ -35,7 +36,7 @@ def listed_keys(annotation: Annotation, record: EncodingRecord, index: int) -> C
 
 
 def file_pointers(index: Index, name: tuple[bytes, bytes], manifest: Manifest | None, read_back: ReadBack) -> None:
-    """In the writer's turn. `name`: the content and publisher of a manifest that has changed; None: it was deleted."""
+    """Update a changed manifest's pointers (None: deleted), under the writer's lock. `name` is its content and publisher."""
     for (number,) in index.db.execute("DELETE FROM annotations WHERE cid = ? AND publisher = ? RETURNING id", name).fetchall():
         index.db.execute("DELETE FROM pointers WHERE annotation = ?", (number,))
     annotation = None if manifest is None else annotation_of(manifest)
@@ -64,7 +65,7 @@ def keys_between(store: FragmentReader, low: bytes, high: bytes, limit: int) -> 
 
 
 def pointed_to(store: FragmentReader, key: ProviderKey, limit: int) -> list[tuple[SegmentID, PublisherID]]:
-    """Segments outside the trash that the key leads to, and who says so: first those who encoded or pay for them.
+    """List the live segments that a key points to, each with its signer. Signers that encoded or pay for them come first.
 
     Raises:
         StorageError

@@ -1,7 +1,7 @@
 """The reading half of a fragment store: lookups, ranges, leaves with their paths, encoding records, manifests.
 
 Every byte is checked before it is returned. Readers never wait for writers: they see the index as of the last durable write,
-and look a fragment up again when compaction or a replacement has moved it in between. It decides and changes nothing.
+and look a fragment up again when compaction or a replacement has moved it in between. Nothing here writes.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from dds.storage.fragments.packs import PackLog
 from dds.wire.rooms import Room, room_from
 
 T = TypeVar("T")
-MANIFESTS_READ_MAX = 1024  # of one content, of which a reply's are drawn
+MANIFESTS_READ_MAX = 1024  # per object; a reply samples from these
 USES_READ_MAX = 4  # shares that have one fragment in common
 UNCACHED_BYTES_MIN = 256 * KIB  # a smaller read goes through the page cache
 VIEW_BYTES_MIN = 896 * KIB  # a view holds a whole borrowed buffer, and a server counts only the bytes that it sends
-READ_FILES_MAX = 4096  # remembered as read
-_ATTEMPTS = 3  # to read what compaction or a replacement moves at the same time
+READ_FILES_MAX = 4096  # recently read files that are tracked
+_ATTEMPTS = 3  # when compaction or a replacement moves a fragment during a read
 
 
 class HoldKey(NamedTuple):
-    """One share: everything that an index of one encoding of a segment keeps."""
+    """Identifies one share: a fragment index of one encoding of a segment."""
 
     segment: SegmentID
     root: SegmentRoot
@@ -60,21 +60,21 @@ class FragmentReader:
         self._read_files: OrderedDict[int, bool] = OrderedDict()  # the latest last
 
     def read(self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False) -> bytes:
-        """Bytes [offset, offset + length) of a fragment, to its end by default, checked block by block.
+        """Read bytes [offset, offset + length) of a fragment, to its end by default, checked block by block.
 
         `fresh` makes the bytes come from the disk, not from memory.
 
         Raises:
             NotFoundError: not held.
             InputError: the range is not within the fragment.
-            CorruptError: the disk gave other bytes than were written; names the fragment.
+            CorruptError: the stored bytes are damaged; the message names the fragment.
         """
         return bytes(self.read_view(root, offset, length, fresh=fresh))
 
     def read_view(
         self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False
     ) -> bytes | memoryview:
-        """`read` without a copy of a large range, for a caller that soon drops the result: its buffer is then reused."""
+        """Like `read`, without copying a large range. Drop the result soon, so that its buffer can be reused."""
 
         def take(place: FragmentPlace) -> bytes | memoryview:
             span = place.size - offset if length is None else length
@@ -85,7 +85,7 @@ class FragmentReader:
         return self._at_its_place(root, take)
 
     def read_chosen(self, root: FragmentRoot, choose: Callable[[int], tuple[int, int] | None]) -> tuple[int, bytes]:
-        """A fragment's size, and its bytes [start, stop) that `choose(size)` names, with one lookup. Raises as `read`."""
+        """Return a fragment's size and the range [start, stop) that `choose(size)` picks, in one lookup. Raises like `read`."""
 
         def take(place: FragmentPlace) -> tuple[int, bytes]:
             start, stop = choose(place.size) or (0, 0)
@@ -112,7 +112,7 @@ class FragmentReader:
         return self._at_its_place(root, take)
 
     def read_sealed(self, root: FragmentRoot, holder: bytes, first: int, count: int) -> bytes:
-        """Leaves as `holder` seals them, from the disk itself; slow where they do not lie so. Raises as `read_leaves` does."""
+        """Read leaves sealed for `holder` from the disk; slow unless they are stored sealed. Raises like `read_leaves`."""
 
         def take(place: FragmentPlace) -> bytes:
             _check_leaves(place, first, count)
@@ -122,7 +122,7 @@ class FragmentReader:
         return self._at_its_place(root, take)
 
     def unsealed(self, segment_id: bytes, segment_root: bytes) -> list[FragmentRoot]:
-        """The fragments held of an encoding that are not sealed: a sealed image is longer."""
+        """List an encoding's unsealed fragments, recognized by their length: a sealed image is longer."""
         query = (
             "SELECT DISTINCT f.root, size, length FROM holds JOIN refs USING(hid) JOIN fragments f ON f.root = refs.root "
             "WHERE segment = ? AND segment_root = ? AND released_ms IS NULL"
@@ -132,7 +132,7 @@ class FragmentReader:
         return [FragmentRoot(root) for root, size, length in rows if length == images.layout_of(size).length]
 
     def check(self, root: FragmentRoot, *, deep: bool = False) -> None:
-        """Read a whole fragment from the disk and check it; `deep` also recomputes its root. One that is not held is no error.
+        """Read a whole fragment from the disk and check it; `deep` also recomputes its root. A missing one is not an error.
 
         Raises:
             CorruptError
@@ -148,13 +148,13 @@ class FragmentReader:
             return
 
     def find(self, root: FragmentRoot) -> tuple[int, State] | None:
-        """(bytes, why it is kept) of a fragment, or None."""
+        """Return a fragment's (size, state), or None."""
         with disk_errors("looking up a fragment"), self._read_lock:
             place = self._reader.place_of(root)
         return None if place is None else (place.size, place.state)
 
     def users(self, root: FragmentRoot) -> list[tuple[SegmentID, SegmentRoot, int]]:
-        """(segment, segment root, index) of everything that a fragment is held for."""
+        """List (segment, segment root, index) of every share that uses a fragment."""
         with disk_errors("looking up a fragment"), self._read_lock:
             return [(SegmentID(s), SegmentRoot(r), index) for s, r, index in self._reader.users_of(root)]
 
@@ -200,13 +200,13 @@ class FragmentReader:
         return found
 
     def room(self, hold: HoldKey) -> Room | None:
-        """None: the share has fragments, or is not here."""
+        """Return None if the share has fragments or is not here."""
         with disk_errors("looking up a room"), self._read_lock:
             found = self._reader.room_of(*hold)
         return None if found is None else room_from(found.terms)
 
     def shares_after(self, segment_id: bytes, limit: int) -> tuple[list[HoldKey], list[HoldKey]]:
-        """(held, in the trash): the shares of up to `limit` segments, in order, behind `segment_id`; b"" to begin."""
+        """Return (held, in the trash) for up to `limit` segments after `segment_id`, in order. Start with b""."""
         query = (
             "SELECT segment, segment_root, idx, released_ms IS NOT NULL FROM holds WHERE segment IN "
             "(SELECT DISTINCT segment FROM holds WHERE segment > ? ORDER BY segment LIMIT ?) ORDER BY 1, 2, 3"
@@ -225,7 +225,7 @@ class FragmentReader:
         return [HoldKey(SegmentID(segment), SegmentRoot(root), index) for segment, root, index in rows]
 
     def share_of(self, root: FragmentRoot) -> tuple[SegmentID, int] | None:
-        """Which segment a fragment is held for, and the bytes of the share that it is part of; of several the first."""
+        """Return the segment and the size of the first share that uses a fragment."""
         query = (
             "SELECT h.segment, (SELECT sum(size) FROM refs r JOIN fragments f ON f.root = r.root WHERE r.hid = h.hid) "
             "FROM refs JOIN holds h USING(hid) WHERE refs.root = ? ORDER BY h.segment, h.hid LIMIT 1"
@@ -245,7 +245,7 @@ class FragmentReader:
         return [FragmentUse(HoldKey(*hold), split_roots(roots).index(root)) for *hold, roots in rows]
 
     def share_bytes(self, holds: Sequence[HoldKey]) -> int:
-        """Bytes of these shares together, as far as they are kept; what two of them have in common counts twice."""
+        """Return the total stored size of these shares. A fragment that two of them use counts twice."""
         query = (
             "SELECT total(size) FROM holds JOIN refs USING(hid) JOIN fragments ON fragments.root = refs.root "
             "WHERE segment = ? AND segment_root = ? AND idx = ?"
@@ -254,7 +254,7 @@ class FragmentReader:
             return sum(int(self._reader.db.execute(query, hold).fetchone()[0]) for hold in holds)
 
     def holding(self, segment_ids: Sequence[SegmentID]) -> list[list[int]]:
-        """For each segment the indices held, of any encoding; empty where none is."""
+        """Return the held indices of each segment, in any encoding; empty if there are none."""
         with disk_errors("looking up segments"), self._read_lock:
             return [
                 sorted({index for _, index, released in self._reader.holds_of(segment) if released is None})
@@ -262,7 +262,7 @@ class FragmentReader:
             ]
 
     def segments_after(self, segment_id: bytes, limit: int) -> list[tuple[SegmentID, list[int]]]:
-        """Up to `limit` segments held, with their indices, in order, behind `segment_id`; b"" to begin."""
+        """List up to `limit` held segments after `segment_id`, in order, with their indices. Start with b""."""
         query = "SELECT DISTINCT segment FROM holds WHERE segment > ? AND released_ms IS NULL ORDER BY segment LIMIT ?"
         with disk_errors("listing segments"), self._read_lock:
             segments = [SegmentID(row[0]) for row in self._reader.db.execute(query, (segment_id, limit)).fetchall()]
@@ -276,31 +276,32 @@ class FragmentReader:
         return [SegmentID(segment) for (segment,) in self.query(query, (after, last, limit))]
 
     def contents_after(self, cid: bytes, limit: int) -> list[CID]:
-        """Up to `limit` contents of which a manifest is held, in order, behind `cid`; b"" to begin."""
+        """List up to `limit` ContentIDs after `cid` that have a manifest here, in order. Start with b""."""
         query = "SELECT DISTINCT cid FROM manifests WHERE cid > ? ORDER BY cid LIMIT ?"
         with disk_errors("listing manifests"), self._read_lock:
             return [CID(row[0]) for row in self._reader.db.execute(query, (cid, limit)).fetchall()]
 
     def shares_between(self, low: bytes, high: bytes, limit: int) -> list[tuple[SegmentID, int]]:
-        """Up to `limit` (segment, index) with low <= segment <= high, in order. Those in the trash too: the query then reads
-        nothing but one range of an index."""
+        """List up to `limit` (segment, index) with low <= segment <= high, in order. The trash is included, so that the query
+        reads only one index range.
+        """
         query = "SELECT segment, idx FROM holds WHERE segment BETWEEN ? AND ? ORDER BY segment LIMIT ?"
         with disk_errors("listing shares"), self._read_lock:
             return self._reader.db.execute(query, (low, high, limit)).fetchall()
 
     def contents_between(self, low: bytes, high: bytes, limit: int) -> list[CID]:
-        """Up to `limit` contents with low <= ContentID <= high of which a manifest is held, in order."""
+        """List up to `limit` ContentIDs in [low, high] that have a manifest here, in order."""
         query = "SELECT DISTINCT cid FROM manifests WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT ?"
         with disk_errors("listing manifests"), self._read_lock:
             return [cid for (cid,) in self._reader.db.execute(query, (low, high, limit))]
 
     def query(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
-        """Rows of the index, for the modules of this package that keep tables in it."""
+        """Query the index, for the modules of this package that keep tables in it."""
         with disk_errors("reading the index"), self._read_lock:
             return self._reader.db.execute(statement, values).fetchall()
 
     def manifest_of(self, cid: CID, publisher: bytes) -> bytes | None:
-        """The publisher's signed manifest of a content; None if it is not held, or damaged."""
+        """Return the publisher's signed manifest of an object, or None if it is missing or damaged."""
 
         def look() -> list[Blob]:
             held = self._reader.manifest_of(cid, publisher)
@@ -311,12 +312,12 @@ class FragmentReader:
         return None
 
     def manifest_rank(self, cid: CID, publisher: PublisherID) -> Rank:
-        """How the publisher's manifest of a content came."""
+        """Return how the publisher's manifest of an object arrived."""
         with disk_errors("looking up a manifest"), self._read_lock:
             return rank_of(self._reader.db, cid, publisher)
 
     def known(self, segment_ids: Sequence[SegmentID]) -> list[SegmentID]:
-        """Those of these segments of which a share lies here, be it in the trash."""
+        """Return those of the segments that have a share here, even in the trash."""
         with disk_errors("looking up segments"), self._read_lock:
             return [segment for segment in segment_ids if self._reader.holds_of(segment)]
 
@@ -356,7 +357,7 @@ class FragmentReader:
             return images.read_range(read, root, place.size, offset, length)
 
     def _is_first_read(self, file: int) -> bool:
-        """Of late. Only what is read again is worth pages of the cache."""
+        """Return whether the file was not read recently. Only files that are read repeatedly are worth caching."""
         with self._read_lock:
             is_first = not self._read_files.pop(file, False)
             self._read_files[file] = True
@@ -366,7 +367,7 @@ class FragmentReader:
 
     @contextmanager
     def _reading(self, place: FragmentPlace, *, fresh: bool) -> Iterator[ReadAt]:
-        """A function that reads within a fragment's image."""
+        """Provide a function that reads within a fragment's image."""
         own = place.home == OWN_FILE
         start = 0 if own else place.place
         fd = self.ops.open(self.files.path(place.place) if own else self.log.path(place.home))
@@ -399,7 +400,7 @@ class FragmentReader:
         return _again_when_moved(take)
 
     def read_back(self, blob: Blob) -> bytes | None:
-        """A record that the index knows; None if it is damaged, or has just been moved."""
+        """Read an indexed record; None if it is damaged or has just been moved."""
         try:
             return self._blob(blob, "a record")
         except (CorruptError, OSError):
@@ -417,7 +418,7 @@ class FragmentReader:
             return self._reader.staged(upload_id, owner)
 
     def uploads(self) -> list[tuple[bytes, bytes, int, int, int]]:
-        """(upload, owner, bytes, fragments, ms of the store's time of the latest) of all that is staged."""
+        """List (upload, owner, bytes, fragments, store time of the latest fragment) for every staged upload."""
         query = (
             "SELECT upload, owner, sum(size), count(*), max(at_ms) FROM staged "
             "JOIN fragments ON fragments.root = staged.root GROUP BY upload, owner"
@@ -426,9 +427,9 @@ class FragmentReader:
             return self._reader.db.execute(query).fetchall()
 
     def manifests(self, cid: CID, limit: int = MANIFESTS_READ_MAX, seed: bytes = b"") -> list[bytes]:
-        """Signed manifests of a content, one of each publisher: first those that came with a segment, in each rank the largest,
-        then the newest. Of more than `limit` in one rank, `seed` draws: at another node it is others, so that whoever has many
-        keys and a date in the future cannot hide a manifest from those who ask several nodes.
+        """Return an object's signed manifests, one per publisher, ordered by rank, then size, then date. If a rank has more
+        than `limit`, `seed` picks a sample that differs between nodes. An attacker with many keys and future dates therefore
+        cannot hide a manifest from a reader that asks several nodes.
 
         Raises:
             CorruptError: one fails its checksum and no other is left.
@@ -452,7 +453,7 @@ def _check_leaves(place: FragmentPlace, first: int, count: int) -> None:
 
 
 def _again_when_moved(attempt: Callable[[], T]) -> T:
-    """Compaction moves a fragment and then removes its old pack: look it up again and read it there."""
+    """Retry a read with a fresh lookup if compaction has moved the fragment and removed its old pack."""
     for _ in range(_ATTEMPTS - 1):
         try:
             return attempt()

@@ -1,9 +1,9 @@
-"""Opening a store after whatever happened to it: bring the index up to date, cut torn tails, remove leftovers.
+"""Recovers a store on opening: updates the index, truncates torn tails and removes leftover files.
 
-The journal is the truth. What lies behind the index's mark is replayed; without an index all of it is. A tail that was being
-written when the process or the machine died was never acknowledged and is cut off. Damage - bytes that once were durable and do
-not parse - is copied to the quarantine and reported, and everything behind it is applied. While there is damage, files that the
-journal does not name are kept: the record which named them may be what was lost.
+The journal is authoritative. It is replayed from the index's mark, or in full if there is no index. A tail that was being
+written during a crash was never acknowledged, and is truncated. Damage (bytes that were durable but no longer parse) is copied
+to the quarantine and reported, and the records after it are applied. While there is damage, files that the journal does not
+name are kept, because their record may be the lost one.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _RECORDS_PER_TRANSACTION = 2000
 
 @dataclass(slots=True)
 class Recovery:
-    """What opening found and did. Only `damage` and `missing_packs` mean that something acknowledged may be lost."""
+    """The result of recovery. Only `damage` and `missing_packs` mean that acknowledged data may be lost."""
 
     replayed_records: int = 0
     torn_bytes: int = 0
@@ -38,7 +38,7 @@ class Recovery:
 
 
 def open_index(home: StoreHome, log: PackLog, found: Recovery) -> Index:
-    """The index as it is on disk, or an empty one where it is missing, unreadable, or of another history than the journal."""
+    """Open the index, or create an empty one if it is missing, unreadable, or does not match the journal."""
     try:
         index = Index(home.index)
         if _fits(index, log):
@@ -53,15 +53,15 @@ def open_index(home: StoreHome, log: PackLog, found: Recovery) -> Index:
 
 
 def _fits(index: Index, log: PackLog) -> bool:
-    """Whether the journal still has everything behind the index's mark (an empty index has its mark before all packs)."""
+    """Whether the journal still has everything after the index's mark (an empty index has its mark before all packs)."""
     pack, _ = index.applied
     return pack == 0 or pack in log.sizes
 
 
 def replay(index: Index, log: PackLog, found: Recovery, proven: tuple[int, int] = (0, 0)) -> Torn | None:
-    """Apply what lies behind the index's mark. Returns the torn tail, if there is one.
+    """Apply the records after the index's mark, and return the torn tail, if any.
 
-    `proven`: (pack, offset) up to which the journal is known to have been durable; at least the index's own mark.
+    `proven` is the (pack, offset) up to which the journal is known to have been durable; it is at least the index's mark.
     """
     pack, offset = index.applied
     proven = max(proven, (pack, offset))
@@ -136,7 +136,7 @@ def quarantine(home: StoreHome, ops: FileOps, log: PackLog, found: Recovery) -> 
 def remove_leftovers(index: Index, files: FragmentFiles, found: Recovery) -> None:
     """Remove files that were written but never named by the journal, and set the next free number.
 
-    Only directories that were written to since the last start are looked at. Kept is everything while the journal has damage.
+    Only directories written since the last start are scanned. Nothing is removed while the journal has damage.
     """
     floor = 0 if found.rebuilt_index else index.get("file_floor")
     listed = dict(files.listing(floor))
@@ -160,7 +160,7 @@ def is_named(index: Index, number: int) -> bool:
 
 
 def _forget_vanished(index: Index, files: FragmentFiles) -> None:
-    """Strike off doomed files that are gone: a kill came behind their unlink, or a replay doomed once more what once was."""
+    """Drop queued unlinks whose file is gone: the process died after the unlink, or a replay queued it again."""
     doomed = index.db.execute("SELECT id FROM files WHERE doomed").fetchall()
     index.begin()
     forget_files(index, [number for (number,) in doomed if not files.path(number).exists()])
@@ -168,7 +168,7 @@ def _forget_vanished(index: Index, files: FragmentFiles) -> None:
 
 
 def forget_files(index: Index, numbers: list[int]) -> None:
-    """Strike doomed files off the index after they are gone."""
+    """Remove unlinked files from the index's queue."""
     for number in numbers:
         delete = "DELETE FROM files WHERE id = ? AND doomed RETURNING length"
         for (length,) in index.db.execute(delete, (number,)).fetchall():

@@ -1,10 +1,10 @@
-"""The directory of a store: whose it is, which format it has, and that one process at a time uses it.
+"""A store's directory: its ownership, its format, and the lock that admits one process at a time.
 
     FORMAT      two lines: "dds fragment store, format 1" (2 once anything is sealed, 3 with a room), then its salt in hex
     LOCK        held by flock(2) while a process uses the store; names that process
     packs/      the journal and small fragments    (packs)
     frags/      large fragments, one file each     (fragment_files)
-    quarantine/ bytes that could not be understood, kept for a person to look at
+    quarantine/ damaged bytes, kept for inspection
     index.db    an index that can be rebuilt       (index)
 
 Source: lifecycle of a fragment store, docs/spec/fragment-store.md.
@@ -35,12 +35,12 @@ class StoreHome:
     """An opened, locked store directory."""
 
     def __init__(self, path: Path, ops: FileOps, *, create: bool = True) -> None:
-        """Lock the directory, making it first where there is none.
+        """Lock the directory, creating it if needed.
 
         Raises:
-            ConfigError: not ours, open to others, in use, or not a store.
+            ConfigError: owned by another user, open to others, in use, or not a store.
             UnsupportedVersion: made by a newer release.
-            OSError: the disk refused.
+            OSError: a disk error.
         """
         self.path, self._ops = path, ops
         self._index_files = [path / name for name in INDEX_FILES]
@@ -75,15 +75,15 @@ class StoreHome:
         return sum(map(_size, self._index_files))
 
     def other_bytes(self) -> int:
-        """FORMAT, LOCK and the quarantine."""
+        """Return the size of FORMAT, LOCK and the quarantine."""
         return _size(self.path / "FORMAT") + _size(self.path / "LOCK") + quarantine_bytes(self.quarantine)
 
     def allow_sealed(self) -> None:
-        """Before the journal first names a sealed image: an earlier release would take that for damage."""
+        """Raise the format before the first sealed image is journaled, which an older release would mistake for damage."""
         self._raise_format(SEALED_FORMAT_VERSION)
 
     def allow_rooms(self) -> None:
-        """The same before the first room."""
+        """Raise the format before the first room is journaled."""
         self._raise_format(ROOMS_FORMAT_VERSION)
 
     def _raise_format(self, version: int) -> None:
@@ -92,7 +92,7 @@ class StoreHome:
             self.version = version
 
     def is_in_place(self) -> bool:
-        """Whether the path still leads to the directory that was locked; not once its disk is unmounted or swapped."""
+        """Return whether the path still leads to the locked directory; False once its disk is unmounted or swapped."""
         try:
             return os.path.samestat(os.stat(self._lock_path), self._locked)
         except OSError:
@@ -116,7 +116,7 @@ class StoreHome:
 
 
 def read_salt(path: Path) -> bytes | None:
-    """Of the store in a directory, without opening it; None if there is none.
+    """Read a store's salt without opening the store; None if there is no store.
 
     Raises:
         ConfigError, UnsupportedVersion, OSError: as `StoreHome`.

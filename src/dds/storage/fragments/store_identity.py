@@ -1,6 +1,6 @@
-"""Ties a storing node to its store, so that a disk which is not mounted, or another one, is not taken for it.
+"""Ties a storing node to its store, so that an unmounted or swapped disk is not mistaken for it.
 
-A store is named by the random salt in its FORMAT file. The node notes that in `store.id`, beside its key and so outside the
+A store is named by the random salt in its FORMAT file. The node records it in `store.id`, beside its key and so outside the
 store's disk. Source: docs/spec/fragment-store.md, "Identity".
 """
 
@@ -24,7 +24,7 @@ _LEFT_BY_EARLIER_RUNS: Final = ("announce.sqlite", "announce.state")  # older re
 
 
 def check_store(files: NodeHome) -> None:
-    """Creates nothing.
+    """Check that the directory holds this node's store, without creating anything.
 
     Raises:
         ConfigError: the node has had a store, and its directory now holds none or another.
@@ -45,7 +45,7 @@ def check_store(files: NodeHome) -> None:
 
 
 def note_store(files: NodeHome, salt: bytes) -> None:
-    """The store that the node has opened is its own from now on. Raises as `check_store`."""
+    """Bind the node to the store that it has opened. Raises like `check_store`."""
     with disk_errors(f"reading {files.root / FILE_NAME}"):
         noted = _noted(files)
     if noted != salt.hex():
@@ -53,10 +53,10 @@ def note_store(files: NodeHome, salt: bytes) -> None:
 
 
 def accept_next_store(files: NodeHome) -> None:
-    """The store is lost: at its next start the node takes the one that it finds, or makes a new one.
+    """Give up a lost store: at its next start the node adopts the store that it finds, or creates one.
 
     Raises:
-        ConfigError: that cannot be noted.
+        ConfigError: the change cannot be recorded.
     """
     write_atomic(files.root / FILE_NAME, f"{ANY_STORE}\n".encode())
 

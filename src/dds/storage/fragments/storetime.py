@@ -15,7 +15,7 @@ STEP_MS_MAX = 3600 * 1000
 
 class StoreTime:
     def __init__(self, clock: Callable[[], int], reached_ms: int, wall_ms: int) -> None:
-        """`reached_ms`: how far this time had come; `wall_ms`: what the clock said then (0: not known)."""
+        """`reached_ms` is the last store time, and `wall_ms` the wall clock at that moment (0 if unknown)."""
         self._clock, self._lock = clock, threading.Lock()
         self.wall_ms = wall_ms or clock()
         self._now_ms = reached_ms or self.wall_ms

@@ -1,8 +1,8 @@
 """Data from keys that stored no segment here: staged fragments, and manifests sent on their own.
 
 Reports usage per key, and deletes such data on the operator's request (`release`), when the store holds no segment that a
-manifest lists (`drop_unused`), or when its publisher pays for none of them (`drop_unpaid`). Every check runs in the writer's
-turn, so a concurrent commit wins.
+manifest lists (`drop_unused`), or when its publisher pays for none of them (`drop_unpaid`). Every check runs under the writer's
+lock, so a concurrent commit wins.
 Source: docs/spec/manifest.md.
 """
 
@@ -22,12 +22,12 @@ from dds.storage.fragments.journal import DropManifest, Op, Unstage
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.writer import Draft
 
-RELEASED_AT_ONCE = 1000  # operations of one record
+RELEASED_AT_ONCE = 1000  # operations per journal record
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """One key's."""
+    """The space used by one key."""
 
     key: bytes
     staged_bytes: int
@@ -36,7 +36,7 @@ class Usage:
 
 
 def usage(store: FragmentStore) -> list[Usage]:
-    """Every key that has anything staged or a manifest that came alone; who uses most comes first.
+    """List every key with staged fragments or manifests sent alone, largest user first.
 
     Raises:
         StorageError
@@ -51,7 +51,7 @@ def usage(store: FragmentStore) -> list[Usage]:
 
 
 def release(store: FragmentStore, key: bytes) -> int:
-    """Forget all that `usage` says of a key; returns how many uploads and manifests.
+    """Delete everything that `usage` lists for a key, and return the numbers of uploads and manifests.
 
     Raises:
         StorageError
@@ -73,7 +73,7 @@ def release(store: FragmentStore, key: bytes) -> int:
 
 
 def drop_unused(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes, segments: Sequence[SegmentID]) -> bool:
-    """Forget this very manifest if none of `segments`, which it names, lies here, not even in the trash. Whether it went.
+    """Delete this manifest if none of its `segments` is here, even in the trash. Returns whether it was deleted.
 
     Raises:
         StorageError
@@ -82,7 +82,7 @@ def drop_unused(store: FragmentStore, cid: CID, publisher: PublisherID, raw: byt
 
 
 def drop_unpaid(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes) -> bool:
-    """Forget this very manifest if it still counts as one that came alone from a stranger. Whether it went.
+    """Delete this manifest if its rank is still ALONE. Returns whether it was deleted.
 
     Raises:
         StorageError
@@ -103,7 +103,7 @@ def _drop(store: FragmentStore, cid: CID, publisher: PublisherID, raw: bytes, is
 
 
 def alone(store: FragmentStore, cid: CID) -> list[PublisherID]:
-    """The publishers whose manifests of a content take up the places that strangers share.
+    """List the publishers whose manifests of an object occupy the slots that strangers share.
 
     Raises:
         StorageError
@@ -114,7 +114,7 @@ def alone(store: FragmentStore, cid: CID) -> list[PublisherID]:
 
 
 def own(store: FragmentStore, cid: CID, publisher: PublisherID) -> None:
-    """A publisher turned out to have a share in what his manifest names: it has a place from now on.
+    """Raise a manifest to rank OWNED, because its publisher turned out to own a segment that it lists.
 
     Raises:
         StorageError

@@ -1,8 +1,8 @@
-"""A store's periodic work, in small steps that never hold up a reader and a writer only for one of them.
+"""A store's periodic work, in small steps that never block readers, and block writers for one step at most.
 
-`sweep_step` expires staged fragments, purges the trash after its window and unlinks files; `compact_step` gives back what dead
-records occupy; `scrub_step` reads everything again in turn and reports what has rotted. How far each has come is kept in the
-index, so a restart goes on where it was. When to call them, and how often, is the host's to decide.
+`sweep_step` expires staged fragments, purges the trash after its window and unlinks files; `compact_step` reclaims the space of
+dead records; `scrub_step` rereads everything in turn and reports corruption. Their progress is kept in the index, so they
+resume after a restart. The host decides when to call them.
 
 Compaction takes the oldest pack only, writes the *current* state of every key that the pack mentions to the end of the journal,
 and drops the pack. So a record that revokes another is never dropped before what it revokes (docs/spec/fragment-store.md).
@@ -29,11 +29,11 @@ from dds.storage.fragments.recovery import Recovery, forget_files, quarantine
 from dds.storage.fragments.writer import Draft
 
 SWEEP_ITEMS = 64
-SHORT_PART = 20  # of the capacity: with less than a 20th of it left, on the quota or the device, a store is short of space
+SHORT_PART = 20  # a store is short of space when less than 1/20 of its capacity is free, by quota or on the device
 COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
-SCRUB_ITEM_BYTES_MIN = 64 << 10  # what a node's scrub counts for a smaller item: a lookup and a seek cost as much
-_LIVE_RECORD_BYTES = 160  # what a live fragment or hold occupies in the journal beside its blobs, about
+SCRUB_ITEM_BYTES_MIN = 64 << 10  # the scrub's minimum charge per item: a lookup and a seek cost as much
+_LIVE_RECORD_BYTES = 160  # approximate journal space of a live fragment or hold, besides its blobs
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class Swept:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Something that rotted. `users`: the (segment, segment root, index) that a fragment is held for."""
+    """A corrupt item. `users` lists the (segment, segment root, index) that use a fragment."""
 
     kind: str  # "fragment", "encoding", "manifest"
     key: bytes  # fragment root; segment id and root; CID and publisher
@@ -55,13 +55,13 @@ class Problem:
 
 
 def is_short(store: FragmentStore) -> bool:
-    """Whether there is so little space left that what is paid for may soon be turned away."""
+    """Return whether space is so low that paid uploads may soon be refused."""
     device = store.ops.free_bytes(store.home.path) - store.config.device_reserve_bytes
     return min(store.stats().free_bytes, device) < store.config.capacity_bytes // SHORT_PART
 
 
 def begin_window_anew(store: FragmentStore, holds: Sequence[HoldKey]) -> None:
-    """What may not go yet lies in the trash as if it had just come there, and is in nobody's way."""
+    """Restart the trash window of shares that cannot be purged yet, so that they do not block the queue."""
 
     def prepare(index: Index) -> Draft[None]:
         found = [(hold, index.hold_of(*hold)) for hold in holds]
@@ -73,9 +73,9 @@ def begin_window_anew(store: FragmentStore, holds: Sequence[HoldKey]) -> None:
 
 
 class Upkeep:
-    """For one thread at a time."""
+    """Not thread-safe."""
 
-    scrub_rounds = 0  # that `scrub_step` has finished
+    scrub_rounds = 0  # rounds that `scrub_step` has finished
 
     def __init__(self, store: FragmentStore) -> None:
         self._store = store
@@ -83,16 +83,16 @@ class Upkeep:
     # Expiry
 
     def due(self, items: int = SWEEP_ITEMS) -> list[HoldKey]:
-        """What the next `sweep_step` would purge, if all of it is approved: where space is short, before its window is over."""
+        """List what the next `sweep_step` would purge if approved. When space is short, the trash window is ignored."""
         store = self._store
         return store.trash_before(store.time.now_ms() - self._window_ms(asked=True), items)
 
     def _window_ms(self, *, asked: bool) -> int:
-        """`asked`: somebody says of each share whether it may go. Nobody has a window cut short without that."""
+        """`asked` means that each purge needs approval. The window is never shortened without it."""
         return 0 if asked and is_short(self._store) else self._store.config.trash_window_ms
 
     def sweep_step(self, items: int = SWEEP_ITEMS, approved: Collection[HoldKey] | None = None) -> Swept:
-        """Expire, purge and unlink up to `items` each. `approved`: purge nothing but these.
+        """Expire, purge and unlink up to `items` each. If `approved` is given, purge only those shares.
 
         Raises:
             StorageError
@@ -116,14 +116,14 @@ class Upkeep:
         return Draft(len(rows), [Unstage(*key, roots) for key, roots in by_upload.items()], noted=True)
 
     def _purge(self, index: Index, until_ms: int, items: int, approved: Collection[HoldKey] | None) -> Draft[int]:
-        """Within the writer's turn: what was restored a moment ago is not released any more, and stays."""
+        """Runs under the writer's lock, so a share that was just restored is kept."""
         query = "SELECT segment, segment_root, idx FROM holds WHERE released_ms <= ? ORDER BY released_ms LIMIT ?"
         rows = index.db.execute(query, (until_ms, items)).fetchall()
         purged = [Purge(*row) for row in rows if approved is None or row in approved]
         return Draft(len(purged), list(purged))
 
     def _unlink(self, items: int) -> int:
-        """Unlink doomed files, then strike them off: a crash in between repeats the unlink, nothing else."""
+        """Unlink queued files, then dequeue them. A crash in between only repeats the unlink."""
         store = self._store
 
         def note(index: Index) -> Draft[None]:
@@ -141,7 +141,7 @@ class Upkeep:
     # Compaction
 
     def compact_step(self, budget_bytes: int = COMPACT_BUDGET_BYTES) -> bool:
-        """Move on by about `budget_bytes` of the oldest pack; False when there is nothing worth doing.
+        """Compact about `budget_bytes` of the oldest pack. Returns False if there is nothing worth doing.
 
         Raises:
             StorageError
@@ -153,14 +153,14 @@ class Upkeep:
         return at_work
 
     def garbage_bytes(self) -> int:
-        """About how many bytes of the journal nothing needs any more."""
+        """Estimate the journal bytes that are no longer needed."""
         totals = self._store.index.totals
         named = totals["hold_count"] + totals["committed_count"] + totals["staged_count"] + totals["trash_count"]
         live = totals["packed_bytes"] + totals["blob_bytes"] + named * _LIVE_RECORD_BYTES
         return max(0, self._store.log.bytes_total - live)
 
     def _compact(self, index: Index, budget_bytes: int) -> Draft[tuple[bool, bool]]:
-        """One step: what the next part of the pack says and is still so, said again. Result: (at work, at the pack's end)."""
+        """Rewrite the live entries in the next part of the pack. The result is (did work, reached the pack's end)."""
         log, pack, at = self._store.log, index.get("compact_pack"), index.get("compact_at")
         if pack not in log.sizes:
             if len(log.sizes) < 2 or 2 * self.garbage_bytes() < log.bytes_total:
@@ -241,12 +241,12 @@ class Upkeep:
     # Scrubbing
 
     def scrub_step(self, budget_bytes: int = SCRUB_BUDGET_BYTES, item_bytes_min: int = 0) -> list[Problem]:
-        """Read about `budget_bytes` more from the disk, check them, and go round and round. Returns what was found rotten.
+        """Verify about `budget_bytes` more from the disk, wrapping around at the end, and return the problems found.
 
-        A rotten fragment is remembered: it no longer counts as held when a segment is committed again.
+        A corrupt fragment is marked, so that it no longer counts as held when a segment is committed again.
 
         Raises:
-            StorageError: the disk failed in another way.
+            StorageError: a disk failure other than corruption.
         """
         problems: list[Problem] = []
         left, rounds = budget_bytes, 0
@@ -266,7 +266,7 @@ class Upkeep:
         return problems
 
     def scrub_position(self) -> float:
-        """How far the present round has come, 0 to 1: roots are spread evenly, and nearly all that is read is fragments."""
+        """Estimate the round's progress from 0 to 1. Roots are spread evenly, and fragments are nearly all of the data."""
         with self._store.writer.quiet():
             cursor = self._store.index.get_bytes("scrub_cursor")
         if not cursor or cursor[0]:
@@ -281,7 +281,7 @@ class Upkeep:
         return Draft(None, noted=True)
 
     def _scrub_next(self, cursor: bytes) -> tuple[bytes, int, Problem | None] | None:
-        """(key, bytes read, problem) of what comes behind the cursor in its table; None at the table's end."""
+        """Check the item after the cursor, and return (key, bytes read, problem); None at the end of its table."""
         kind, query, cuts = _SCRUBBED[cursor[0]]
         key_parts = [cursor[1 + start : 1 + stop] for start, stop in zip((0, *cuts), cuts, strict=False)]
         with self._store.writer.quiet():
@@ -306,7 +306,7 @@ class Upkeep:
         return root, size + images.HEAD_BYTES, None
 
 
-_SCRUBBED: tuple[tuple[str, str, tuple[int, ...]], ...] = (  # what, the next one behind a key, where the key's parts end
+_SCRUBBED: tuple[tuple[str, str, tuple[int, ...]], ...] = (  # kind, next-item query, where the key's parts end
     ("fragment", "SELECT root, size FROM fragments WHERE root > ? ORDER BY root LIMIT 1", (32,)),
     (
         "encoding",

@@ -1,9 +1,9 @@
-"""One writer, many callers: requests that come together share one write and one sync of the journal (group commit).
+"""Group commit: concurrent requests share one write and one sync of the journal.
 
-A request is a function that looks at the index and returns a draft of what to write, or raises. Drafts are prepared one after
-the other inside one transaction of the index, so each sees those before it. Then all records are written, the directories of
-new files and the journal are synced, and the transaction is committed; only then does any caller hear that it is done. When the
-disk fails, the transaction is rolled back and the journal cut back: nothing was acknowledged, nothing has changed.
+A request is a function that reads the index and returns a draft of what to write, or raises. Drafts are prepared in order
+inside one index transaction, so each sees the earlier ones. Then all records are written, the journal and the directories of
+new files are synced, and the transaction is committed. Only then do the callers return. If the disk fails, the transaction is
+rolled back and the journal is truncated, so nothing is acknowledged or changed.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ from dds.storage.fragments.packs import Framed, PackLog
 from dds.storage.fragments.recovery import Recovery, replay
 
 T = TypeVar("T")
-_BATCH_BYTES_MAX = 32 << 20  # of one shared write
+_BATCH_BYTES_MAX = 32 << 20  # per shared write
 
 
 @dataclass(slots=True)
 class Draft(Generic[T]):
-    """What a request wants written (nothing: it is answered when those before it are durable), and its answer."""
+    """A request's operations and its result. An empty draft is answered once the earlier ones are durable."""
 
     result: T
     operations: list[Op] = field(default_factory=list)
     blobs: list[Buffer] = field(default_factory=list)
     directories: set[Path] = field(default_factory=set)  # hold new files which the operations name; to be synced first
     body_bytes: int = 0
-    noted: bool = False  # `prepare` noted something in the index alone, which is to be kept
+    noted: bool = False  # `prepare` changed only the index, and the change must be kept
 
     def add_blob(self, blob: Buffer) -> int:
-        """Returns where the blob lies in the record's body."""
+        """Append a blob, and return its offset in the record's body."""
         at = self.body_bytes
         self.blobs.append(blob)
         self.body_bytes += len(blob)
@@ -82,7 +82,7 @@ class GroupWriter:
 
         Raises:
             OSError, sqlite3.Error: the disk failed; nothing of this request was kept.
-            StorageError: the journal may have it, but the index failed behind it; or an earlier failure left the journal's
+            StorageError: the journal may have it, but the index failed afterwards; or an earlier failure left the journal's
                 end unknown; or the store is closed.
             DDSError: what `prepare` raised.
         """
@@ -98,7 +98,7 @@ class GroupWriter:
 
     @contextmanager
     def quiet(self) -> Iterator[None]:
-        """Hold off all writers for a moment."""
+        """Pause all writers."""
         with self._turn:
             yield
 
@@ -113,7 +113,7 @@ class GroupWriter:
         return batch
 
     def _run(self, batch: list[_Request]) -> None:
-        """Serve a batch; a failure of the disk is every request's failure."""
+        """Serve a batch. A disk failure fails every request in it."""
         waiting = batch
         while waiting:
             try:
@@ -160,7 +160,7 @@ class GroupWriter:
             self._catch_up()
 
     def _prepare(self, request: _Request, at: int) -> tuple[Framed, set[Path]] | None:
-        """A request's record, applied to the index; None when it has nothing to write or is refused."""
+        """Build a request's record and apply it to the index; None if it has nothing to write or is refused."""
         try:
             draft = request.prepare(self._index)
             request.result, request.noted = draft.result, draft.noted

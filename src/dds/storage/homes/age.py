@@ -16,7 +16,7 @@ _INTRO: Final = b"age-encryption.org/v1\n-> scrypt "
 
 
 def encrypt(content: bytes, passphrase: str) -> bytes:
-    """The whole file; takes about a second, so that guessing takes long."""
+    """Return the encrypted file. Takes about a second, to slow down guessing."""
     assert len(content) < FILE_BYTES_MAX, "for small secrets"
     sealed: bytes = pyrage.passphrase.encrypt(content, passphrase)
     return sealed
@@ -26,7 +26,7 @@ def decrypt(raw: bytes, passphrase: str) -> bytes:
     """
     Raises:
         FormatError: not such a file.
-        InputError: the passphrase is another, or the file is damaged: one looks like the other.
+        InputError: the passphrase is wrong or the file is damaged; the two cannot be told apart.
     """
     if not raw.startswith(_INTRO) or len(raw) > 2 * FILE_BYTES_MAX:
         raise FormatError("not a passphrase-encrypted age file")

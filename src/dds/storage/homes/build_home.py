@@ -45,14 +45,14 @@ class BuildSecret(msgspec.Struct, frozen=True):
         return home
 
     def home_below(self, home: Home) -> Home:
-        """Its own, whatever else the machine's home has."""
+        """Create a separate home for this key inside `home`, independent of its other contents."""
         return self.make_home(home.root / "build-keys" / SigningKey(self.seed).public.hex()[:16])
 
 
 def parse_secret(text: str) -> BuildSecret:
     """
     Raises:
-        InputError: not one, or not whole. The message never quotes it.
+        InputError: invalid or truncated. The message never quotes it.
     """
     bare, inflater = "".join(text.split()).strip("\"'"), zlib.decompressobj()
     try:
@@ -65,7 +65,7 @@ def parse_secret(text: str) -> BuildSecret:
 
 
 def build_site_of(home: Home) -> str:
-    """Empty if it is no build server's home, or one from an earlier release."""
+    """Return the site's name; empty if this is not a build server's home, or is from an earlier release."""
     path = home.root / SITE_FILE
     with disk_errors(f"reading {path}"):
         return path.read_text(errors="replace").strip() if path.exists() else ""

@@ -14,7 +14,7 @@ from dds.storage.homes.home import Home
 class CatalogMode(StrEnum):
     UNSET = "unset"  # off, until a catalog of this identity is found on the network
     ON = "on"
-    RESTORING = "restoring"  # on, and the network's catalog has not been read yet: an empty local one says nothing
+    RESTORING = "restoring"  # on, but the network's catalog is unread, so an empty local one proves nothing
     OFF = "off"
 
     @property

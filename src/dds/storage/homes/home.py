@@ -1,20 +1,20 @@
 """The home directory of a user or node: its layout and its two configuration files.
 
     HOME/  0700
-      config.toml      the network's name and whom to ask first
+      config.toml      the network's name and bootstrap nodes
       identity.key     the creator's Ed25519 seed, 0600
       wallets/         further accounts on the ledger: NAME.key, 0600
-      catalog.sqlite   what this home has published, and uploads that were broken off
+      catalog.sqlite   what this home has published, and interrupted uploads
       catalog-sync     whether the catalog is kept on the network too (storage/homes/catalog_mode.py)
-      known-nodes      whom this home can ask: nodes that answered its daemon lately (storage/homes/known_nodes.py)
-      commands.sock    where commands are handed to a process that has the program loaded (apps/cli/warm.py)
+      known-nodes      nodes that answered recently (storage/homes/known_nodes.py)
+      commands.sock    the socket of the command server (apps/cli/warm.py)
       spool/           data space of uploads in progress
       downloads/       what interrupted gets had received (storage/client_state/download_journal.py)
-      cache/           blocks that were read lately (storage/node_state/home_cache.py)
-      terms/           how long puts are paid for where nobody says otherwise (storage/client_state/standing_terms.py)
-      policy.toml      which class a put gets, where somebody has written one (storage/homes/policy_file.py)
-      names/           what names under /ipns/ stand for, as the gateway's operator says (gateway/names.py)
-      repairs          what its daemon repairs (storage/node_state/repair_notes.py); a node has one, too
+      cache/           recently read blocks (storage/node_state/home_cache.py)
+      terms/           the default term of each contract (storage/client_state/standing_terms.py)
+      policy.toml      optional rules that choose a put's class (storage/homes/policy_file.py)
+      names/           the gateway operator's names under /ipns/ (gateway/names.py)
+      repairs          the daemon's repair queue (storage/node_state/repair_notes.py); a node has one, too
       node/            one node, if this home runs one: node.toml, node.key, store/, origin/, edge/, node.log, ports.json,
                        state.json
       devnet/          a local network: devnet.json and nodes/NAME/, each laid out like node/ above
@@ -99,20 +99,20 @@ class ClientConfig:
     network: Label
     bootstrap: Peers = ()  # asked first for content and peers
     dht_bootstrap: Hosts = ()
-    host: Host = "127.0.0.1"  # bound while a put serves its own content; others read from it only at an address they can dial
-    ledger: LedgerAddress = ""  # the ledger host that is asked and sent to; empty: this home uses none
-    accept_quotes: bool = False  # a put shows what it costs and goes on, without being asked
-    region: Label = "local"  # where this home is: nodes of the same region are asked first
-    reading_deposit: BaseUnits = 0  # base units put into the deposit when it cannot pay for reads; 0: only free reads
-    reading_price_max: BaseUnits = 10_000  # base units per KiB; who asks more is not read from
+    host: Host = "127.0.0.1"  # bound while a put serves its own content; readers must be able to dial it
+    ledger: LedgerAddress = ""  # the ledger host; empty if this home uses none
+    accept_quotes: bool = False  # a put shows its cost and continues without asking
+    region: Label = "local"  # nodes in this region are asked first
+    reading_deposit: BaseUnits = 0  # base units added when the deposit cannot pay for reads; 0: only free reads
+    reading_price_max: BaseUnits = 10_000  # base units per KiB; dearer nodes are skipped
     simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
     iroh: bool = False  # reach nodes that cannot be dialled over iroh
     iroh_relays: Relays = ()
     archive: Literal["16+16", "6+6"] = "16+16"  # the geometry of class archive on this network
-    lan: bool = False  # look for nodes on the local network; then no bootstrap node is needed there
-    lan_host: LanHost = ""  # this machine's address on the interface to look on; empty: all
-    ack: Literal["all", "fast", "local"] = "all"  # what `dds put` waits for where --ack is not given
-    archive_after_days: ArchiveDays = 0  # content that nobody read for so long goes to the archive ('dds tier'); 0: none
+    lan: bool = False  # discover nodes on the local network, without a bootstrap node
+    lan_host: LanHost = ""  # the address of the interface to search on; empty: all
+    ack: Literal["all", "fast", "local"] = "all"  # the default of `dds put --ack`
+    archive_after_days: ArchiveDays = 0  # 'dds tier' archives content that is unread for this long; 0: never
     ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
     ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
     renew_limit: BaseUnits = 0  # base units that may move from the account into escrow in 30 days, for renewals; 0: none
@@ -131,10 +131,10 @@ class NodeConfig:
 
     name: Label
     network: Label
-    host: Host = "127.0.0.1"  # bound; never all interfaces unless the operator writes so
+    host: Host = "127.0.0.1"  # the bind address; all interfaces only if the operator asks for it
     port: Port = 0  # 0: any free one at the first start, kept from then on
     dht_port: Port = 0
-    advertised: Hosts = ()  # what others dial; empty: host and port above
+    advertised: Hosts = ()  # the addresses that others dial; empty: host and port above
     roles: Annotated[tuple[Role, ...], msgspec.Meta(min_length=1, max_length=6)] = ("ssn",)
     region: Label = "local"
     operator: Label = "local"
@@ -142,45 +142,45 @@ class NodeConfig:
     capacity_bytes: Size = 20 * GIB
     upload_bytes_per_s: Size = 0
     download_bytes_per_s: Size = 0
-    memory_bytes_max: Memory = 64 * MIB  # bodies in flight, together
+    memory_bytes_max: Memory = 64 * MIB  # total size of the bodies in flight
     trash_window_s: Annotated[int, seconds(0, TIME_S_MAX)] = 7 * DAY_S
-    origin_keep_s: Annotated[int, seconds(0, TIME_S_MAX)] = 3600  # a copy stays so long after the last receipt
-    origin_gather_s: Annotated[int, seconds(0, DAY_S)] = 600  # small puts wait so long for others to be sent with
-    origin_bytes_max: Size = 100 * GIB  # of an origin's own copies, together
+    origin_keep_s: Annotated[int, seconds(0, TIME_S_MAX)] = 3600  # how long a copy stays after the last receipt
+    origin_gather_s: Annotated[int, seconds(0, DAY_S)] = 600  # how long small puts wait to be batched
+    origin_bytes_max: Size = 100 * GIB  # total size of an origin's own copies
     bootstrap: Peers = ()
     dht_bootstrap: Hosts = ()
-    nat: Literal["off", "auto"] = "off"  # ask the router, by UPnP or NAT-PMP, to pass our ports on
-    iroh: bool = False  # be reached over iroh too, and reach others so, where dialling does not work
+    nat: Literal["off", "auto"] = "off"  # ask the router to forward our ports, by UPnP or NAT-PMP
+    iroh: bool = False  # also use iroh, in both directions, where dialling fails
     iroh_port: Port = 0  # UDP; 0: any free one
     iroh_relays: Relays = ()  # servers that help two nodes behind routers to meet
-    ledger: LedgerAddress = ""  # the ledger host that pays it: audits are read there; empty: it stores for nothing
+    ledger: LedgerAddress = ""  # the ledger host for audits and payment; empty: the node stores for free
     settle_epochs: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 24  # how often the ledger pays out what it has earned
     rules_max: Annotated[int, msgspec.Meta(ge=0, le=1 << 16)] = 0  # the newest ledger rules to accept; 0: all that dds knows
-    read_price: BaseUnits = 1_862  # base units per KiB that is read here beyond what is free
-    free_read_bytes_per_day: Size = GIB  # by one reader
-    read_debt_bytes_max: Size = 16 * MIB  # read, not free and not paid: then the reader is stopped until it pays
-    reading_deposit: BaseUnits = 0  # as in config.toml, from the node's own account: pays for what the node reads from others
+    read_price: BaseUnits = 1_862  # base units per KiB beyond the free allowance
+    free_read_bytes_per_day: Size = GIB  # per reader
+    read_debt_bytes_max: Size = 16 * MIB  # a reader with this much unpaid is refused until it pays
+    reading_deposit: BaseUnits = 0  # as in config.toml; pays for the node's own reads, from its account
     reading_price_max: BaseUnits = 10_000  # base units per KiB
-    edge_bytes_max: Size = 10 * GIB  # of an edge's cache
-    edge_ttl_s: Annotated[int, seconds(1, TIME_S_MAX)] = 7 * DAY_S  # a cached block that nobody reads goes
+    edge_bytes_max: Size = 10 * GIB  # size of an edge's cache
+    edge_ttl_s: Annotated[int, seconds(1, TIME_S_MAX)] = 7 * DAY_S  # unread blocks expire after this
     simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
-    lan: bool = False  # be found, and look for others, on the local network that `host` is on
+    lan: bool = False  # use discovery on the local network of `host`
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     gateway_host: Host = "127.0.0.1"  # bound by the role gateway
     gateway_port: Port = 8080  # 0: any free one, at each start
-    gateway_domains: Annotated[tuple[Domain, ...], msgspec.Meta(max_length=DOMAINS_COUNT_MAX)] = ()  # names that lead to it
-    gateway_dns: DnsResolver = ""  # who is asked for DNSLink names
+    gateway_domains: Annotated[tuple[Domain, ...], msgspec.Meta(max_length=DOMAINS_COUNT_MAX)] = ()  # the gateway's host names
+    gateway_dns: DnsResolver = ""  # the resolver for DNSLink names
     gateway_trusted_proxies: IpNetworks = ("127.0.0.0/8", "::1")  # whose X-Forwarded headers count
     ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
     ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
     repair_workers: Annotated[int, msgspec.Meta(ge=1, le=64)] = 4  # segments that it repairs at a time
     repair_after_losses: Annotated[int, msgspec.Meta(ge=0, le=128)] = 0  # repair at the latest after so many; 0: by class
     repair_brake_periods: Annotated[int, msgspec.Meta(ge=0, le=30)] = 3  # times down_epochs that an outage brakes; 0: never
-    scrub_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = 30 * DAY_S  # the scrub reads the whole store within so long
+    scrub_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = 30 * DAY_S  # time for a full scrub
     scrub_round_s: Annotated[int, seconds(1, TIME_S_MAX)] = 6 * 3600  # pause between two rounds of the scrub
-    ask_price_min: BaseUnits = 0  # per MiB-epoch: the asking price of the empty node
-    ask_price_max: BaseUnits = 0  # of the full node; 0: the price does not follow the free space
-    probe_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = DAY_S  # a witness reads from each node so often, as a reader
+    ask_price_min: BaseUnits = 0  # per MiB-epoch: the asking price when the node is empty
+    ask_price_max: BaseUnits = 0  # the price when it is full; 0: the price does not follow the free space
+    probe_period_s: Annotated[int, seconds(1, TIME_S_MAX)] = DAY_S  # how often a witness test-reads each node
 
     @property
     def ledger_access(self) -> LedgerAccess:
@@ -189,7 +189,7 @@ class NodeConfig:
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """ports.json: what a daemon was given where its configuration says 0. Others remember it, so it is taken again."""
+    """ports.json: the ports assigned to a daemon whose configuration says 0. They are reused, because peers remember them."""
 
     port: int = 0
     dht_port: int = 0
@@ -203,7 +203,7 @@ class NodeState:
     id: str  # the NodeID's text form
     address: str  # host:port of the peer interface
     dht_address: str = ""
-    started_ms: int = 0  # since the epoch
+    started_ms: int = 0  # Unix time
     roles: tuple[str, ...] = ()
 
 
@@ -235,17 +235,17 @@ class NodeHome:
 
     @property
     def origin_dir(self) -> Path:
-        """One directory for each put that was handed over."""
+        """Holds one directory for each put handed to the origin."""
         return self.root / "origin"
 
     @property
     def repairs_file(self) -> Path:
-        """What the node has to repair, and what came of the last ones."""
+        """The node's repair queue and recent results."""
         return self.root / "repairs"
 
     @property
     def purse_file(self) -> Path:
-        """What the node has read from others and promised them."""
+        """The node's payment channels for its reads from other nodes."""
         return self.root / "purse.sqlite"
 
     @property
@@ -254,7 +254,7 @@ class NodeHome:
         return self.root / "edge"
 
     def read_state(self) -> NodeState | None:
-        """The state that the node wrote last; None when there is none. It does not prove that the process still lives."""
+        """Return the state that the node last wrote, or None. It does not prove that the process is still running."""
         try:
             return msgspec.json.decode(self.state_file.read_bytes(), type=NodeState)
         except (FileNotFoundError, msgspec.DecodeError):
@@ -272,10 +272,10 @@ class Home:
 
     @classmethod
     def open(cls, path: Path | None = None) -> Home:
-        """The home at `path`, else at $DDS_HOME, else ~/.dds; created, for its owner only, when it is not there.
+        """Open the home at `path`, else $DDS_HOME, else ~/.dds. A missing one is created, private to its owner.
 
         Raises:
-            ConfigError: not a directory, another user's, or not to be created.
+            ConfigError: it is not a directory, belongs to another user, or cannot be created.
         """
         return cls(private_directory(home_path(path)))
 
@@ -309,7 +309,7 @@ class Home:
 
     @property
     def repairs_file(self) -> Path:
-        """What the daemon has to repair of this home's, and what came of the last ones."""
+        """The daemon's repair queue and recent results."""
         return self.root / "repairs"
 
     @property
@@ -347,24 +347,24 @@ class Home:
     def client_config(self) -> ClientConfig:
         """
         Raises:
-            ConfigError: no config.toml, or one that does not hold.
+            ConfigError: config.toml is missing or invalid.
         """
         if not self.config_file.exists():
             raise ConfigError(f"{self.root} is not connected to a network: it has no config.toml", hint=setup_hint(self.root))
         return load_client_config(self.config_file)
 
     def identity(self) -> SigningKey:
-        """The creator's key, made at first use.
+        """Return the creator's key, creating it at first use.
 
         Raises:
-            ConfigError: it is gone, and contents were put with it: another key could neither renew nor remove them.
+            ConfigError: the key is missing but has stored objects, which another key could neither renew nor remove.
         """
         from dds.storage.homes.keyfile import load_or_create_key
 
         return load_or_create_key(self.identity_file, self.catalog_file if self._has_put() else None)
 
     def _has_put(self) -> bool:
-        """Looked at only where the key is missing: that is rare."""
+        """Called only in the rare case that the key is missing."""
         if self.identity_file.exists() or not self.catalog_file.exists():
             return False
         from dds.storage.disk.database import damaged_copies
@@ -374,7 +374,7 @@ class Home:
 
 
 def home_path(path: Path | None = None) -> Path:
-    """Where the home is, absolute: `path`, else $DDS_HOME, else ~/.dds."""
+    """Return the home's absolute path: `path`, else $DDS_HOME, else ~/.dds."""
     chosen = path if path is not None else Path(os.environ.get(HOME_VARIABLE) or DEFAULT_HOME)
     return Path(os.path.abspath(chosen.expanduser()))
 
@@ -387,10 +387,10 @@ def setup_hint(root: Path, hint: str = CONNECT_HINT) -> str:
 
 
 def private_directory(path: Path) -> Path:
-    """Make sure that `path` is a directory of ours that nobody else can enter; a new one gets mode 0700, and is there for good.
+    """Ensure that `path` is a directory that only this user can enter. A new one is created durably, with mode 0700.
 
     Raises:
-        ConfigError: it is not and cannot be.
+        ConfigError: that is not possible.
     """
     try:
         new = [each for each in (path, *path.parents) if not each.exists()]
@@ -426,10 +426,10 @@ def _client_config(path: Path, text: str) -> ClientConfig:
 
 
 def in_region(config: ClientConfig, region: str) -> ClientConfig:
-    """The same home, standing elsewhere.
+    """Return the configuration with another region.
 
     Raises:
-        InputError: no name that a region can have.
+        InputError: the region name is invalid.
     """
     try:
         return dataclasses.replace(config, region=checked(region, Label))
@@ -438,7 +438,7 @@ def in_region(config: ClientConfig, region: str) -> ClientConfig:
 
 
 def load_node_config(path: Path) -> NodeConfig:
-    """What stands in the file, and for ports that it leaves open those that the node was given.
+    """Load node.toml, filling in the previously assigned ports where it says 0.
 
     Raises:
         ConfigError: naming the file and the key.
@@ -452,17 +452,17 @@ def load_node_config(path: Path) -> NodeConfig:
 
 
 def write_client_config(path: Path, config: ClientConfig) -> None:
-    """See `write_config`: what somebody wrote into the file stays."""
+    """Write config.toml, preserving manual edits (see `write_config`)."""
     write_config(path, config)
 
 
 def write_node_config(path: Path, config: NodeConfig, *, chosen: Collection[str] = ()) -> None:
-    """See `write_config`: what somebody wrote into the file stays."""
+    """Write node.toml, preserving manual edits (see `write_config`)."""
     write_config(path, config, before=load_node_config(path) if path.exists() else None, chosen=chosen)
 
 
 def kept_ports(config_file: Path) -> Ports:
-    """The ports that the daemon of this configuration was given; 0 where it has not run, or its configuration names them."""
+    """Return the ports assigned to this configuration's daemon; 0 if it has not run or the configuration sets them."""
     try:
         return msgspec.json.decode(config_file.with_name(PORTS_NAME).read_bytes(), type=Ports)
     except (FileNotFoundError, msgspec.DecodeError):

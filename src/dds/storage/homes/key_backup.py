@@ -40,7 +40,7 @@ _NAME: Final = re.compile(r"(identity|(node/)?node|(ledger/)?ledger|wallets/[A-Z
 class KeyOf:
     """A key of a home."""
 
-    name: str  # its file below the home
+    name: str  # its path relative to the home
     public: bytes
     state: str = ""  # after restoring: "new", "same", "replaced"
 
@@ -56,7 +56,7 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
     Raises:
         ConfigError: there is no key, or one that others can read.
         InputError: `target` exists.
-        StorageError, DiskFullError: the disk refused.
+        StorageError, DiskFullError: a disk error.
     """
     paths = [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
     keys = [(str(path.relative_to(home)), load_key(path)) for path in paths]
@@ -88,12 +88,12 @@ def restore_keys(
     former: Sequence[str] = (),
     on_opened: Callable[[str], None] = lambda passphrase: None,
 ) -> list[KeyOf]:
-    """Put the keys of a backup into `home`; either all or, where one would replace another and `replace` is not said, none.
-    `former`: other spellings of the passphrase; `on_opened` is told which one fits. A home that has no configuration gets the
-    backup's.
+    """Restore a backup's keys into `home`. If any would replace a different key, none is restored unless `replace` is set.
+    `former` lists other encodings of the passphrase; `on_opened` is told which one fits. A home that has no configuration gets
+    the backup's.
 
     Raises:
-        InputError: another passphrase; keys that are there and differ.
+        InputError: the passphrase is wrong, or different keys exist.
         FormatError: not a backup.
         ConfigError, StorageError, DiskFullError: the home cannot be used.
     """
@@ -132,7 +132,7 @@ def restore_keys(
 
 
 def _comment(home: Home) -> dict[str, str]:
-    """Without the addresses of this machine. A configuration that cannot be read must not keep the keys from being saved."""
+    """Encode the network settings, without this machine's addresses. An unreadable configuration must not stop the backup."""
     try:
         config = home.client_config()
     except ConfigError:
@@ -143,7 +143,7 @@ def _comment(home: Home) -> dict[str, str]:
 
 
 def _network_of(packed: bytes) -> _Network | None:
-    """Of an archive that `unpack` accepts. None in an older backup, or if this release does not understand it."""
+    """Read the network settings of a valid archive; None if the backup is older or they cannot be parsed."""
     with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive, suppress(msgspec.DecodeError):
         return msgspec.json.decode(archive.pax_headers.get("comment", ""), type=_Network)
     return None
@@ -157,7 +157,7 @@ def _opened(raw: bytes, passphrases: Sequence[str]) -> tuple[bytes, str]:
 
 
 def unpack(packed: bytes) -> dict[str, bytes]:
-    """Seeds by name; nothing but keys, whoever made the archive."""
+    """Return the seeds by name. Only keys are accepted, whoever made the archive."""
     seeds: dict[str, bytes] = {}
     try:
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
@@ -174,7 +174,7 @@ def unpack(packed: bytes) -> dict[str, bytes]:
 
 
 def _free_name(path: Path) -> Path:
-    """Beside `path`, and no key's name, so that nothing takes it for one."""
+    """Return an unused name beside `path` that cannot be mistaken for a key's."""
     number = 1
     while os.path.lexists(kept := path.with_name(f"{path.name}.replaced-{number}")):
         number += 1
@@ -182,7 +182,7 @@ def _free_name(path: Path) -> Path:
 
 
 def _write_new(path: Path, content: bytes) -> None:
-    """Whole and on the disk, or not there at all."""
+    """Create the file atomically and durably."""
     ops = FileOps()
     with disk_errors(f"writing {path}"):
         descriptor = ops.create(path)

@@ -1,7 +1,7 @@
 """Key files: the 32-byte Ed25519 seed of a node or publisher, as 64 hex digits and a newline, mode 0600.
 
-A file is made atomically (temporary file, sync, rename, sync of the directory) and never replaces one that exists. One that
-others can read is refused: a key which may have been copied is no identity. No seed appears in an error, a log or a repr.
+A file is made atomically (temporary file, sync, rename, sync of the directory) and never replaces one that exists. A file that
+others can read is refused, because the key may have been copied. No seed appears in an error, a log or a repr.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
 
 KEY_SUFFIX: Final = ".key"
-_FILE_BYTES_MAX: Final = 8 * SEED_BYTES  # one that went through an editor may be UTF-16, with a mark and another line end
+_FILE_BYTES_MAX: Final = 8 * SEED_BYTES  # an editor may have saved it as UTF-16, with a BOM and CRLF
 
 
 def create_key(path: Path, seed: bytes | None = None) -> SigningKey:
@@ -26,7 +26,7 @@ def create_key(path: Path, seed: bytes | None = None) -> SigningKey:
 
     Raises:
         ConfigError: the file exists already.
-        StorageError, DiskFullError: the disk refused.
+        StorageError, DiskFullError: a disk error.
     """
     key = SigningKey(secrets.token_bytes(SEED_BYTES) if seed is None else seed)
     ops = FileOps()
@@ -37,7 +37,7 @@ def create_key(path: Path, seed: bytes | None = None) -> SigningKey:
         try:
             ops.write(fd, [key.seed.hex().encode() + b"\n"], 0)
             ops.sync(fd)
-            os.link(temporary, path)  # fails where a file exists: a rename would replace somebody's key
+            os.link(temporary, path)  # fails if the file exists, where a rename would replace a key
         except FileExistsError:
             raise ConfigError(f"the key file {path} already exists") from None
         finally:
@@ -51,7 +51,7 @@ def load_key(path: Path) -> SigningKey:
     """Load a key file.
 
     Raises:
-        ConfigError: missing, readable by others, not ours, or not a key file.
+        ConfigError: missing, readable by others, owned by another user, or not a key file.
         StorageError: the disk failed.
     """
     with disk_errors(f"reading the key file {path}"):
@@ -70,14 +70,14 @@ def load_key(path: Path) -> SigningKey:
 
 
 def load_or_create_key(path: Path, filled: Path | None = None) -> SigningKey:
-    """The key of a home: made at the first start. Two processes that start at once get the same key.
+    """Load a home's key, creating it at the first start. Two processes that start at once get the same key.
 
-    `filled` is made under the key, after it: where that exists, a key that is missing was lost, and none is made in its place.
+    `filled` is a path that is created after the key. If it exists, a missing key was lost and is not replaced.
 
     Raises:
-        ConfigError, StorageError: as `load_key` and `create_key`; the key was lost.
+        ConfigError, StorageError: like `load_key` and `create_key`, or the key was lost.
     """
-    was_used = filled is not None and filled.exists()  # looked at first: another process may make both meanwhile
+    was_used = filled is not None and filled.exists()  # checked first: another process may create both meanwhile
     if not path.exists():
         if was_used:
             raise ConfigError(
@@ -93,7 +93,7 @@ def load_or_create_key(path: Path, filled: Path | None = None) -> SigningKey:
 
 
 def is_key(name: str, size: int, fd: int) -> bool:
-    """Whether an open file that somebody may be about to give away is a key, by its name and by what it holds."""
+    """Return whether an open file that is about to be published is a key, judging by its name and content."""
     if KEY_SUFFIX not in name.lower() or not 2 * SEED_BYTES <= size <= _FILE_BYTES_MAX:
         return False
     try:
@@ -117,10 +117,10 @@ def _check_private(path: Path, status: os.stat_result) -> None:
 
 
 def parse_seed(path: Path, raw: bytes) -> bytes:
-    """What a key file holds.
+    """Parse the content of a key file.
 
     Raises:
-        ConfigError: something else; `path` names it.
+        ConfigError: it is not a key; the message names `path`.
     """
     try:
         seed = bytes.fromhex(decode_text(raw, str(path)).strip())

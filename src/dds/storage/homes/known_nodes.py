@@ -15,7 +15,7 @@ from dds.storage.disk.fileops import write_atomic
 from dds.wire.codec import Message, decode, encode
 
 FILE_NAME: Final = "known-nodes"
-NODES_KEPT_MAX: Final = 64  # one that answers tells of the others
+NODES_KEPT_MAX: Final = 64  # one live node is enough to find the others
 FILE_BYTES_MAX: Final = 256 << 10
 FILE_VERSION: Final = 1
 
@@ -34,7 +34,7 @@ def save_known_nodes(path: Path, records: Sequence[bytes]) -> None:
 
 
 def load_known_nodes(path: Path) -> list[bytes]:
-    """Nothing where there is no such file, or none that this release understands."""
+    """Return no nodes if the file is missing or cannot be parsed."""
     try:
         found = decode(path.read_bytes(), _Known, max_bytes=FILE_BYTES_MAX)
     except (OSError, FormatError):

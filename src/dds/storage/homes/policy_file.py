@@ -20,7 +20,7 @@ BUILT_IN: Final = "the built-in policy"
 
 
 def default_policy_text() -> str:
-    """The rule file that comes with dds, comments and all."""
+    """Return the built-in rule file, with its comments."""
     return (resources.files("dds.placement") / "policy.toml").read_text(encoding="utf-8")
 
 
@@ -28,7 +28,7 @@ def load_policy(home: Home) -> Policy:
     """The rules in force for this home.
 
     Raises:
-        ConfigError: the home's file does not hold; naming file, rule and key.
+        ConfigError: the home's file is invalid; the message names the file, rule and key.
     """
     if home.policy_file.exists():
         return read_policy(home.policy_file)
@@ -41,15 +41,15 @@ def _built_in() -> Policy:
 
 
 def is_built_in(label: str) -> bool:
-    """Whether a rule with this label comes with dds: a home's copy of it is no choice of its owner."""
+    """Return whether a rule with this label is built in. A home's copy of such a rule is not a choice of its owner."""
     return any(rule.label == label for rule in _built_in().rules)
 
 
 def read_policy(path: Path) -> Policy:
-    """A rule file.
+    """Read a rule file.
 
     Raises:
-        ConfigError: it cannot be read, or does not hold.
+        ConfigError: it cannot be read, or is invalid.
     """
     return parse_policy(read_text(path, POLICY_BYTES_MAX), str(path))
 

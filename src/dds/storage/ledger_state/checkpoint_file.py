@@ -24,18 +24,18 @@ from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
 from dds.wire.ledger_checkpoint import FIRST_PART, PART_BYTES_MAX, PARTS_MAX
 
 MAGIC: Final = b"dds ledger checkpoint\n"
-UNFINISHED: Final = ".part"  # behind the name of a file that is being written
+UNFINISHED: Final = ".part"  # suffix of a file that is being written
 _NAME: Final = re.compile(r"(\d{1,18})\.checkpoint")
 _LENGTH: Final = struct.Struct(">I")
 
 
 class CheckpointFile:
-    """One that is there. Safe for threads; it stays readable when its name is removed."""
+    """An existing checkpoint file. Thread-safe; it stays readable after it is unlinked."""
 
     def __init__(self, path: Path) -> None:
         """
         Raises:
-            ConfigError: it cannot be read. FormatError: no checkpoint. IntegrityError: it is cut short.
+            ConfigError: it cannot be read. FormatError: not a checkpoint. IntegrityError: it is truncated.
         """
         self.path = path
         try:
@@ -53,7 +53,7 @@ class CheckpointFile:
 
     @property
     def parts(self) -> int:
-        """All that hosts serve: the head, the index, and those with entries."""
+        """The parts that hosts serve: the head, the index, and the entries."""
         return len(self._places) - 1
 
     def genesis(self) -> bytes:
@@ -75,7 +75,7 @@ class CheckpointFile:
 
 
 def is_checkpoint(path: Path) -> bool:
-    """Whether a file begins as one does."""
+    """Return whether a file starts with the checkpoint magic."""
     try:
         with path.open("rb") as file:
             return file.read(len(MAGIC)) == MAGIC
@@ -84,10 +84,10 @@ def is_checkpoint(path: Path) -> bool:
 
 
 def scan(file: BinaryIO) -> tuple[list[tuple[int, int]], int]:
-    """Where each whole piece lies, (offset, length), and where the last of them ends.
+    """Return (offset, length) of each complete piece, and the end of the last one.
 
     Raises:
-        FormatError: no checkpoint.
+        FormatError: not a checkpoint.
     """
     size = os.fstat(file.fileno()).st_size
     if os.pread(file.fileno(), len(MAGIC), 0) != MAGIC:
@@ -104,10 +104,10 @@ def scan(file: BinaryIO) -> tuple[list[tuple[int, int]], int]:
 
 
 class CheckpointWriter:
-    """Writes beside `path` and puts it there when it is whole."""
+    """Writes to a temporary file, and renames it to `path` when it is complete."""
 
     def __init__(self, path: Path, *, resume: bool = False) -> None:
-        """`resume`: go on with what an earlier one left."""
+        """`resume` continues an interrupted write."""
         self.path, self._unfinished = path, path.with_name(path.name + UNFINISHED)
         with disk_errors(f"writing {path}"):
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | (0 if resume else os.O_TRUNC)
@@ -121,7 +121,7 @@ class CheckpointWriter:
 
     @property
     def pieces(self) -> int:
-        """That are written: the genesis is one."""
+        """The number of pieces written, including the genesis."""
         return len(self._places)
 
     def piece(self, number: int) -> bytes:
@@ -143,7 +143,7 @@ class CheckpointWriter:
         self._end += _LENGTH.size + len(piece)
 
     def finish(self) -> None:
-        """The file is there from now on, also after a power loss."""
+        """Move the file into place durably."""
         with disk_errors(f"writing {self.path}"):
             os.fsync(self._file.fileno())
             self._file.close()
@@ -151,7 +151,7 @@ class CheckpointWriter:
             FileOps().sync_directory(self.path.parent)
 
     def close(self, *, keep: bool = False) -> None:
-        """Without `finish`: nothing stays, or what is to be gone on with."""
+        """Without `finish`, the partial file is removed unless it is to be resumed."""
         if not self._file.closed:
             self._file.close()
             if not keep:
@@ -169,7 +169,7 @@ class CheckpointWriter:
 
 @contextmanager
 def written(path: Path) -> Iterator[CheckpointWriter]:
-    """A file that is there whole after the block, or not at all."""
+    """Write a checkpoint file atomically."""
     writer = CheckpointWriter(path)
     try:
         yield writer
@@ -179,13 +179,13 @@ def written(path: Path) -> Iterator[CheckpointWriter]:
 
 
 class CheckpointShelf:
-    """The directory of a host's own: HEIGHT.checkpoint each."""
+    """A host's own checkpoints, each named HEIGHT.checkpoint."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def heights(self) -> list[int]:
-        """Ascending."""
+        """List the heights in ascending order."""
         names = os.listdir(self.directory) if self.directory.is_dir() else ()
         return sorted(int(found[1]) for name in names if (found := _NAME.fullmatch(name)))
 
@@ -193,14 +193,14 @@ class CheckpointShelf:
         return self.directory / f"{height}.checkpoint"
 
     def open(self, height: int) -> CheckpointFile | None:
-        """None: it is not, or no longer, there whole."""
+        """Return None if the checkpoint is missing or incomplete."""
         try:
             return CheckpointFile(self.path(height))
         except (ConfigError, FormatError):
             return None
 
     def part(self, height: int, number: int) -> bytes | None:
-        """A part as hosts serve it; None: there is none."""
+        """Return a part as hosts serve it, or None."""
         file = self.open(height)
         if file is None:
             return None
@@ -215,7 +215,7 @@ class CheckpointShelf:
                 self.path(height).unlink(missing_ok=True)
 
     def clear_unfinished(self) -> None:
-        """What a process that was killed has left."""
+        """Remove the partial files of killed processes."""
         with disk_errors(f"removing old checkpoints in {self.directory}"):
             for path in self.directory.glob("*.checkpoint" + UNFINISHED) if self.directory.is_dir() else ():
                 path.unlink(missing_ok=True)

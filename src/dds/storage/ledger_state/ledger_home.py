@@ -2,14 +2,14 @@
 
     ROOT/  0700
       ledger.toml     the engine, its address, and what the engine needs
-      genesis.bin     what the ledger began with: the same file at every host, byte for byte
+      genesis.bin     the initial state: the same file at every host, byte for byte
       ledger.key      the host's Ed25519 seed, 0600: its NodeID is what clients pin
       ledger.sqlite   state, blocks and events
-      checkpoints/    the whole state at some heights: what others begin with
+      checkpoints/    state snapshots, from which other hosts start
       cluster.key, nats/, cometbft/   of a replicated ledger (ledger_host/cluster)
       ledger.log, state.json, ports.json
 
-Decides names and limits; does not decide what an engine does with its options.
+Defines file names and limits. The engines interpret their own options.
 Source: docs/manual/engines.md.
 """
 
@@ -63,21 +63,21 @@ class LedgerConfig:
     """ledger.toml."""
 
     engine: Literal["embedded", "nats", "abci"] = "embedded"
-    host: Host = "127.0.0.1"  # bound; never all interfaces unless the operator writes so
+    host: Host = "127.0.0.1"  # the bind address; all interfaces only if the operator asks for it
     port: Port = 0  # 0: any free one at the first start, kept from then on
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     nats_servers: Annotated[tuple[Url, ...], msgspec.Meta(max_length=SERVERS_MAX)] = ()
     nats_sequencers: Annotated[tuple[HostID, ...], msgspec.Meta(max_length=SERVERS_MAX)] = ()  # the same list at each host
     abci_listen: Listen = ""  # CometBFT's proxy_app; by default unix://ROOT/abci.sock
     abci_rpc: Url = "http://127.0.0.1:26657"  # CometBFT's rpc.laddr, as http
-    keep: Keep = KEEP_DEFAULT  # blocks and events, after which they are pruned
+    keep: Keep = KEEP_DEFAULT  # how long blocks and events are kept
     members: LedgerHosts = ()  # all hosts, this one too; if set, the host runs its own NATS server or CometBFT node
-    validators: Annotated[int, msgspec.Meta(ge=0, le=SERVERS_MAX)] = 0  # of engine abci: the first so many members vote
+    validators: Annotated[int, msgspec.Meta(ge=0, le=SERVERS_MAX)] = 0  # abci: the first N members vote
     program: Program = ""  # nats-server or cometbft
 
     @property
     def keep_ms(self) -> int | None:
-        """None: for ever."""
+        """None means forever."""
         return None if self.keep == FOR_EVER else parse_duration_ms(self.keep)
 
 
@@ -133,7 +133,7 @@ class LedgerHome:
         return self.root / "state.json"
 
     def config(self) -> LedgerConfig:
-        """What stands in the file, and the port that the host was given where that leaves it open.
+        """Load ledger.toml, filling in the previously assigned port if it says 0.
 
         Raises:
             ConfigError: naming the file and the key.
@@ -159,7 +159,7 @@ class LedgerHome:
             raise ConfigError(f"{self.genesis_file}: {error.message}", hint=error.hint) from None
 
     def read_state(self) -> LedgerState | None:
-        """What the host wrote last; None when there is none. It does not prove that the process still lives."""
+        """Return the state that the host last wrote, or None. It does not prove that the process is still running."""
         try:
             return msgspec.json.decode(self.state_file.read_bytes(), type=LedgerState)
         except (FileNotFoundError, msgspec.DecodeError):

@@ -6,8 +6,8 @@ live segment, so owners can find them. ledger_host/keeping.py decides when and h
 transaction, so pruning resumes after a kill.
 
     blocks first    a block, its transactions' places, and the nonces that they used up
-    then events     behind `kept.pruned_seq`
-    then pages      that became free go back to the disk
+    then events     up to `kept.pruned_seq`
+    then pages      free pages are returned to the file system
 
 Source: docs/spec/ledger.md, "What a host keeps".
 """
@@ -30,10 +30,10 @@ from dds.wire.codec import decode
 from dds.wire.signed import Signed
 
 PIECE_BLOCKS: Final = 100
-PIECE_TXS: Final = 250  # a piece ends with the block that brings it beyond them
+PIECE_TXS: Final = 250  # a batch ends with the block that exceeds this
 PIECE_EVENTS: Final = 1_000
 PIECE_PAGES: Final = 250  # of 4 KiB
-TX_BYTES_MAX: Final = 1 << 20  # of one in a block: more than any release took
+TX_BYTES_MAX: Final = 1 << 20  # per transaction: more than any release accepted
 
 
 class _Front(msgspec.Struct, frozen=True, array_like=True):
@@ -47,10 +47,10 @@ _front_of: Final = msgspec.msgpack.Decoder(_Front).decode
 
 
 def prune_piece(store: LedgerStore, to_height: int) -> bool:
-    """One piece of what is not behind block `to_height`. False: there was none.
+    """Prune one batch, up to block `to_height`. Returns False if there was nothing to prune.
 
     Raises:
-        StorageError, DiskFullError: nothing of the piece was done.
+        StorageError, DiskFullError: the batch was rolled back.
     """
     with store.errors("pruning it"):
         return _prune_blocks(store, to_height) or _prune_events(store, to_height) or store.give_back(PIECE_PAGES)
@@ -90,7 +90,7 @@ def _prune_events(store: LedgerStore, to_height: int) -> bool:
         kept = store.kept_by(db)
         query = "SELECT height, seq, account, node, contract, segment, event FROM events WHERE seq > ? ORDER BY seq LIMIT ?"
         found = db.execute(query, (kept.pruned_seq, PIECE_EVENTS)).fetchall()
-        rows = [row for height, *row in found if height <= to_height]  # not a condition: it would look at all that stay
+        rows = [row for height, *row in found if height <= to_height]  # in SQL this filter would scan all kept rows
         if not rows:
             return False
         ties = _ties(db, rows, kept.pruned_seq)
@@ -108,7 +108,7 @@ def _prune_events(store: LedgerStore, to_height: int) -> bool:
 
 
 def _ties(db: sqlite3.Connection, rows: Sequence[Any], pruned_seq: int) -> set[int]:
-    """The events among `rows` that stay. Those that tied something to a segment which is gone are removed."""
+    """Return the events among `rows` that must be kept. Links to segments that no longer exist are removed."""
     owners: dict[tuple[bytes, bytes], int] = {}
     payers: dict[tuple[bytes, bytes], int] = {}
     segments: set[bytes] = set()

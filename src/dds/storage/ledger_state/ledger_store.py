@@ -1,16 +1,16 @@
-"""One ledger on disk: its state, blocks and events in SQLite, changed by one transaction a block.
+"""One ledger on disk: its state, blocks and events in SQLite, changed by one transaction per block.
 
-    head     one row: height, time, root, and which genesis all of it began with
+    head     one row: height, time, root, and the genesis hash
     state    (bucket, key) -> value      the committed entries (ledger/tree.py says which bucket a key is in)
     leaves   bucket -> its leaf          so that opening reads 2^16 short rows and not the state
-    blocks   height -> the transactions as they came, and what became of each
+    blocks   height -> the raw transactions and their results
     txs      transaction id -> where it is, and its events: only those that used their nonce up
     events   in the order they happened; found by account, node, contract and segment
-    kept     one row: from where on blocks and events are whole (ledger_pruning.py)
+    kept     one row: the first unpruned block and event (ledger_pruning.py)
     past     (bucket, account) -> what pruned events did to its balance, and the nonces that pruned blocks used up
 
-Decides that a block is there whole or not at all: after `kill -9`, or a power loss (WAL, synchronous=FULL), height, state and
-root belong together. Knows no rule and does not compute what it keeps. One process at a time uses a ledger.
+Blocks are committed atomically: after `kill -9`, or a power loss (WAL, synchronous=FULL), height, state and root are
+consistent. The store knows no ledger rules. One process at a time uses a ledger.
 Source: docs/spec/ledger.md, "State"; https://www.sqlite.org/wal.html.
 """
 
@@ -41,11 +41,11 @@ DAMAGE_HINT: Final = (
 )
 CACHE_KIB: Final = 32_768
 BLOCK_RECORD_BYTES_MAX: Final = 256 << 20  # other engines make larger blocks than ours does
-WAL_BYTES_MAX: Final = 64 << 20  # that stay on the disk when the log beside the file has been larger
-COMPACT_BYTES_MIN: Final = 16 << 20  # free inside a file of an earlier release: less is not worth writing it anew
+WAL_BYTES_MAX: Final = 64 << 20  # the write-ahead log is truncated to this size
+COMPACT_BYTES_MIN: Final = 16 << 20  # free space that makes an older release's file worth rewriting
 _log: Final = logging.getLogger("dds.ledger.store")
 _APPLICATION_ID: Final = 0x4444534C  # "DDSL"
-_INCREMENTAL: Final = 2  # auto_vacuum: free pages go back to the disk when they are asked to
+_INCREMENTAL: Final = 2  # auto_vacuum: free pages are released on request
 
 _SCHEMA: Final = """
 CREATE TABLE head(id INTEGER PRIMARY KEY CHECK(id = 0), height INT, time_ms INT, root BLOB, genesis BLOB);
@@ -65,7 +65,7 @@ CREATE TABLE IF NOT EXISTS kept(id INTEGER PRIMARY KEY CHECK(id = 0), first_heig
     gap_seq INT);
 CREATE TABLE IF NOT EXISTS past(bucket INT, account BLOB, nonce INT, delta INT, PRIMARY KEY(bucket, account)) WITHOUT ROWID;
 INSERT OR IGNORE INTO kept VALUES (0, 1, 0, 0, 0);
-"""  # of its own: ledgers of earlier releases get it when they are opened
+"""  # separate, so that it is added to ledgers of earlier releases
 _KEPT: Final = "SELECT first_height, first_ms, pruned_seq, gap_seq FROM kept"
 
 
@@ -78,7 +78,7 @@ class StoredHead:
 
 
 class BlockRecord(Message, frozen=True):
-    """A block as it is kept: what came in, and each transaction's code and message."""
+    """A stored block: its input, and each transaction's result code and message."""
 
     time_ms: int
     root: bytes
@@ -89,7 +89,7 @@ class BlockRecord(Message, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class EventEntry:
-    """An event and what it is found by; None: not by that."""
+    """An event and its index keys; None where a key does not apply."""
 
     event: bytes
     account: bytes | None
@@ -100,7 +100,7 @@ class EventEntry:
 
 @dataclass(frozen=True, slots=True)
 class TxEntry:
-    """What a transaction left behind; `tx_id` is empty for an epoch's change. `used`: it used its nonce up."""
+    """A transaction's effects. `tx_id` is empty for an epoch change, and `used` means that it consumed its nonce."""
 
     tx_id: bytes
     name: str
@@ -120,21 +120,22 @@ class StoredEvent:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """What is whole: blocks and transactions from `first_height` on, events behind `pruned_seq`. `gap_seq` was the number of an
-    event that is gone; 0: none is."""
+    """The unpruned history: blocks and transactions from `first_height` on, and events after `pruned_seq`. `gap_seq` is the
+    number of a missing event, or 0.
+    """
 
     first_height: int = 1
-    first_ms: int = 0  # the time of the last block that is gone; 0: none is
+    first_ms: int = 0  # the time of the last pruned block, or 0
     pruned_seq: int = 0
     gap_seq: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """What an account did in blocks that are gone."""
+    """An account's totals from pruned blocks."""
 
-    nonce: int = 0  # the first that they left unused
-    delta: int = 0  # the sum of its events that are gone, base units
+    nonce: int = 0  # the first nonce that they left unused
+    delta: int = 0  # the sum of its pruned events, in base units
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,19 +147,19 @@ class TxPlace:
 
 
 class LedgerStore:
-    """Safe for threads; `commit` is for one of them."""
+    """Thread-safe, but only one thread may call `commit`."""
 
     def __init__(self, path: Path, *, factory: type[sqlite3.Connection] = sqlite3.Connection, scratch: bool = False) -> None:
-        """Open the file, making it (mode 0600) where there is none. `factory` makes the connection that writes. `scratch`: a
-        new file that is of no use unless it is closed and then synced: it is written at once, and only once.
+        """Open the file, creating it (mode 0600) if needed. `factory` makes the connection that writes. `scratch` writes a new
+        file without a journal; it is valid only once closed and synced.
 
         Raises:
             ConfigError: not a ledger, of another release, or in use by another process.
             StorageError: the disk failed.
         """
         self.path = path
-        self._lock = threading.Lock()  # of the connection that reads
-        self._writing = threading.Lock()  # a block and a piece of pruning take turns
+        self._lock = threading.Lock()  # guards the reading connection
+        self._writing = threading.Lock()  # serializes commits and pruning
         with self.errors("opening it"):
             self._guard = lock_file(path.with_name(path.name + ".lock"))
             try:
@@ -175,19 +176,19 @@ class LedgerStore:
         self.read_again()
 
     def read_again(self) -> None:
-        """After `transaction` has changed more than what is old."""
+        """Reload the event counter after a `transaction` that did more than prune."""
         self._seq = max(int(self._row("SELECT coalesce(max(seq), 0) FROM events")[0]), self.kept().pruned_seq)
 
     def close(self) -> None:
-        with self._lock, self._writing:  # a piece of pruning is finished first
+        with self._lock, self._writing:  # waits for a pruning batch to finish
             self._reader.close()
             self._writer.close()
             self._guard.close()
 
-    # ---- what is there
+    # ---- reading
 
     def head(self) -> StoredHead | None:
-        """None: nothing was ever committed."""
+        """Return None if nothing was ever committed."""
         row = self._row("SELECT height, time_ms, root, genesis FROM head")
         return None if row is None else StoredHead(*row)
 
@@ -199,7 +200,7 @@ class LedgerStore:
         return self._rows("SELECT bucket, leaf FROM leaves")
 
     def entries(self) -> Iterator[tuple[bytes, bytes]]:
-        """The whole state by bucket and key, from a snapshot of its own: for whoever recomputes the root."""
+        """Iterate over the full state by bucket and key, from a separate snapshot, for recomputing the root."""
         with self.errors("reading it"):
             snapshot = _connect(self.path, sqlite3.Connection)
             try:
@@ -216,7 +217,7 @@ class LedgerStore:
 
     @staticmethod
     def kept_by(db: sqlite3.Connection) -> Kept:
-        """The same, as a connection sees it."""
+        """Like `kept`, on the given connection."""
         return Kept(*db.execute(_KEPT).fetchone())
 
     def past(self, account: bytes) -> Past:
@@ -225,14 +226,14 @@ class LedgerStore:
         return Past() if row is None else Past(*row)
 
     def place_of(self, tx_id: bytes) -> TxPlace | None:
-        """Where a transaction is that used its nonce up."""
+        """Locate a transaction that consumed its nonce."""
         row = self._row("SELECT height, position, first_seq, events FROM txs WHERE tx_id = ?", tx_id)
         return None if row is None else TxPlace(*row)
 
     def events(self, filters: Mapping[str, Any], after: int, limit: int) -> list[StoredEvent]:
-        """Events behind the cursor `after`, oldest first, at most `limit`.
+        """List the events after the cursor `after`, oldest first, at most `limit`.
 
-        `filters`: any of account, node, contract, segment, tx_id; all must hold.
+        `filters`: any of account, node, contract, segment, tx_id; all must match.
         """
         assert filters.keys() <= {"account", "node", "contract", "segment", "tx_id"}
         first, last = after + 1, self._seq
@@ -256,7 +257,7 @@ class LedgerStore:
         record: BlockRecord | None,
         txs: Sequence[TxEntry],
     ) -> None:
-        """Make a block durable: all of this or nothing. `record` is None for the genesis.
+        """Commit a block atomically and durably. `record` is None for the genesis.
 
         Raises:
             StorageError, DiskFullError: nothing was changed.
@@ -283,7 +284,7 @@ class LedgerStore:
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """The connection that writes, for one change: whole or not at all. Blocks wait meanwhile."""
+        """Provide the writing connection for one transaction. Commits of blocks wait meanwhile."""
         with self._writing:
             self._writer.execute("BEGIN IMMEDIATE")
             try:
@@ -295,8 +296,9 @@ class LedgerStore:
                 raise
 
     def give_back(self, pages: int) -> bool:
-        """Up to so many free pages to the disk. False: there are none, or the file is an earlier release's, which has no way
-        to: it uses them again (`_compact`)."""
+        """Return some free pages to the file system. False if there are none, or if the file is from an earlier release and can
+        only reuse them (see `_compact`).
+        """
         with self._writing:
             free = self._writer.execute("PRAGMA freelist_count").fetchone()[0]
             if free:
@@ -305,18 +307,18 @@ class LedgerStore:
 
     @contextmanager
     def snapshot(self) -> Iterator[sqlite3.Connection]:
-        """A connection that sees the ledger as it is now for as long as it is open. Blocks go on."""
+        """Provide a connection that sees a fixed snapshot of the ledger, without blocking commits."""
         with self.errors("reading it"):
             db = _connect(self.path, sqlite3.Connection)
             try:
                 db.execute("BEGIN")
-                db.execute("SELECT height FROM head").fetchone()  # from the first read on it stands still
+                db.execute("SELECT height FROM head").fetchone()  # the first read fixes the snapshot
                 yield db
             finally:
                 db.close()
 
     def errors(self, doing: str) -> AbstractContextManager[None]:
-        """As `disk_errors`, with the advice that fits a ledger."""
+        """Like `disk_errors`, with advice for a ledger."""
         return disk_errors(doing, database=f"the ledger {self.path}", if_damaged=DAMAGE_HINT)
 
     def _row(self, query: str, *values: Any) -> Any:
@@ -346,7 +348,7 @@ def _connect(path: Path, factory: type[sqlite3.Connection]) -> sqlite3.Connectio
 
 def _prepare(db: sqlite3.Connection, path: Path) -> None:
     try:
-        db.execute(f"PRAGMA auto_vacuum = {_INCREMENTAL}")  # of a new file; one that is there stays as it is
+        db.execute(f"PRAGMA auto_vacuum = {_INCREMENTAL}")  # affects only a new file
         promise(db, Durability.DURABLE)
     except sqlite3.DatabaseError as error:
         if not is_damage(error):
@@ -371,19 +373,19 @@ def _prepare(db: sqlite3.Connection, path: Path) -> None:
 
 
 def _compact(db: sqlite3.Connection) -> None:
-    """Write a file of an earlier release anew, once it has been pruned: it cannot give free pages back by itself."""
+    """Rewrite a pruned file from an earlier release, which cannot release its free pages otherwise."""
     mode, free, pages, page_bytes = (
         db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("auto_vacuum", "freelist_count", "page_count", "page_size")
     )
     if mode == _INCREMENTAL or free * page_bytes < COMPACT_BYTES_MIN or free * 4 < pages:
         return
     _log.info("compacting the ledger file to reclaim %d MB", free * page_bytes // 1_000_000)
-    with suppress(sqlite3.OperationalError):  # no room for the new one: the free pages are used again, and it is tried later
+    with suppress(sqlite3.OperationalError):  # no space for the copy: reuse the free pages, and retry later
         db.execute("VACUUM")
 
 
 def lock_file(path: Path) -> BinaryIO:
-    """Held until it is closed, or its process ends."""
+    """Take a lock that lasts until it is closed or the process ends."""
     file = open(path, "ab", opener=_open_private)  # noqa: SIM115 - the store closes it
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,7 +1,7 @@
-"""What the stores of heads and of append logs share: a file that the first write makes, with a row for each anchor.
+"""The base of the head store and the log store: a database with one row per anchor, created by the first write.
 
-It also keeps a node's standing for each anchor. The seat is on disk, and goes with any damage to the file. Whether the node
-is sure of its replica is only in memory, since the file may have been put back while the node was stopped.
+It also keeps a node's standing for each anchor. The seat is on disk, and is dropped if the file is damaged. Whether the replica
+is confirmed is kept only in memory, since the file may have been restored from a backup while the node was stopped.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Due(NamedTuple):
 
 
 def add_seats(db: sqlite3.Connection, table: str) -> None:
-    """To a file of an older release, or a new one. What `table` has by then was kept without a break."""
+    """Add the `seats` table to a new or older file. Anchors already in `table` count as held without interruption."""
 
     def is_missing() -> bool:
         return db.execute("SELECT 1 FROM sqlite_master WHERE name = 'seats'").fetchone() is None
@@ -45,7 +45,7 @@ def add_seats(db: sqlite3.Connection, table: str) -> None:
 
 
 class AnchoredStore:
-    """For any thread. Methods block, and raise StorageError, or ConfigError if the file is of a newer release.
+    """Thread-safe. Methods block, and raise StorageError, or ConfigError if the file is from a newer release.
 
     `doing` completes "while ..." in errors.
     """
@@ -53,11 +53,11 @@ class AnchoredStore:
     def __init__(self, path: Path, layout: Layout, doing: str) -> None:
         self._path, self._layout, self._doing, self._lock = path, layout, doing, threading.Lock()
         self._db: Database | None = None
-        self._sure: dict[SegmentID, int] = {}  # with the number of times that the file had been rebuilt by then
+        self._sure: dict[SegmentID, int] = {}  # value: the file's rebuild count at confirmation
         self._retired: set[SegmentID] = set()
 
     def close(self) -> None:
-        """Anything may happen to the file before its next use."""
+        """Close the file and forget the confirmations, since it may change before its next use."""
         with self._lock:
             self._sure.clear()
             self._retired.clear()
@@ -98,7 +98,7 @@ class AnchoredStore:
             self._write(lambda db: db.execute("INSERT OR REPLACE INTO seats VALUES(?, ?)", (anchor, encode(seat))))
 
     def confirm(self, anchor: SegmentID) -> None:
-        """The replica has all that it should. Does not block."""
+        """Mark the replica as complete. Does not block."""
         self._sure[anchor] = self.rebuilds
         self._retired.discard(anchor)
 

@@ -26,7 +26,7 @@ from dds.wire.discovery import SIGNED_RECORD_BYTES_MAX
 
 QUEUE_VERSION: Final = 1
 CACHE_KIB: Final = 2048
-RENEW_ROWS: Final = 5000  # of one transaction of `renew_step`
+RENEW_ROWS: Final = 5000  # per transaction of `renew_step`
 OLD_STATE_VERSION: Final = 1
 OLD_STATE_BYTES_MAX: Final = 256 << 20
 TAKE_OVER_ROWS: Final = 2000
@@ -58,7 +58,7 @@ _LAYOUT: Final = Layout(
 
 @dataclass(frozen=True, slots=True)
 class Queued:
-    """An announcement in its place. `id` is never used again for another."""
+    """A queued announcement. Its `id` is never reused."""
 
     id: int
     announcement: Announcement
@@ -77,13 +77,13 @@ class _OldState(Message, frozen=True):
 
 
 class AnnounceQueue:
-    """For one process; its threads take turns. Every method may block on the disk."""
+    """Thread-safe, for one process. Every method may block on the disk."""
 
     def __init__(self, path: Path) -> None:
-        """Open the queue, making its file where there is none.
+        """Open the queue, creating its file if needed.
 
         Raises:
-            ConfigError: it is of a newer release.
+            ConfigError: it is from a newer release.
             StorageError
         """
         self._db = Database(path, _LAYOUT, on_open=self._count_rows)
@@ -103,7 +103,7 @@ class AnnounceQueue:
         return self._count
 
     def add(self, wanted: Sequence[tuple[Announcement, Turn]]) -> int:
-        """Announce from now on. How many are new; what is kept already keeps its turn, unless its record changed.
+        """Queue announcements, and return how many are new. A known one keeps its due time, unless its record changed.
 
         Beyond ANNOUNCEMENTS_MAX a random part of the earlier ones is dropped, so holders of the same content keep different
         ones.
@@ -126,7 +126,7 @@ class AnnounceQueue:
         return int(self._db.execute("SELECT ifnull(max(id), 0) FROM queue").fetchone()[0])
 
     def remove(self, unwanted: Iterable[Announcement]) -> int:
-        """Stop announcing; what lies in the DHT expires by itself. How many there were."""
+        """Stop announcing these, and return how many were queued. Their DHT entries expire on their own."""
         query = "DELETE FROM queue WHERE code = ? AND subject = ? AND detail = ?"
         rows = [each.identity for each in unwanted]
 
@@ -138,7 +138,7 @@ class AnnounceQueue:
         return self._db.write("withdrawing announcements", remove)
 
     def subjects(self, code: int, detail: str, limit: int) -> list[bytes]:
-        """What announcements of this kind and detail are about, the oldest first, at most `limit`."""
+        """List up to `limit` subjects of the announcements with this kind and detail, oldest first."""
         query = "SELECT subject FROM queue WHERE code = ? AND detail = ? ORDER BY id LIMIT ?"
         return [bytes(subject) for (subject,) in self._rows(query, code, detail, limit)]
 
@@ -146,7 +146,7 @@ class AnnounceQueue:
         return self._db.run("reading announcements", lambda: self._db.execute(query, values).fetchall())
 
     def due(self, now_ms: int, limit: int) -> list[Queued]:
-        """Up to `limit` whose time has come, the first lane first. They stay in their places until they are rescheduled."""
+        """List up to `limit` due announcements, by lane. They stay queued until they are rescheduled."""
         query = (
             "SELECT id, code, subject, detail, lane, due_ms, failures, signed, until_ms FROM queue "
             "WHERE lane = ? AND due_ms <= ? ORDER BY due_ms LIMIT ?"
@@ -161,7 +161,7 @@ class AnnounceQueue:
         return found
 
     def reschedule(self, turns: Sequence[tuple[Queued, Turn]]) -> None:
-        """Give announcements that `due` gave their next turns; what was withdrawn or changed meanwhile stays so."""
+        """Set the next due times of announcements from `due`, except those withdrawn or changed meanwhile."""
         change = "UPDATE queue SET lane = ?, due_ms = ?, failures = ? WHERE id = ? AND lane = ? AND due_ms = ?"
         rows = [
             (int(turn.lane), turn.due_ms, turn.failures, said.id, int(said.turn.lane), said.turn.due_ms) for said, turn in turns
@@ -169,13 +169,13 @@ class AnnounceQueue:
         self._db.write("rescheduling announcements", lambda: self._db.executemany(change, rows))
 
     def next_due_ms(self) -> int | None:
-        """When `due` next has something; None if nothing waits."""
+        """Return the earliest due time, or None if the queue is empty."""
         query = "SELECT min(due_ms) FROM queue WHERE lane = ?"
         times = [self._rows(query, int(lane))[0][0] for lane in Lane]
         return min((int(time) for time in times if time is not None), default=None)
 
     def renew_step(self, after: int, now_ms: int) -> int | None:
-        """Make some of our own due now, those behind the id `after`; the id to go on behind, None at the end."""
+        """Make a batch of our own announcements due now, starting after id `after`. Returns the last id, or None at the end."""
 
         def renew() -> int | None:
             query = "SELECT max(id) FROM (SELECT id FROM queue WHERE id > ? ORDER BY id LIMIT ?)"
@@ -189,18 +189,18 @@ class AnnounceQueue:
         return self._db.write("renewing announcements", renew)
 
     def bring_forward(self, latest_ms: int) -> None:
-        """No turn later than this: a clock that was far ahead must not silence the node."""
+        """Cap all due times, so that a clock that was far ahead cannot stop the node from announcing."""
         change = "UPDATE queue SET due_ms = ? WHERE lane = ? AND due_ms > ?"
         rows = [(latest_ms, int(lane), latest_ms) for lane in Lane]
         self._db.write("checking announcements", lambda: self._db.executemany(change, rows))
 
     def take_over(self, state_file: Path, now_ms: int) -> int:
-        """Move the queue of an older release here, with its turns, and remove its file. How many; 0 where there is none.
+        """Import an older release's queue with its due times, remove its file, and return the number of entries.
 
-        A crash in between repeats it, which changes nothing.
+        After a crash the import is repeated, which is harmless.
 
         Raises:
-            FormatError: not a state that a release wrote; it is left as it is.
+            FormatError: the file is invalid; it is left untouched.
         """
         with disk_errors(f"reading {state_file}"):
             if not state_file.exists():
@@ -212,7 +212,7 @@ class AnnounceQueue:
         while batch := list(islice(entries, TAKE_OVER_ROWS)):
             taken += self.add(batch)
         with self._db.using(f"removing {state_file}"):
-            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # durable before the old file goes
+            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # durable before the old file is removed
             state_file.unlink()
         return taken
 

@@ -27,23 +27,23 @@ from dds.primitives.units import BLOCK_BYTES_MAX
 from dds.protocol.edge_cache import ENTRIES_MAX, EdgeCache
 from dds.storage.disk.fileops import FileOps, disk_errors
 
-FILES_LOOKED_AT_MAX: Final = 4 * ENTRIES_MAX  # at the start; whoever put more there has to remove them
+FILES_LOOKED_AT_MAX: Final = 4 * ENTRIES_MAX  # scanned at startup; any others must be removed by hand
 _FANOUT: Final = 256
 _TEMPORARY: Final = ".new"
 
 
 @dataclass(slots=True)
 class CacheCounters:
-    """Since the start."""
+    """Counts since startup."""
 
     hits: int = 0
     misses: int = 0
     hit_bytes: int = 0
-    kept: int = 0  # blocks taken in
-    evicted: int = 0  # for others
+    kept: int = 0  # blocks admitted
+    evicted: int = 0  # to make space for others
     expired: int = 0
     damaged: int = 0  # found on reading
-    failed: int = 0  # not to be written: the disk is full or fails
+    failed: int = 0  # not written: the disk is full or failing
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +57,8 @@ class BlockCache:
     """Use `load` once, then `get`, `put`, `expire`.
 
     Args:
-        ttl_s: a block that was not read for so long goes, in seconds.
-        on_gone: told, in whatever thread it happens, which blocks are not kept any more.
+        ttl_s: a block expires after this many seconds without a read.
+        on_gone: called, from any thread, with the blocks that were removed.
     """
 
     def __init__(
@@ -76,11 +76,11 @@ class BlockCache:
         self._root, self._ttl_s = root, ttl_s
         self._on_gone, self._ops, self._clock = on_gone, ops or FileOps(), clock
         self._index = EdgeCache(bytes_max, seed)
-        self._looking = threading.Lock()  # guards the index; held for moments
-        self._changing = threading.Lock()  # one change of the disk at a time, taken before the other
+        self._looking = threading.Lock()  # guards the index; held briefly
+        self._changing = threading.Lock()  # serializes disk changes; taken before the index lock
 
     def load(self) -> list[CID]:
-        """Make the index from what lies on disk, without what is too old, too much or of no use. The blocks that are kept.
+        """Build the index from the disk, dropping expired, surplus and invalid files. Returns the blocks kept.
 
         Raises:
             StorageError: the directory cannot be made or read.
@@ -90,7 +90,7 @@ class BlockCache:
                 (self._root / f"{number:02x}").mkdir(mode=0o700, parents=True, exist_ok=True)
             found = sorted(self._found(), key=lambda each: (-each.read_s, each.cid))
             kept, room = [], self._index.main_bytes_max
-            for each in found[:ENTRIES_MAX]:  # who was read last has the first claim
+            for each in found[:ENTRIES_MAX]:  # most recently read first
                 room -= each.size
                 kept += [each] if room >= 0 and each.read_s >= self._clock() - self._ttl_s else []
             with self._looking:
@@ -115,7 +115,7 @@ class BlockCache:
     # -- blocks -----------------------------------------------------------------------------------------------------------
 
     def get(self, cid: CID) -> bytes | None:
-        """The block, checked; it counts as asked for, whether it is here or not."""
+        """Return the verified block. A miss also counts as demand."""
         now = self._clock()
         with self._looking:
             is_kept = self._index.asked(cid, now)
@@ -128,7 +128,7 @@ class BlockCache:
         return block
 
     def get_unindexed(self, cid: CID) -> bytes | None:
-        """The same before `load`, while another process may own the directory. The owner copes with a deleted file."""
+        """Like `get`, but before `load`, while another process may own the directory. The owner copes with a deleted file."""
         now, path = self._clock(), self._path(cid)
         with self._looking:
             self._index.asked(cid, now)
@@ -140,7 +140,7 @@ class BlockCache:
         return None
 
     def peek(self, cid: CID) -> bytes | None:
-        """The same, without counting: for the cache's own host."""
+        """Like `get`, without counting demand; for the cache's own host."""
         return self._read(cid, self._clock()) if cid in self else None
 
     def _read(self, cid: CID, now: float) -> bytes | None:
@@ -151,7 +151,7 @@ class BlockCache:
         return None
 
     def _drop_unless_whole(self, cid: CID) -> None:
-        """Look again where nobody changes anything: it may have been evicted and taken in anew in between."""
+        """Recheck a bad block under the lock: it may have been evicted and cached again in between."""
         with self._changing:
             try:
                 if matches(cid, self._path(cid).read_bytes()):
@@ -165,12 +165,12 @@ class BlockCache:
                 self._remove({cid})
 
     def wants(self, cid: CID, size: int) -> bool:
-        """Whether a block of about `size` bytes that is not here is worth fetching."""
+        """Return whether a missing block of about `size` bytes is worth fetching."""
         with self._looking:
             return cid not in self._index and self._index.would_keep(cid, size)
 
     def put(self, cid: CID, block: bytes) -> bool:
-        """Keep a block, if it is what its CID says and there is demand for it. Whether it is kept now."""
+        """Cache a block if it matches its CID and is in demand. Returns whether it is cached now."""
         if len(block) > BLOCK_BYTES_MAX or not matches(cid, block):
             return False
         with self._changing:
@@ -203,7 +203,7 @@ class BlockCache:
 
     @property
     def size(self) -> int:
-        """Bytes of blocks."""
+        """The total size of the blocks, in bytes."""
         with self._looking:
             return self._index.size
 
@@ -228,7 +228,7 @@ class BlockCache:
                 self._ops.close(fd)
             self._ops.rename(temporary, path)
         except OSError as error:
-            if error.errno == errno.ENOENT:  # somebody removed the directory: the next block finds it again
+            if error.errno == errno.ENOENT:  # the directory was removed; the next block recreates it
                 with suppress(OSError):
                     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with suppress(OSError):
@@ -245,7 +245,7 @@ class BlockCache:
 
 
 def _read_file(path: Path, now: float) -> bytes | None:
-    """Unverified; the read is recorded. None: evicted a moment ago, removed by hand, or unreadable."""
+    """Read a block without verifying it, and record the read. None if it was just evicted, removed or is unreadable."""
     try:
         with path.open("rb") as file:
             block = file.read(min(os.fstat(file.fileno()).st_size, BLOCK_BYTES_MAX))

@@ -1,14 +1,14 @@
-"""One content's blocks in a file of an origin's own, so that it can serve and send them whatever becomes of the source.
+"""An origin's copy of one object's blocks, which it can serve and upload even if the source changes.
 
     blocks   for each distinct block, in the post-order of its first occurrence: head, then the block's bytes
              head = CID (36 bytes), length u32, position u64 (big-endian)
     index    magic, the tree's totals (root CID, then seven u64: tsize, filesize, files, directories, symbolic links, content
              bytes, blocks), SHA-256 of these, then a row for each block, sorted by CID: CID, offset u64, length u32
 
-The index is written last, atomically, after the blocks are synced: a file without an index was not finished and counts for
-nothing. Looking a block up is a binary search in the index on disk, so a kept content costs no memory, however large.
+The index is written last, atomically, after the blocks are synced: a file without an index is unfinished and is ignored.
+Looking a block up is a binary search in the index on disk, so a stored object costs no memory, however large.
 
-Decides the layout and when it is durable. Does not decide what is kept, nor for how long (node/origin/puts.py).
+node/origin/puts.py decides what is kept, and for how long.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dds.wire.codec import UPGRADE_HINT, newer
 BLOCKS_NAME: Final = "blocks"
 INDEX_NAME: Final = "index"
 _MAGIC: Final = b"DDSBLK1\n"
-_VERSION_AT: Final = 6  # of the digit in it
+_VERSION_AT: Final = 6  # offset of the version digit
 _HEAD: Final = struct.Struct(f">{CID_BYTES}sIQ")
 _TOTALS: Final = struct.Struct(f">8s{CID_BYTES}s7Q")
 _HEADER_BYTES: Final = _TOTALS.size + 32
@@ -42,7 +42,7 @@ _BUFFER_BYTES: Final = 1 << 20
 
 
 class BlockFileWriter:
-    """Takes the blocks of one build. `seal` makes them a BlockFile; anything else leaves nothing worth keeping.
+    """Collects the blocks of one build. The file is usable as a BlockFile only after `seal`.
 
     Args:
         bytes_max: how large the file may become.
@@ -63,10 +63,10 @@ class BlockFileWriter:
         return self._end
 
     def add(self, block: Block, position: int) -> None:
-        """The sink of a build: a block that has been here before is not kept again.
+        """Append a block, skipping duplicates. This is the sink of a build.
 
         Raises:
-            LimitError: the file would become larger than it may.
+            LimitError: the file would exceed `bytes_max`.
             DiskFullError, StorageError
         """
         if block.cid in self._rows:
@@ -84,7 +84,7 @@ class BlockFileWriter:
         self._end = after
 
     def seal(self, built: BuiltTree) -> BlockFile:
-        """Make the file durable and whole.
+        """Sync the blocks and write the index.
 
         Raises:
             DiskFullError, StorageError
@@ -112,7 +112,7 @@ class BlockFile:
     """A sealed file. Safe to use from several threads; after `close` nothing is found."""
 
     def __init__(self, directory: Path) -> None:
-        """Open it. Where there are many, `rest` lets go of its descriptors until a block is read.
+        """Open the file. With many files, use `rest` to close the descriptors until a block is read.
 
         Raises:
             CorruptError: it was not sealed, or is not such a file.
@@ -161,7 +161,7 @@ class BlockFile:
         return self.built.root.cid
 
     def read(self, cid: CID) -> bytes | None:
-        """A block's bytes as they lie there, unchecked; None if it is not here.
+        """Return a block's bytes, unverified, or None if it is not here.
 
         Raises:
             StorageError
@@ -179,7 +179,7 @@ class BlockFile:
                     os.close(blocks)
 
     def cids(self) -> list[CID]:
-        """Of all blocks, sorted.
+        """List the CIDs of all blocks, sorted.
 
         Raises:
             StorageError
@@ -203,10 +203,10 @@ class BlockFile:
         return None
 
     def replay(self, sink: Sink) -> BuiltTree:
-        """Hand the blocks to `sink` as the build did, each checked, repeats left out. Blocks until done.
+        """Hand the blocks to `sink` as the build did, verified and without duplicates. Blocks until done.
 
         Raises:
-            CorruptError: a block is not what it was.
+            CorruptError: a block is damaged.
             StorageError, and whatever `sink` raises.
         """
         last = b""
@@ -225,7 +225,7 @@ class BlockFile:
         return self.built
 
     def rest(self) -> None:
-        """Take no descriptors while nobody reads."""
+        """Close the descriptors until the next read."""
         with self._lock:
             if self._descriptors is not None:
                 self._close_descriptors()

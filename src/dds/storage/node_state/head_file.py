@@ -32,7 +32,7 @@ class _Accepted(Message, frozen=True):
 
 
 class HeadFile:
-    """Of the node in `root`. Methods raise ConfigError if a file is damaged or cannot be written."""
+    """The files of the node in `root`. Methods raise ConfigError if a file is damaged or cannot be written."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -55,7 +55,7 @@ class HeadFile:
         return rollback if rollback is not None and rollback.noticed_ms > self.accepted_ms() else None
 
     def is_alarmed(self) -> bool:
-        """Also if a file is damaged."""
+        """A damaged file also counts as an alarm."""
         try:
             return self.alarm() is not None
         except ConfigError:

@@ -39,7 +39,7 @@ _LAYOUT: Final = Layout(
 
 
 class Stored(NamedTuple):
-    key: bytes = b""  # empty until somebody has told a new holder
+    key: bytes = b""  # empty until a new holder learns it
     replica: Replica = Replica()
 
 
@@ -53,7 +53,7 @@ class HeadStore(AnchoredStore):
         return self._read(lambda db: _get(db, anchor), None) or Stored()
 
     def merge(self, anchor: SegmentID, key: bytes, offered: Replica, due_ms: int) -> Stored:
-        """What is kept afterwards, durably. A new row is due at `due_ms`. `offered.joined` counts unless it is empty."""
+        """Merge durably and return the result. A new row is due at `due_ms`. `offered.joined` applies unless it is empty."""
 
         def write(db: Database) -> Stored:
             found = _get(db, anchor)
@@ -83,7 +83,7 @@ class HeadStore(AnchoredStore):
         return [Due(*row) for row in self._rows("SELECT anchor, due_ms, failures FROM heads ORDER BY due_ms LIMIT ?", count)]
 
     def hasten(self, due_ms: int) -> None:
-        """Make every head due by then."""
+        """Cap the due time of every head."""
         self._read(lambda db: db.execute("UPDATE heads SET due_ms = ?1, failures = 0 WHERE due_ms > ?1", (due_ms,)), None)
 
     def joined(self, anchor: SegmentID) -> bytes:

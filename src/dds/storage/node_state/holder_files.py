@@ -1,4 +1,4 @@
-"""Where a node keeps the holders of its segments (protocol/neighbours.py) across restarts: one checksummed file a bucket.
+"""Where a node keeps the holders of its segments (protocol/neighbours.py) across restarts: one checksummed file per bucket.
 
 This is a cache of the ledger, so nothing is synced. A file that is torn or damaged counts as empty, and the node's next pass
 over the ledger fills it again. A bucket that cannot be written stays in memory: a full disk must not stop repairs.
@@ -16,7 +16,7 @@ from typing import Final
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FILE_MODE
 
-DIRECTORY: Final = "holders"  # in the node's
+DIRECTORY: Final = "holders"  # in the node's directory
 _NAME: Final = re.compile(r"([0-9a-f]{3})\.v1")
 _CRC_BYTES: Final = 4
 

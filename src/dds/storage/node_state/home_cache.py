@@ -56,7 +56,7 @@ class HomeCache:
         self._lock_fd, self._expired_s = -1, 0.0
 
     def get(self, cids: Sequence[CID]) -> dict[CID, bytes]:
-        """Those that are cached, verified."""
+        """Return the cached blocks among these, verified."""
         generation = self._follow_denylist()
         read = generation.blocks.get if generation is self._writing else generation.blocks.get_unindexed
         return {cid: block for cid in cids if (block := read(cid)) is not None}
@@ -98,7 +98,7 @@ class HomeCache:
             return self._current
 
     def _writable(self) -> BlockCache | None:
-        """None while another process writes."""
+        """Return None while another process is the writer."""
         is_cleared = self._writing is not None and not os.fstat(self._lock_fd).st_nlink
         if is_cleared or self._writing is not self._follow_denylist():
             self.close()
@@ -139,7 +139,7 @@ class CacheUsage:
 
 
 def cache_usage(root: Path) -> CacheUsage:
-    """What is on the disk now, whoever is using it."""
+    """Measure the cache on disk, whichever process is using it."""
     blocks = size_bytes = 0
     for directory, _, names in os.walk(root):
         for name in names:

@@ -24,23 +24,23 @@ REASONS_MAX: Final = 16
 
 
 class LeavingNotes(Message, frozen=True):
-    """As of `at_ms`. `left`, `left_bytes`: shares that are still this node's."""
+    """The progress of a graceful exit at `at_ms`. `left` and `left_bytes` count the shares still assigned to this node."""
 
     version: int
     at_ms: int
     began_ms: int
-    term_epochs: int = 0  # the longest term that it took before it closed its offer
+    term_epochs: int = 0  # its maximum term before it withdrew its offer
     left: int = 0
     left_bytes: int = 0
     handed: int = 0
     handed_bytes: int = 0
-    waiting: dict[str, int] = msgspec.field(default_factory=dict)  # shares that nobody takes now, by why
-    empty_epoch: int = -1  # since when it holds nothing; -1: it holds something
-    problem: str = ""  # why it does not go on at all
+    waiting: dict[str, int] = msgspec.field(default_factory=dict)  # shares without a successor, by reason
+    empty_epoch: int = -1  # when it became empty; -1 if it still holds shares
+    problem: str = ""  # why the exit is stalled
 
 
 class LeavingFiles:
-    """Of one node."""
+    """The graceful-exit files of one node."""
 
     def __init__(self, root: Path) -> None:
         self._wish, self._notes = root / WISH_NAME, root / NOTES_NAME
@@ -49,7 +49,7 @@ class LeavingFiles:
         return self._wish.exists()
 
     def wish(self) -> None:
-        """From now on the node leaves, whatever happens to it or to who said so.
+        """Request a graceful exit. The request survives restarts of the node and of the requester.
 
         Raises:
             ConfigError: it cannot be written.
@@ -58,7 +58,7 @@ class LeavingFiles:
             write_atomic(self._wish, b"this node is leaving; to have it stay: dds node leave --cancel\n")
 
     def cancel(self) -> bool:
-        """Whether there was such a wish."""
+        """Withdraw the request, and return whether there was one."""
         try:
             self._wish.unlink()
         except FileNotFoundError:
@@ -68,7 +68,7 @@ class LeavingFiles:
         return True
 
     def notes(self) -> LeavingNotes | None:
-        """None where there are none, or none that this release understands."""
+        """Return None if the file is missing or cannot be parsed."""
         try:
             found = decode(self._notes.read_bytes(), LeavingNotes, max_bytes=NOTES_BYTES_MAX)
         except (OSError, FormatError):

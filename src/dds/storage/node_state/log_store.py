@@ -55,7 +55,7 @@ CREATE INDEX posts_batch ON posts(batch)
 
 
 def _extend(db: sqlite3.Connection) -> None:
-    """The tables that came later. An older release can still open the file."""
+    """Add the tables of later releases. An older release can still open the file."""
     add_seats(db, "logs")
     db.execute("CREATE TABLE IF NOT EXISTS seals(anchor BLOB PRIMARY KEY, epoch INT NOT NULL)")
 
@@ -81,12 +81,12 @@ _LAYOUT: Final = Layout(
 class LogState(NamedTuple):
     """One log, without its batches."""
 
-    key: bytes = b""  # empty until somebody has told a new holder
+    key: bytes = b""  # empty until a new holder learns it
     fence: Verified[Fence] = NO_FENCE
     marks: Marks = Marks()
     joined: bytes = b""
     used_bytes: int = 0
-    sealed: int = 0  # no write of this epoch or a lower one is taken
+    sealed: int = 0  # writes of this epoch or a lower one are refused
 
 
 class Offer(NamedTuple):
@@ -94,7 +94,7 @@ class Offer(NamedTuple):
     fence: Verified[Fence]
     marks: Sequence[Verified[Mark]] = ()
     batches: Sequence[VerifiedBatch] = ()
-    writer: Progress | None = None  # None: it is no write, but an opening or a copy from other holders
+    writer: Progress | None = None  # None for an opening or a copy from other holders
     overrides: bool = False  # its batches replace different ones with the same ids
 
 
@@ -106,7 +106,8 @@ class LogStore(AnchoredStore):
         return self._read(lambda db: _held(db, anchor)[1], LogState())
 
     def merge(self, anchor: SegmentID, offer: Offer, capacity_bytes: int, due_ms: int) -> LogState:
-        """What is held afterwards, durably; unchanged if the offer's fence is outdated. A new log is due at `due_ms`.
+        """Merge durably and return the log's state, which is unchanged if the offer's fence is outdated. A new log is due at
+        `due_ms`.
 
         Raises:
             LimitError: the batches do not fit. LogSealed, LogBehind: the write is refused. Nothing has changed then.
@@ -137,7 +138,7 @@ class LogStore(AnchoredStore):
         return self._write(write)
 
     def seal(self, anchor: SegmentID, epoch: int) -> None:
-        """Take no further write of this epoch or a lower one."""
+        """Refuse further writes of this epoch or a lower one."""
         statement = "INSERT INTO seals VALUES(?1, ?2) ON CONFLICT(anchor) DO UPDATE SET epoch = ?2 WHERE epoch < ?2"
         self._write(lambda db: db.execute(statement, (anchor, epoch)))
 
@@ -182,7 +183,7 @@ class LogStore(AnchoredStore):
     # -- posts ------------------------------------------------------------------------------------------------------------
 
     def posts(self, content: CID, count: int) -> list[tuple[SegmentID, Post]]:
-        """With their anchors: one from each log, the earliest first, so that nobody displaces another's."""
+        """Return posts with their anchors: one per log, earliest first, so that no log can displace another's post."""
         query = (
             "SELECT anchor, body FROM batches JOIN logs ON logs.id = log WHERE batches.id IN (SELECT min(batch) FROM posts "
             "JOIN batches ON batch = id WHERE content = ? GROUP BY log ORDER BY 1 LIMIT ?) ORDER BY batches.id"
@@ -208,7 +209,7 @@ class LogStore(AnchoredStore):
         return [Due(*row) for row in self._rows("SELECT anchor, due_ms, failures FROM logs ORDER BY due_ms LIMIT ?", count)]
 
     def hasten(self, due_ms: int) -> None:
-        """Make every log due by then."""
+        """Cap the due time of every log."""
         self._read(lambda db: db.execute("UPDATE logs SET due_ms = ?1, failures = 0 WHERE due_ms > ?1", (due_ms,)), None)
 
     def delete(self, anchor: SegmentID) -> None:
@@ -222,7 +223,7 @@ class LogStore(AnchoredStore):
 
 
 def _held(db: Database, anchor: SegmentID) -> tuple[int, LogState]:
-    """With the id of its row; 0 without one."""
+    """Also returns the log's row id, or 0 if it has no row."""
     query = "SELECT id, key, epoch, fence, newest, truncation, joined, used FROM logs WHERE anchor = ?"
     (sealed,) = db.execute("SELECT epoch FROM seals WHERE anchor = ?", (anchor,)).fetchone() or (0,)
     if (row := db.execute(query, (anchor,)).fetchone()) is None:
@@ -265,7 +266,7 @@ def _schedule(db: Database, anchor: SegmentID, due_ms: int, failures: int) -> in
 
 
 def _insert(db: Database, log: int, batch: VerifiedBatch, offer: Offer) -> int:
-    """The bytes that are charged more. It replaces a copy that is shorter, because posts were withheld from it."""
+    """Insert a batch and return the added charge in bytes. It replaces a shorter copy from which posts were withheld."""
     header, charged, posts = batch.header, charged_bytes(batch.raw.body), posts_of(batch.records)
     where, freed = "log = ? AND epoch = ? AND first = ?", 0
     kept = db.execute(f"SELECT header, charged FROM batches WHERE {where}", (log, *header.id)).fetchone()  # noqa: S608
@@ -284,12 +285,12 @@ def _insert(db: Database, log: int, batch: VerifiedBatch, offer: Offer) -> int:
 
 
 def _delete_batches(db: Database, log: int, start: int) -> int:
-    """Those that end at or before `start`. Returns the bytes freed."""
+    """Delete the batches that end at or before `start`, and return the bytes freed."""
     return _delete(db, "log = ? AND stop <= ?", log, start)
 
 
 def _delete(db: Database, where: str, *values: int) -> int:
-    """Batches, with their posts. Returns the bytes freed."""
+    """Delete batches with their posts, and return the bytes freed."""
     statement = f"DELETE FROM batches WHERE {where} RETURNING id, charged"  # noqa: S608 - only the texts above
     rows = db.execute(statement, values).fetchall()
     db.executemany("DELETE FROM posts WHERE batch = ?", [(row,) for row, _ in rows])

@@ -13,14 +13,14 @@ NAME: Final = "lost"
 
 
 class LostWord(Enum):
-    """`REBUILD`: the disk is the right one, and it is to get from others what it lacks. `REPORT`: others are to have that."""
+    """`REBUILD`: the node rebuilds its missing shares from other nodes. `REPORT`: it reports them lost, for others to take."""
 
     REBUILD = "rebuild"
     REPORT = "report"
 
 
 def read_lost_word(root: Path) -> LostWord | None:
-    """None: nothing was said, or nothing that this release understands."""
+    """Return None if no decision was recorded, or it cannot be parsed."""
     with suppress(OSError, ValueError):
         return LostWord((root / NAME).read_text().strip())
     return None

@@ -1,10 +1,10 @@
-"""An origin's queue on disk: a directory for each job, with what was asked and how far it is, and the copy of the blocks.
+"""An origin's queue on disk: a directory for each job, with its request, its progress and a copy of its blocks.
 
     origin/JOB/job      SavedJob, msgpack, replaced atomically at every change of state
     origin/JOB/blocks, index   the copy (block_file.py)
     origin/PACK.pack           SavedPack, msgpack: jobs that are being sent together
 
-Decides names and when a change is durable. Does not decide what happens to a job (node/origin/puts.py).
+node/origin/puts.py decides what happens to a job.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ JOB_VERSION: Final = 1
 PACK_VERSION: Final = 1
 PACK_NOTE_BYTES_MAX: Final = MIB
 JOB_ID_BYTES: Final = 8
-REMOVED: Final = "removed"  # error code of a job that its owner gave up: the copy goes when no pack needs it any more
+REMOVED: Final = "removed"  # error code of a job that its owner cancelled; the copy is deleted once no pack needs it
 _JOB_NAME: Final = "job"
 _PACK_SUFFIX: Final = ".pack"
 
@@ -45,7 +45,7 @@ log = logging.getLogger("dds.origin")
 class SavedJob(Message, frozen=True):
     put: OriginPut
     created_ms: int
-    state: str = READING  # or SENDING, DONE, FAILED: what a restart goes on from
+    state: str = READING  # or SENDING, DONE, FAILED; a restart resumes from here
     is_enough: bool = False
     ended_ms: int = 0
     error_code: str = ""
@@ -53,16 +53,16 @@ class SavedJob(Message, frozen=True):
     hint: str = ""
     result: OriginResult | None = None
     version: int = JOB_VERSION
-    is_kept: bool = False  # it counts as done for its owner once the copy is durable: from then on it must not fail
+    is_kept: bool = False  # acknowledged once the local copy is durable; after that it must not fail
 
     @property
     def is_lost(self) -> bool:
-        """It did fail, after its owner was told that it is safe: only he can put it again, so it is shown until he does."""
+        """Whether the job failed after it was acknowledged. It stays listed until its owner puts it again."""
         return self.is_kept and self.state == FAILED and self.error_code != REMOVED and self.result is not None
 
 
 class SavedPack(Message, frozen=True):
-    """The same jobs in the same order give the same segments: what was stored and not noted before a kill is found again."""
+    """The same jobs in the same order give the same segments, so data stored just before a kill is found again."""
 
     version: int
     jobs: list[str]
@@ -70,7 +70,7 @@ class SavedPack(Message, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class HeldPut:
-    """A put that is on this machine only, and that its owner takes for done."""
+    """An acknowledged put that is still only on this machine."""
 
     job: str
     content: CID
@@ -79,7 +79,7 @@ class HeldPut:
     size_bytes: int
     class_name: str
     created_ms: int
-    problem: str = ""  # it cannot be sent any more: the copy was damaged
+    problem: str = ""  # why it cannot be sent: the copy was damaged
 
 
 class JobDirectory:
@@ -88,7 +88,7 @@ class JobDirectory:
     def __init__(self, root: Path) -> None:
         """
         Raises:
-            ConfigError: it is not ours.
+            ConfigError: it belongs to another user.
         """
         self._root = private_directory(root)
 
@@ -96,7 +96,7 @@ class JobDirectory:
         return self._root / job
 
     def create(self, saved: SavedJob) -> str:
-        """A new job; durable, name and all, when this returns its id.
+        """Create a job durably, and return its id.
 
         Raises:
             StorageError, DiskFullError
@@ -119,7 +119,7 @@ class JobDirectory:
             raise StorageError(error.message) from None
 
     def give_up(self, job: str, now_ms: int) -> None:
-        """Its owner wants it sent no more. For when no daemon runs: the next one finds it so.
+        """Mark a job as cancelled while no daemon runs, for the next daemon to see.
 
         Raises:
             StorageError
@@ -131,7 +131,7 @@ class JobDirectory:
     # Packs
 
     def note_pack(self, jobs: Sequence[str]) -> str:
-        """Durable when this returns the pack's id.
+        """Record a pack durably, and return its id.
 
         Raises:
             StorageError
@@ -144,7 +144,7 @@ class JobDirectory:
         return pack
 
     def packs(self) -> dict[str, list[str]]:
-        """The jobs of each. What cannot be read is left alone: its jobs gather anew."""
+        """Return the jobs of each pack. An unreadable pack is skipped, so its jobs are batched again."""
         found = {}
         with disk_errors(f"reading {self._root}"):
             for path in self._root.glob(f"*{_PACK_SUFFIX}"):
@@ -164,7 +164,7 @@ class JobDirectory:
     # Jobs
 
     def load(self) -> Iterator[tuple[str, SavedJob]]:
-        """Every job, oldest first. What was broken off before it was noted is removed; what can't be read is left alone."""
+        """Load every job, oldest first. Jobs interrupted before they were saved are removed; unreadable ones are skipped."""
         found: list[tuple[str, SavedJob]] = []
         with disk_errors(f"reading {self._root}"):
             for directory in [path for path in self._root.iterdir() if path.suffix != _PACK_SUFFIX]:
@@ -179,11 +179,11 @@ class JobDirectory:
         yield from sorted(found, key=lambda pair: pair[1].created_ms)
 
     def has_copy(self, job: str) -> bool:
-        """Whether the whole source has been copied, whatever the job's note says: the index is written last."""
+        """Return whether the source was fully copied, whatever the job's state says. The index is written last."""
         return (self.path(job) / INDEX_NAME).exists()
 
     def remove_copy(self, job: str) -> None:
-        """Free what a job took; it is still shown."""
+        """Delete a job's blocks, but keep the job listed."""
         for name in (INDEX_NAME, BLOCKS_NAME):
             (self.path(job) / name).unlink(missing_ok=True)
 
@@ -192,8 +192,9 @@ class JobDirectory:
 
 
 def held_puts(root: Path, limit: int | None = None) -> list[HeldPut]:
-    """What is only here so far, oldest first, whether or not the daemon runs; also what was lost here. Changes nothing.
-    With `limit`, any so many of them."""
+    """List the puts that exist only here or were lost here, oldest first. This only reads, and works without the daemon. With
+    `limit`, the subset is arbitrary.
+    """
     found: list[HeldPut] = []
     for note in root.glob(f"*/{_JOB_NAME}"):
         if len(found) == limit:
@@ -217,7 +218,7 @@ def _held(job: str, saved: SavedJob, content: CID, kind: str, size_bytes: int) -
 
 
 def _encode(saved: SavedJob) -> bytes:
-    """Without the last field where it says nothing, so that older releases read it."""
+    """Omit the last field if it has its default value, so that older releases can read the job."""
     fields = [msgspec.Raw(encode_put(saved.put)) if name == "put" else getattr(saved, name) for name in saved.__struct_fields__]
     return msgspec.msgpack.encode(fields if saved.is_kept else fields[:-1])
 
@@ -225,7 +226,7 @@ def _encode(saved: SavedJob) -> bytes:
 def _saved_job(raw: bytes) -> SavedJob:
     """
     Raises:
-        FormatError: it is none. UnsupportedVersion: a newer release wrote it.
+        FormatError: not a job. UnsupportedVersion: a newer release wrote it.
     """
     try:
         saved = decode(raw, SavedJob, max_bytes=ORIGIN_JOB_BYTES_MAX)

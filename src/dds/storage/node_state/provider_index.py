@@ -57,12 +57,12 @@ class Listed(NamedTuple):
 
 
 class ProviderIndex:
-    """For one process; its threads take turns. Every method may block on the disk and raise StorageError."""
+    """Thread-safe, for one process. Every method may block on the disk and raise StorageError."""
 
     def __init__(self, path: Path, bytes_max: int) -> None:
         """
         Raises:
-            ConfigError: it is of a newer release.
+            ConfigError: it is from a newer release.
         """
         self._bytes_max, self._db = bytes_max, Database(path, _LAYOUT)
         # as charged; the file takes up to twice as much
@@ -72,7 +72,7 @@ class ProviderIndex:
         self._db.close()
 
     def put(self, node: NodeID, record: bytes, lists: Sequence[ProviderList], now_ms: int, *, is_proven: bool) -> None:
-        """Replace the node's lists of these buckets. `is_proven`: it has answered a request of ours; that is remembered."""
+        """Replace the node's lists of these buckets. `is_proven` is remembered, and means that it has answered us."""
 
         def write() -> None:
             (number,) = self._db.execute(
@@ -89,7 +89,7 @@ class ProviderIndex:
         self._db.write("storing provider lists", write)
 
     def _replace(self, holder: int, new: ProviderList, expires_ms: int) -> int:
-        """By how many bytes the holder's charge grows."""
+        """Return the growth of the holder's charge, in bytes."""
         row = new.bucket << _HOLDER_BITS | holder
         old = self._db.execute("SELECT length(entries) FROM lists WHERE id = ?", (row,)).fetchone()
         self._db.execute(
@@ -104,7 +104,7 @@ class ProviderIndex:
         return int(size), int(count)
 
     def _next_victim(self, sender: int) -> int | None:
-        """The holder that must give up lists; None within all bounds."""
+        """Return the holder whose lists must be evicted, or None if all bounds hold."""
         size, count = self._totals()
         if count > HOLDERS_MAX:
             found = self._db.execute("SELECT number FROM holders ORDER BY proven, number DESC LIMIT 1")

@@ -1,8 +1,8 @@
 """A node's persistent reader accounts and vouchers (SQLite).
 
-    accounts   one row a reader: what it read, owes and may still read for nothing; written in batches, a second or so behind
-    vouchers   the best voucher of each (reader, payer): durable before it is acknowledged; stays when it is redeemed, since
-               what it was good for is part of the account
+    accounts   per reader: bytes read, debt and free allowance; written in batches, a second or so behind
+    vouchers   the best voucher of each (reader, payer): durable before it is acknowledged; kept after redemption, since
+               its amount is part of the account
 
 The accounting is in protocol/reading_account.py. Another process may read the file while the node writes it.
 """
@@ -39,7 +39,7 @@ _LAYOUT: Final = Layout(
 
 @dataclass(frozen=True, slots=True)
 class HeldVoucher:
-    """`payer`: its account, followed by the grant's name where there is one. Amounts are cumulative, in base units."""
+    """`payer` is an account, followed by the grant's name if there is one. Amounts are cumulative, in base units."""
 
     reader: bytes
     payer: bytes
@@ -53,14 +53,14 @@ class HeldVoucher:
 
 @dataclass(frozen=True, slots=True)
 class Earnings:
-    """All accounts together. Money in base units."""
+    """Totals over all accounts, in base units."""
 
     readers: int
     read_bytes: int
-    owed: int  # by reads beyond the free ones, in the time that the accounts remember
+    owed: int  # for reads beyond the free allowance, as far as the accounts go back
     promised: int  # by the vouchers held
-    redeemed: int  # of it, on the ledger
-    covered: int  # of what is not redeemed, with money behind it when the ledger was last asked
+    redeemed: int  # the part already paid on the ledger
+    covered: int  # the unredeemed part that deposits covered at the last ledger query
 
 
 def _account_row(reader: bytes, account: ReaderAccount) -> tuple[bytes, int, int, int, int, bytes]:
@@ -72,10 +72,10 @@ class ReadingBook:
     """Safe to use from several threads; one process writes."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file, making it (mode 0600) where there is none.
+        """Open the file, creating it (mode 0600) if needed.
 
         Raises:
-            ConfigError: it is of a newer release.
+            ConfigError: it is from a newer release.
             StorageError
         """
         self.path = path
@@ -87,7 +87,7 @@ class ReadingBook:
     # ---- accounts
 
     def accounts(self) -> list[tuple[bytes, ReaderAccount]]:
-        """All, with their promises; the reader that was longest away first."""
+        """List all accounts with their promises, least recently active first."""
         promises: dict[bytes, dict[bytes, Promise]] = {}
         for held in self.vouchers():
             promises.setdefault(held.reader, {})[held.payer] = Promise(held.cumulative, held.base, held.covered)
@@ -100,7 +100,7 @@ class ReadingBook:
         ]
 
     def save(self, changed: Iterable[tuple[bytes, ReaderAccount]], forgotten: Sequence[bytes]) -> None:
-        """Durable when this returns. Who is forgotten leaves its vouchers here until they are redeemed.
+        """Save accounts durably. The vouchers of a forgotten reader are kept until they are redeemed.
 
         Raises:
             StorageError
@@ -120,7 +120,7 @@ class ReadingBook:
     # ---- vouchers
 
     def keep_voucher(self, held: HeldVoucher, account: ReaderAccount) -> None:
-        """The best of its reader and payer, in place of the one before, with the account; durable when this returns.
+        """Durably replace the best voucher of its reader and payer, and save the account with it.
 
         Raises:
             StorageError
@@ -140,7 +140,7 @@ class ReadingBook:
         self._db.write("storing a voucher", keep)
 
     def note_ledger(self, rows: Sequence[tuple[bytes, bytes, int, int]]) -> None:
-        """(reader, payer, covered, redeemed) as the ledger has it now. Done vouchers of forgotten readers go.
+        """Record (reader, payer, covered, redeemed) from the ledger, and delete the redeemed vouchers of forgotten readers.
 
         Raises:
             StorageError

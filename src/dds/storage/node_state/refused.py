@@ -50,7 +50,7 @@ _LINK: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The list as it was read. `problems`: what in the file has no effect, and why."""
+    """The parsed denylist. `problems` describes the lines that have no effect, and why."""
 
     contents: frozenset[CID] = frozenset()
     segments: frozenset[SegmentID] = frozenset()
@@ -134,7 +134,7 @@ class RefusedList:
     path: Path = field(init=False)
 
     def __post_init__(self) -> None:
-        self.path = self.root / LIST_NAME  # joining takes longer than a look
+        self.path = self.root / LIST_NAME  # joining a path takes longer than the stat
 
     @classmethod
     def of_home(cls, home: Home) -> RefusedList:
@@ -161,12 +161,12 @@ class RefusedList:
         return self._revision
 
     def segments(self) -> frozenset[SegmentID]:
-        """All that is refused: those on the list, and those of the contents on it as far as they are known."""
+        """Return all denied segments: those listed, and the known segments of listed content."""
         self.look()
         return self._segments
 
     def unknown(self) -> set[CID]:
-        """Contents on the list of which nobody has noted yet where they lie."""
+        """List the denied objects whose segments are not recorded yet."""
         contents = self.look().contents
         return set(contents - self._known.keys())
 
@@ -181,10 +181,10 @@ class RefusedList:
             raise ContentRefused(f"this node does not serve segment {id_text(segment)}", hint=ELSEWHERE)
 
     def note(self, content: CID, segments: Iterable[SegmentID]) -> None:
-        """Where a content lies.
+        """Record the segments of a denied object.
 
         Raises:
-            ConfigError: it cannot be written down; it holds until the end of this program.
+            ConfigError: they cannot be saved; they still apply until this process exits.
         """
         with self._lock:
             self._known = {cid: each for cid, each in self._known.items() if cid in self._list.contents}
@@ -194,7 +194,7 @@ class RefusedList:
         write_atomic(self.root / SEGMENTS_NAME, encode(_Known(SEGMENTS_VERSION, known)))
 
     def add(self, names: Iterable[str], why: str = "") -> list[str]:
-        """Put these on the list; which were not there.
+        """Add items to the list, and return those that are new.
 
         Raises:
             InputError: neither a ContentID nor a segment. ConfigError: the list cannot be read or written.
@@ -210,7 +210,7 @@ class RefusedList:
         return [item_text(item) for item in new]
 
     def remove(self, names: Iterable[str]) -> list[str]:
-        """Take these off the list; which were there. Raises as `add` does."""
+        """Remove items from the list, and return those that were on it. Raises like `add`."""
         gone, kept, found = set(map(parse_item, names)), [], []
         for line in self._own_text().split("\n"):
             item = _item_or_none(words[0]) if (words := _words(line)) else None

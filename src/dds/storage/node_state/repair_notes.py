@@ -25,7 +25,7 @@ PROBLEM_CHARS_MAX: Final = 300
 
 
 class Waiting(Message, frozen=True):
-    """A segment in the queue. `not_before_ms`: when it is tried again after a failure; 0: as soon as it is its turn."""
+    """A queued segment. `not_before_ms` is its retry time after a failure, or 0."""
 
     segment_id: bytes
     urgency: str
@@ -35,7 +35,7 @@ class Waiting(Message, frozen=True):
 
 
 class Outcome(Message, frozen=True):
-    """What came of one repair. `problem`: why the segment is not whole."""
+    """The result of one repair. `problem` says why the segment is still degraded."""
 
     segment_id: bytes
     at_ms: int
@@ -47,18 +47,18 @@ class Outcome(Message, frozen=True):
 
 
 class RepairNotes(Message, frozen=True):
-    """`waiting`: the first in the queue. `outcomes`: the newest first."""
+    """`waiting` is the head of the queue. `outcomes` are newest first."""
 
     version: int
     at_ms: int
-    health: dict[str, int]  # segments by how they are
+    health: dict[str, int]  # segment counts by health
     queued: int
     waiting: tuple[Waiting, ...]
     outcomes: tuple[Outcome, ...]
 
 
 def load_repair_notes(path: Path) -> RepairNotes | None:
-    """None where there are none, or none that this release understands."""
+    """Return None if the file is missing or cannot be parsed."""
     try:
         found = decode(path.read_bytes(), RepairNotes, max_bytes=FILE_BYTES_MAX)
     except (OSError, FormatError):
@@ -67,7 +67,7 @@ def load_repair_notes(path: Path) -> RepairNotes | None:
 
 
 class RepairBook:
-    """Kept up by whoever repairs."""
+    """The repairer's running record of its queue and results."""
 
     def __init__(self, path: Path) -> None:
         before = load_repair_notes(path)
@@ -80,11 +80,11 @@ class RepairBook:
 
     @property
     def outcomes(self) -> Sequence[Outcome]:
-        """The newest first."""
+        """The recent results, newest first."""
         return self._outcomes
 
     def count(self, health: dict[str, int]) -> None:
-        """How the segments are now."""
+        """Set the current segment counts by health."""
         self._health = health
 
     def add(self, outcome: Outcome) -> None:
@@ -96,7 +96,7 @@ class RepairBook:
         self.write()
 
     def note(self, queue: RepairQueue, now_ms: int) -> None:
-        """What the next `write` is to say. For the thread that changes the queue."""
+        """Take the snapshot for the next `write`. Call from the thread that changes the queue."""
         waiting = tuple(
             Waiting(each.segment_id, each.urgency.text, each.since_ms, each.not_before_ms, each.problem[:PROBLEM_CHARS_MAX])
             for each in queue.head(ROWS_MAX)
@@ -104,7 +104,7 @@ class RepairBook:
         self._latest = RepairNotes(FILE_VERSION, now_ms, self._health, len(queue.entries), waiting, tuple(self._outcomes))
 
     def write(self) -> None:
-        """From any thread. A disk that takes nothing costs the note, not the repair."""
+        """Save the snapshot, from any thread. A disk error loses only the snapshot, and does not fail the repair."""
         with self._writing, suppress(ConfigError):
             if (notes := self._latest) is not None and notes is not self._written:
                 write_atomic(self._path, encode(notes))

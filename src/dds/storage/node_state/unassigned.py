@@ -29,7 +29,7 @@ from dds.storage.fragments.reader import HoldKey
 
 VERSION: Final = 1
 TIME_MS_MAX: Final = (1 << 63) - 1  # the most that SQLite stores
-COMMITS_MAX: Final = 1 << 20  # rows; beyond them the oldest go: their reservations have long expired
+COMMITS_MAX: Final = 1 << 20  # rows; the oldest are dropped, as their reservations have long expired
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS commits(at INTEGER PRIMARY KEY, segment BLOB, root BLOB, place INT, reservation BLOB,
@@ -76,8 +76,9 @@ class UnassignedLog:
         self._db.close()
 
     def committed(self, hold: HoldKey, reservation: bytes, history: int = 0) -> None:
-        """A share became durable for a reservation: whatever was thought of it before no longer holds. It is evidence only once
-        the ledger has said which one it is: the node may be given another one before that."""
+        """Record a share committed for a reservation, and clear its earlier state. It is marked as ours only if the ledger's
+        identity is already known, since the node may still be pointed at another ledger.
+        """
         with self._db.transaction("recording a commit"):
             self._db.execute(
                 "INSERT OR REPLACE INTO commits(segment, root, place, reservation) VALUES (?, ?, ?, ?)", (*hold, reservation)
@@ -91,7 +92,7 @@ class UnassignedLog:
             self._db.execute("DELETE FROM commits WHERE at <= (SELECT max(at) FROM commits) - ?", (COMMITS_MAX,))
 
     def reservations(self, segments: Sequence[SegmentID]) -> dict[HoldKey, set[bytes]]:
-        """The reservations that shares of these segments were committed for, as far as they are not closed."""
+        """Return the open reservations for which shares of these segments were committed."""
         found: dict[HoldKey, set[bytes]] = {}
         with self._db.using("looking up commits"):
             for segment in segments:
@@ -101,7 +102,7 @@ class UnassignedLog:
         return found
 
     def closed(self, reservations: Iterable[bytes]) -> None:
-        """These reservations will not be registered any more, or were."""
+        """Forget reservations that were registered or can no longer be."""
         with self._db.using("recording reservations"):
             for reservation in reservations:
                 self._db.execute("DELETE FROM commits WHERE reservation = ?", (reservation,))
@@ -109,8 +110,9 @@ class UnassignedLog:
     def seen(
         self, assigned: Iterable[HoldKey], unassigned: Iterable[HoldKey], ended: Container[HoldKey], epoch: int
     ) -> dict[HoldKey, Noted]:
-        """Note what the ledger said in `epoch`; since when each of the unassigned is so, without a break. `ended`: those whose
-        content has ended. One that there is no evidence of that it was ever this ledger's is not among what is returned."""
+        """Record the ledger's assignments in `epoch`, and return since when each share has been continuously unassigned.
+        `ended` holds the shares whose content has ended. Shares not known to belong to this ledger are left out.
+        """
         is_ours = "SELECT 1 FROM ours WHERE segment = ? AND root = ? AND place = ?"
         noted: dict[HoldKey, Noted] = {}
         with self._db.transaction("recording assignments"):
@@ -128,7 +130,7 @@ class UnassignedLog:
         self._db.execute(_NOT_ENDED, hold)
 
     def _unassigned(self, hold: HoldKey, epoch: int, ended: int | None) -> Noted:
-        """`ended`: that its content has, and how many epochs were seen up to now."""
+        """`ended` is the number of epochs seen so far if the share's content has ended, and otherwise None."""
         self._db.execute("INSERT OR IGNORE INTO unassigned VALUES (?, ?, ?, ?)", (*hold, epoch))
         query = "SELECT since FROM unassigned WHERE segment = ? AND root = ? AND place = ?"
         (since,) = self._db.execute(query, hold).fetchone()
@@ -148,7 +150,7 @@ class UnassignedLog:
             return self._epochs_seen()
 
     def paid(self, holds: Iterable[HoldKey]) -> dict[HoldKey, Paid]:
-        """Of those that are ours."""
+        """Return the paid terms of the shares that belong to this ledger."""
         query = (
             "SELECT coalesce(history, 0), until_ms FROM ours LEFT JOIN paid USING(segment, root, place) "
             "WHERE segment = ? AND root = ? AND place = ?"
@@ -162,14 +164,14 @@ class UnassignedLog:
             self._db.executemany("INSERT OR REPLACE INTO paid VALUES (?, ?, ?, ?, ?)", rows)
 
     def start_over(self, identity: bytes, epoch: int) -> None:
-        """The ledger was restored or replaced: epochs are counted on from this one, and every grace begins again."""
+        """Restart the epoch count and every grace period, because the ledger was restored or replaced."""
         with self._db.transaction("recording the ledger's state"):
             self._db.execute("INSERT OR REPLACE INTO ledger VALUES (1, ?, ?)", (identity, epoch))
             self._db.execute("DELETE FROM unassigned")
             self._db.execute("DELETE FROM ended")
 
     def is_unassigned(self, hold: HoldKey) -> bool:
-        """Whether that is what was seen last, and no commit came since."""
+        """Return whether the share was last seen unassigned, with no commit since."""
         query = "SELECT 1 FROM unassigned WHERE segment = ? AND root = ? AND place = ?"
         with self._db.using("looking up assignments"):
             return self._db.execute(query, hold).fetchone() is not None
@@ -185,8 +187,9 @@ class UnassignedLog:
             return self._db.execute(query, (*hold, epoch)).fetchone() is not None
 
     def meet(self, identity: bytes, epoch: int) -> tuple[bytes, int]:
-        """A ledger says which one it is, and its epoch. What was known before: (identity, latest epoch), the same where nothing
-        was. An epoch that is later is noted, another ledger is not."""
+        """Record a ledger's identity and epoch, and return the previous pair (the same one on first use). A later epoch is
+        saved; a different ledger is not.
+        """
         with self._db.using("recording the ledger's state"):
             row = self._db.execute("SELECT identity, epoch FROM ledger").fetchone()
             known = (identity, epoch) if row is None else (bytes(row[0]), int(row[1]))
@@ -196,7 +199,7 @@ class UnassignedLog:
         return known
 
     def forget(self, hold: HoldKey) -> None:
-        """The share is gone."""
+        """Forget a deleted share."""
         with self._db.using("recording assignments"):
             self._assigned(hold)
             self._db.execute("DELETE FROM commits WHERE segment = ? AND root = ? AND place = ?", hold)
@@ -205,7 +208,7 @@ class UnassignedLog:
             self._db.execute("DELETE FROM ours WHERE segment = ? AND root = ? AND place = ?", hold)
 
     def cursor(self) -> bytes:
-        """The last segment that was looked at; b"" to begin."""
+        """Return the last segment scanned, or b"" at the start."""
         with self._db.using("reading a cursor"):
             row = self._db.execute("SELECT segment FROM cursor").fetchone()
         return b"" if row is None else bytes(row[0])

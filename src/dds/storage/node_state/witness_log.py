@@ -1,8 +1,8 @@
 """A witness's persistent state: the nodes that it acknowledged in an epoch, and its report.
 
-    <epoch>.proven    26-byte entries appended as answers come; the last whole one of a node counts:
+    <epoch>.proven    26-byte entries appended as answers come; a node's last complete entry counts:
                       node number u32 | targets u16 | proven, bit i: target i (16 bytes) | CRC-32 of these
-    <epoch>.report    the report as it was first signed, body only; replaced whole, synced before anybody sees it
+    <epoch>.report    the report as it was first signed, body only; replaced atomically, synced before anybody sees it
 
 Sending two different reports is an offence, so a report is synced before it is sent and is resent unchanged. Acknowledgements
 are not synced: losing one costs a node one vote of many.
@@ -30,7 +30,7 @@ _NAME: Final = re.compile(r"([0-9]{1,13})\.(proven|report)")
 
 
 class WitnessLog:
-    """One directory, of one network: epochs of another are others. For one process, one thread at a time."""
+    """One directory per network, since epochs differ between networks. For one process and one thread at a time."""
 
     def __init__(self, directory: Path, ops: FileOps | None = None) -> None:
         self._directory, self._ops = directory, ops or FileOps()
@@ -47,7 +47,7 @@ class WitnessLog:
             file.write(fields + crc32(fields).to_bytes(4, "big"))
 
     def proven(self, epoch: int) -> dict[int, tuple[int, int]]:
-        """(targets, proven) by node number. An entry that a crash cut short is cut off, so that others can follow.
+        """(targets, proven) by node number. A torn last entry is truncated, so that appends can continue.
 
         Raises:
             StorageError
@@ -65,7 +65,7 @@ class WitnessLog:
         return found
 
     def keep_report(self, epoch: int, body: bytes) -> None:
-        """Durable when this returns.
+        """Save the report durably.
 
         Raises:
             StorageError

@@ -35,7 +35,7 @@ PLACEHOLDER_ROOT: Final = b"\x01\x55\x00\x00"  # bafkqaaa, which splitters write
 
 @dataclass(frozen=True, slots=True)
 class ImportedTree(BuiltTree):
-    """`root_kind`: also of a root that is no file or directory, such as "dag-cbor"."""
+    """`root_kind` also covers roots that are not files or directories, such as "dag-cbor"."""
 
     root_kind: str = ""
 
@@ -45,7 +45,7 @@ class ImportedTree(BuiltTree):
 
 
 class CarFile:
-    """Use as a context manager. `roots`: each once, as the files spell them. `name`: of all files, for messages."""
+    """Use as a context manager. `roots` lists each root once, as the files spell it. `name` names the files in messages."""
 
     def __init__(
         self,
@@ -140,15 +140,15 @@ class CarFile:
         return len(self._places) - len(self._reached)
 
     def length(self, cid: CID) -> int | None:
-        """Of a block, in bytes; None where the file has none of that name."""
+        """Return a block's length in bytes, or None if the files lack it."""
         place = self._places.get(cid)
         return None if place is None else place[2]
 
     def read(self, cid: CID) -> bytes | None:
-        """A block; None where the file has none of that name.
+        """Return a block, or None if the files lack it.
 
         Raises:
-            SourceChangedError: it had it before.
+            SourceChangedError: the block has changed since it was indexed.
         """
         place = self._places.get(cid)
         if place is None:
@@ -163,7 +163,7 @@ class CarFile:
         return block
 
     def dag(self, root: bytes, *, partial: bool = False) -> CarDag:
-        """What lies below a root; all of it must be there, with `partial` only the root.
+        """Return the DAG below a root. It must be complete, unless `partial` is set.
 
         Raises:
             InputError: blocks are missing, or cannot be kept; the first of them are named.
@@ -187,7 +187,7 @@ class CarFile:
         )
 
     def name_of(self, source: int) -> str:
-        """What to call the content of one source: its file name without the CAR's suffixes."""
+        """Name the content of one source after its file, without the CAR's suffixes."""
         name = self._names[source]
         return name.removesuffix(".gz").removesuffix(".zst").removesuffix(".car") or name
 
@@ -246,7 +246,7 @@ class CarDag:
         return self.car.name_of(self.source)
 
     def cids(self) -> set[CID]:
-        """Of its distinct blocks."""
+        """The CIDs of its distinct blocks."""
         walk = ForeignDag(self.car)
         walk.run(self.root)
         return walk.cids()
@@ -255,7 +255,7 @@ class CarDag:
         """Hand every block with its position to `sink`, children first.
 
         Raises:
-            SourceChangedError: the file is not what it was. Whatever `sink` raises.
+            SourceChangedError: the file has changed. Whatever `sink` raises.
         """
         sums = ForeignDag(self.car).run(self.root, sink)
         built = Built(self.content, sums.tsize, sums.content_bytes)

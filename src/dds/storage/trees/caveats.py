@@ -1,4 +1,4 @@
-"""What a source has that its content lacks, or that will not work once it is stored; collected during a walk (source.py)."""
+"""Warnings collected during a walk (source.py): what is left out of the content, and what will not work once it is stored."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 from dds.content.names import name_text
 from dds.primitives.text import printable
 
-EXAMPLES_MAX: Final = 3  # of one kind
+EXAMPLES_MAX: Final = 3  # per kind
 WELL_KNOWN: Final = b".well-known"
 HEADERS_FILE: Final = b"_headers"
 
@@ -39,7 +39,7 @@ class Caveats:
     broken_links: Tally = field(default_factory=Tally)  # their targets are not in the content
     has_well_known: bool = False  # at the root, and skipped as hidden
     has_headers_file: bool = False
-    problems: dict[str, list[str]] = field(default_factory=dict)  # by file, of the first EXAMPLES_MAX files
+    problems: dict[str, list[str]] = field(default_factory=dict)  # by file, for the first EXAMPLES_MAX files
 
     def add_problems(self, file: bytes, problems: Sequence[str]) -> None:
         if problems and len(self.problems) < EXAMPLES_MAX:

@@ -33,7 +33,7 @@ class Decompressed:
         return self._input.read_bytes
 
     def read(self, size: int) -> bytes:
-        """At most `size` bytes, however well they compress; none only at the end.
+        """Return at most `size` bytes, however well they compress; the result is empty only at the end.
 
         Raises:
             FormatError: the compressed data is damaged.

@@ -1,11 +1,11 @@
-"""What a walk down a directory tree leaves out by pattern: those of the command line, and of .ddsignore files on the way.
+"""Exclusion patterns for a directory walk, from the command line and from .ddsignore files.
 
-The patterns are those of .gitignore, and so is what wins: the command line over the files, a file over those above it, a later
-pattern over an earlier one. What is below a directory that is left out is never looked at. `*` and `?` stand for characters,
-where Git counts bytes, and a letter with an accent is the same in both of Unicode's forms: what a pattern misses is published.
+Syntax and precedence follow .gitignore: the command line over the files, a file over those above it, a later pattern over an
+earlier one. An excluded directory is never entered. `*` and `?` stand for characters, where Git counts bytes, and a letter with
+an accent is the same in both of Unicode's forms, because a file that a pattern misses gets published.
 
-Each entry is judged by itself, from the top down, as Git does it. The library pathspec judges whole paths without their way,
-and leaves out every directory of the usual "*", "!*/", "!*.txt".
+Each entry is judged by itself, from the top down, as Git does it. The library pathspec matches full paths without their
+ancestors, and so excludes every directory under the common patterns "*", "!*/", "!*.txt".
 
 Source: gitignore(5); Git's wildmatch.c.
 """
@@ -40,18 +40,18 @@ _CLASSES: Final = {  # of ASCII, as in the C locale; inside square brackets
     "xdigit": "0-9a-fA-F",
 }
 
-Judge = Callable[[str, bool], bool]  # whether an entry of that name is left out; the second says that it is a directory
+Judge = Callable[[str, bool], bool]  # (name, is a directory) -> whether the entry is excluded
 
 
 class Rule(NamedTuple):
     matches: Callable[[str], object]
-    leaves_out: bool  # else it takes in again what an earlier one leaves out
+    leaves_out: bool  # otherwise it re-includes what an earlier rule excludes
     is_for_directories: bool
-    is_for_names: bool  # else for paths from where the pattern stands
+    is_for_names: bool  # otherwise it matches paths relative to the pattern's directory
 
 
 class Ignoring:
-    """The patterns in force on the way from the root of a tree to a directory."""
+    """The patterns in force from the root of a tree down to the current directory."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
         """
@@ -62,7 +62,7 @@ class Ignoring:
         self._way: list[tuple[str, tuple[Rule, ...]]] = []  # each directory's name, and the rules of its file
 
     def enter(self, name: str, ignore_file: str) -> Judge | None:
-        """Go into a directory. None: all of its entries are taken."""
+        """Enter a directory. Returns None if none of its entries can be excluded."""
         self._way.append((_composed(name), parse_rules(ignore_file.split("\n")) if ignore_file else ()))
         sets = [(self._from(at), rules) for at, (_, rules) in enumerate(self._way) if rules]
         sets.reverse()
@@ -71,7 +71,7 @@ class Ignoring:
         return (lambda name, is_directory: _is_left_out(sets, _composed(name), is_directory)) if sets else None
 
     def _from(self, level: int) -> str:
-        """The way from a directory to the innermost one."""
+        """Return the path from a directory to the innermost one."""
         return "".join(f"{name}/" for name, _ in self._way[level + 1 :])
 
     def leave(self) -> None:
@@ -96,10 +96,10 @@ def _composed(text: str) -> str:
 
 
 def patterns_text(raw: bytes, where: str) -> str:
-    """What a .ddsignore says, however an editor has saved it.
+    """Decode a .ddsignore file, however an editor has saved it.
 
     Raises:
-        InputError: too large, or in an encoding that it does not name.
+        InputError: it is too large, or in an undeclared encoding.
     """
     if len(raw) > IGNORE_FILE_BYTES_MAX:
         raise InputError(f"{where} has more than {IGNORE_FILE_BYTES_MAX} bytes")
@@ -111,12 +111,12 @@ def patterns_text(raw: bytes, where: str) -> str:
 
 
 def _readings(line: str) -> list[str]:
-    """Bytes that are no UTF-8 mean a name of just these bytes, or letters of Windows' western code page."""
+    """Interpret bytes that are not UTF-8 both literally and in the Western Windows code page."""
     return [line, os.fsencode(line).decode("cp1252", "replace")] if re.search("[\udc80-\udcff]", line) else [line]
 
 
 def parse_rules(lines: Iterable[str]) -> tuple[Rule, ...]:
-    """Those of a file's lines that say something; what nothing can match is passed over, as Git does it."""
+    """Parse a file's patterns. Those that cannot match anything are skipped, as in Git."""
     kept = [line.removesuffix("\r") for line in lines]
     return tuple(rule for line in kept if line and not line.startswith("#") and (rule := _rule(line)) is not None)
 
@@ -137,7 +137,7 @@ def unusable_lines(text: str) -> list[str]:
 
 
 def _wanted_rule(pattern: str) -> Rule:
-    """One of the command line, where "#" begins no comment."""
+    """Parse a pattern from the command line, where "#" does not start a comment."""
     found = None if "\0" in pattern else _rule("\\" + pattern if pattern.startswith("#") else pattern)
     if found is None:
         raise InputError(
@@ -160,7 +160,7 @@ def _rule(line: str) -> Rule | None:
 
 
 def _expression(glob: str) -> str:
-    """The same as a regular expression for a whole path."""
+    """Translate a pattern into a regular expression for a full path."""
     made, at = [], 0
     while at < len(glob):
         here = glob[at]
@@ -189,7 +189,7 @@ def _expression(glob: str) -> str:
 
 
 def _bracket(glob: str, at: int) -> tuple[str, int]:
-    """What is in square brackets, from behind the first; and where it goes on."""
+    """Translate a bracket expression, starting after its "[", and return it with the position after it."""
     is_not = glob[at : at + 1] in ("!", "^")
     at += is_not
     parts: list[str] = []

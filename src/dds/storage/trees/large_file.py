@@ -1,4 +1,4 @@
-"""Builds the DAG of a large file: its chunks are hashed side by side, and can be read again instead of being copied to a spool.
+"""Builds the DAG of a large file: its chunks are hashed in parallel, and can be read again instead of being copied to a spool.
 
 The file stays open for as long as any of its blocks is referred to, so it may be renamed or deleted meanwhile. A chunk that is
 read again is checked against its CID.

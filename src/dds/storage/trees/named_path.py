@@ -25,8 +25,9 @@ _READ: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY  # not b
 
 
 def own_descriptor(path: Path) -> int | None:
-    """The open descriptor of this process that the path stands for. It has to be used itself: opening the path anew would begin
-    at the start of a file, and fails for a socket."""
+    """Return the open descriptor of this process that the path refers to. It must be used directly: reopening the path would
+    start at the beginning of a file, and fails for a socket.
+    """
     here = os.path.abspath(path)
     for _ in range(LINKS_MAX):
         directory, name = os.path.split(here)
@@ -35,13 +36,13 @@ def own_descriptor(path: Path) -> int | None:
             return int(name)
         try:
             here = os.path.normpath(os.path.join(directory, os.readlink(here)))
-        except OSError:  # no link: the end of the way
+        except OSError:  # not a link: the end of the chain
             return None
     return None
 
 
 def as_stored(path: str) -> str:
-    """`path`, or where nothing is there what differs from it only in how the disk stores its letters (`spellings`)."""
+    """Return `path`, or if it is missing, an existing path that differs only in how its letters are encoded (`spellings`)."""
     if path.isascii() or os.path.lexists(path):
         return path
     found = "/" if path.startswith("/") else ""
@@ -57,7 +58,7 @@ def as_stored(path: str) -> str:
 def status_of(path: Path) -> os.stat_result:
     """
     Raises:
-        InputError: nothing is there, or it cannot be looked at.
+        InputError: the path is missing or inaccessible.
     """
     try:
         return os.stat(path)
@@ -71,10 +72,10 @@ def status_of(path: Path) -> os.stat_result:
 
 
 def followed(path: Path) -> Path:
-    """Where something is to be written that is named `path`: absolute, and without a symbolic link in it.
+    """Resolve an output path to an absolute one without symbolic links.
 
     Raises:
-        InputError: it is a symbolic link that leads nowhere.
+        InputError: it is a dangling symbolic link.
     """
     if path.is_symlink():
         status_of(path)
@@ -82,7 +83,7 @@ def followed(path: Path) -> Path:
 
 
 def is_stream(path: Path) -> bool:
-    """Whether what is there can only be read from its beginning to its end, once.
+    """Return whether the source can be read only once, sequentially.
 
     Raises:
         InputError: it cannot be read, or is a device or a socket.
@@ -106,12 +107,12 @@ def is_stream(path: Path) -> bool:
 
 
 def is_standard_output(path: Path) -> bool:
-    """/dev/stdout and the like: nothing but the bytes that are asked for may be printed then."""
+    """Recognize /dev/stdout and its aliases. Nothing but the requested bytes may then be printed."""
     return own_descriptor(path) == STANDARD_OUTPUT
 
 
 def takes_stream(path: Path, *, overwrite: bool = False) -> bool:
-    """Whether an output is written to as it stands, and never replaced: a device, a pipe, an open descriptor.
+    """Return whether an output is written in place and never replaced: a device, a pipe, an open descriptor.
 
     Raises:
         InputError: a socket, or a disk that is not to be overwritten.
@@ -120,7 +121,7 @@ def takes_stream(path: Path, *, overwrite: bool = False) -> bool:
         return True
     try:
         mode = os.stat(path).st_mode
-    except OSError:  # whoever makes a file of it will say what is wrong
+    except OSError:  # creating the file will report the problem
         return False
     if stat.S_ISSOCK(mode):
         raise InputError(f"{path} is a socket: it cannot be written to", path=str(path))
@@ -132,7 +133,7 @@ def takes_stream(path: Path, *, overwrite: bool = False) -> bool:
 
 
 def open_output(path: Path) -> BinaryIO:
-    """Open what takes a stream. Close it.
+    """Open a stream output. The caller closes it.
 
     Raises:
         InputError: it cannot be written to. BlockingIOError: a named pipe that nobody reads yet.
@@ -152,7 +153,7 @@ def open_output(path: Path) -> BinaryIO:
 
 @contextmanager
 def readable(source: Path | BinaryIO) -> Iterator[Path | BinaryIO]:
-    """`source`, opened where it is a path to a stream.
+    """Provide `source`, opening it if it is the path of a stream.
 
     Raises:
         InputError: see `is_stream`.
@@ -166,26 +167,26 @@ def readable(source: Path | BinaryIO) -> Iterator[Path | BinaryIO]:
     except OSError as error:
         raise InputError(f"cannot read {source}: {error.strerror}", path=str(source)) from None
     if descriptor is None:
-        os.set_blocking(opened, True)  # from here on whoever reads waits until there is something
+        os.set_blocking(opened, True)  # from here on, reads wait for data
     with os.fdopen(opened, "rb") as stream:
         yield stream
 
 
 def wait_for_bytes(stream: BinaryIO) -> None:
-    """Return when there is something to read, or the end: a named pipe without a writer looks like one at its end."""
+    """Wait for data or the end of the stream. A named pipe without a writer would otherwise look finished."""
     poll = select.poll()
     poll.register(stream.fileno(), select.POLLIN | select.POLLHUP)
     poll.poll()
 
 
 def kind_text(mode: int) -> str:
-    """What a file that is neither regular nor a directory is called."""
+    """Name the kind of a file that is neither regular nor a directory."""
     kinds = {stat.S_IFIFO: "a named pipe", stat.S_IFSOCK: "a socket", stat.S_IFCHR: "a device", stat.S_IFBLK: "a device"}
     return kinds.get(stat.S_IFMT(mode), "a special file")
 
 
 def _has_bytes(path: Path) -> bool:
-    """Of a file whose size is said to be 0, as those of /proc are.
+    """Return whether a file that reports a size of 0, as in /proc, has content.
 
     Raises:
         InputError: it cannot be read.

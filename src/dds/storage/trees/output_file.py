@@ -13,8 +13,8 @@ from dds.primitives.units import KIB, MIB
 from dds.storage.disk.direct import ALIGNMENT_BYTES, write_aligned
 from dds.storage.disk.fileops import FileOps
 
-HOLE_BYTES: Final = 64 * KIB  # so many zeros in a row are left out of the file, where the file system can
-CACHED_FILE_BYTES_MAX: Final = 64 * MIB  # a longer file goes straight to the disk, and evicts nothing of other programs
+HOLE_BYTES: Final = 64 * KIB  # a run of zeros this long becomes a hole, if the file system supports it
+CACHED_FILE_BYTES_MAX: Final = 64 * MIB  # a longer file bypasses the cache, to avoid evicting other programs' data
 BUFFER_BYTES: Final = 4 * MIB
 DIRECT_BYTES_MIN: Final = MIB  # a direct write waits for the disk, so short runs between holes go through the cache
 _ZEROS: Final = bytes(HOLE_BYTES)
@@ -45,7 +45,7 @@ class OutputFile:
 
     def finish(self) -> None:
         self._flush()
-        if self._ends_in_hole:  # only what is written makes the file so long
+        if self._ends_in_hole:  # a trailing hole does not extend the file by itself
             self._ops.write(self.fd, [b"\0"], self._at - 1)
 
     def _append(self, data: memoryview) -> None:
@@ -83,7 +83,7 @@ class OutputFile:
 
 
 def _large_buffer() -> memoryview:
-    """In huge pages where the system has them: the device then gets a few large pieces instead of a thousand small ones."""
+    """Allocate in huge pages if available, so that the device gets a few large pieces instead of a thousand small ones."""
     pages = mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE)
     if hasattr(mmap, "MADV_HUGEPAGE"):
         with suppress(OSError):  # only advice

@@ -19,14 +19,14 @@ from dds.storage.trees.named_path import kind_text
 
 FORCE_HINT: Final = "choose another path, or replace files of the same names with --force (in Python: overwrite=True)"
 OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK)  # how file systems without hard links say so
+_NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK)  # errors of file systems without hard links
 
 
 def check_place(where: str, there: int | None, new: int, *, overwrite: bool) -> None:
-    """Whether something of the mode `new` may lie where there is something of the mode `there`, or nothing.
+    """Check that an entry of mode `new` may replace the one of mode `there`, if any.
 
     Raises:
-        InputError: no; the message names `where`.
+        InputError: it may not; the message names `where`.
     """
     if there is None or (stat.S_ISDIR(there) and stat.S_ISDIR(new)):
         return
@@ -43,7 +43,7 @@ def check_place(where: str, there: int | None, new: int, *, overwrite: bool) -> 
 
 
 def mode_at(name: bytes, directory_fd: int) -> int | None:
-    """The mode of an entry itself; None where there is none."""
+    """Return an entry's mode without following links, or None if it is missing."""
     try:
         return os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode
     except FileNotFoundError:
@@ -66,7 +66,7 @@ def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> Non
 
 
 class Steps:
-    """An open directory that goes down by name, and up again: one descriptor at any depth. Close it."""
+    """A directory cursor that moves down by name and up again, with one descriptor at any depth. The caller closes it."""
 
     def __init__(self, directory_fd: int) -> None:
         self.fd = os.dup(directory_fd)
@@ -98,13 +98,12 @@ class Steps:
 
 
 class Ground:
-    """What lies where a tree is going to be, looked at entry by entry while the tree is still being written: a long fetch must
-    not end with a refusal that was there to be seen at its beginning."""
+    """Checks the destination for conflicts while the tree is being written, so that a long download fails early."""
 
     def __init__(self, directory_fd: int, where: str, *, overwrite: bool) -> None:
         self._steps = Steps(directory_fd)
         self._where, self._overwrite = where, overwrite
-        self._new = 0  # how deep we are in a directory that is not there yet
+        self._new = 0  # the depth inside a directory that does not exist yet
 
     def check(self, name: bytes, mode: int) -> None:
         """
@@ -140,7 +139,7 @@ class Ground:
 
 @dataclass(frozen=True, slots=True)
 class _Done:
-    """One step: an entry that came, and where the one lies whose place it took."""
+    """One completed step: the entry that was moved in, and the location of the one that it replaced."""
 
     directory: tuple[bytes, ...]
     name: bytes
@@ -148,20 +147,21 @@ class _Done:
 
 
 class Overlay:
-    """Moves what is in `tree_fd` into `directory_fd`. `old_fd` is an empty directory on the same file system: what is replaced
-    lies there until all is done, and stays there if it cannot be put back."""
+    """Moves the entries of `tree_fd` into `directory_fd`. Replaced entries go to `old_fd`, an empty directory on the same file
+    system, until the merge is done. They stay there if a rollback fails.
+    """
 
     def __init__(self, tree_fd: int, directory_fd: int, old_fd: int, where: str, *, overwrite: bool, fsync: bool) -> None:
         self._tree, self._ground = Steps(tree_fd), Steps(directory_fd)
         self._directory_fd, self._old_fd = directory_fd, old_fd
         self._where, self._overwrite, self._fsync = where, overwrite, fsync
         self._done: list[_Done] = []
-        self.is_undone = True  # false after a failure: some of what was replaced may lie in `old_fd` and nowhere else
+        self.is_undone = True  # false if a rollback failed: `old_fd` may then hold the only copy of some entries
 
     def run(self) -> None:
         """
         Raises:
-            InputError: something is in the way. OSError: the disk refuses. Everything is as it was, then.
+            InputError: an entry conflicts. OSError: a disk error. In both cases the merge is rolled back.
         """
         try:
             self._lay()
@@ -189,7 +189,7 @@ class Overlay:
                     self._ground.up()
 
     def _place(self, name: bytes, mode: int) -> bool:
-        """Give an entry its place. Whether it is a directory that is there too, and has to be gone through."""
+        """Move an entry into place. Returns True if it is a directory that exists on both sides and must be merged."""
         there = mode_at(name, self._ground.fd)
         check_place(path_text(self._where, *self._ground.names, name), there, mode, overwrite=self._overwrite)
         if there is None:
@@ -211,7 +211,7 @@ class Overlay:
         return False
 
     def _undo(self) -> None:
-        """Backwards, as far as the disk lets us."""
+        """Undo the steps in reverse order, as far as the disk allows."""
         self.is_undone, failed = False, 0
         for at, step in reversed(list(enumerate(self._done))):
             steps = Steps(self._directory_fd)
@@ -235,6 +235,6 @@ def path_text(where: str, *names: bytes) -> str:
 
 
 def _entries(directory_fd: int) -> Iterator[tuple[bytes, int]]:
-    """Names and modes, all read at once: the entries are moved away meanwhile."""
+    """Read all names and modes up front, because the entries are moved during the walk."""
     names = list(map(os.fsencode, os.listdir(directory_fd)))
     return iter([(name, os.stat(name, dir_fd=directory_fd, follow_symlinks=False).st_mode) for name in names])

@@ -1,13 +1,11 @@
-"""From a content DAG that is being read to files on this machine.
+"""Writes downloaded content to local files.
 
-Decides how fetched content, made by anybody, comes onto a disk: all of it under a temporary name first, and only when it is
-complete to where it was meant to be, or nothing. Only what a fetch could have written is ever replaced, and only where that is
-allowed: a file or link by one of the same name; a directory that is there keeps everything else (overlay.py).
+The content is untrusted. It is written under a temporary name, and moved to its destination only when complete. If overwriting
+is allowed, a file or link may replace one of the same name; an existing directory keeps its other entries (overlay.py).
 
-The target itself is followed when it is a symbolic link. Below it nothing is ever written through one, or outside: names are
-checked, every step is relative to an open directory, files are created exclusively, and a directory's symbolic links are made
-last, when nothing more will be written in it. Links are made as they are stored, also when they point outside: following them
-is up to whoever opens them. What the events mean: content/events.py.
+The target itself is followed if it is a symbolic link. Below it, nothing is written through a link or outside the target: names
+are checked, every step is relative to an open directory, files are created exclusively, and a directory's symbolic links are
+created last. Links are created as stored, even if they point outside. content/events.py defines the events.
 """
 
 from __future__ import annotations
@@ -39,23 +37,23 @@ _WRAPPING: Final = OpenDirectory(b"", Ref(CID(b"")))
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """What a file system has left for us; None where it does not say."""
+    """The free space on a file system; None where it is not reported."""
 
     free_bytes: int | None
     free_entries: int | None
 
 
 class TreeWriter:
-    """Writes one tree to `target`; a context manager. `commit` makes it appear, leaving without it removes every trace.
+    """Writes one tree to `target`; a context manager. `commit` moves it into place; otherwise it is removed.
 
-    A directory is laid into `target` when that is a directory; a file or link goes into it by the name `name`. With `into` it
-    is meant to be one, and made where nothing is.
+    If `target` is a directory, a directory is merged into it, and a file or link is placed in it as `name`. With `into`,
+    `target` must be a directory, and is created if missing.
 
     Raises (from any method):
         InputError: something is in the way and `overwrite` is not set or does not extend to it, or the parent is missing.
-        FormatError: two entries that this file system cannot tell apart, or a name that leads out.
-        DiskFullError: no room.
-        StorageError: any other refusal of the disk.
+        FormatError: two entries that this file system cannot tell apart, or a name that escapes the target.
+        DiskFullError: no space.
+        StorageError: any other disk error.
     """
 
     def __init__(
@@ -75,12 +73,12 @@ class TreeWriter:
         self._old = old_of(self._temporary)
         self._is_old_needed = False
         self._base_fd = self._cwd = -1
-        self._held = -1  # shows others that what is under the temporary name is no leftover
+        self._held = -1  # the lock that marks the temporary name as in use
         self._file: OutputFile | None = None
         self._file_name = b""
-        self._directories: list[bytes] = []  # the names of those that are open, the root first
+        self._directories: list[bytes] = []  # names of the open directories, root first
         self._ground: Ground | None = None
-        self._links: list[list[tuple[bytes, bytes]]] = []  # of each open directory: symbolic links still to be made
+        self._links: list[list[tuple[bytes, bytes]]] = []  # per open directory: the symbolic links still to be created
         if self._is_new_directory and os.path.lexists(self._target):
             raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
         if not overwrite and not self._is_into and os.path.lexists(self._target):
@@ -110,7 +108,7 @@ class TreeWriter:
             os.close(self._held)
 
     def room(self) -> Room:
-        """What may still be written where the target is."""
+        """Return the free space at the target."""
         status = os.fstatvfs(self._base_fd)
         return Room(status.f_bavail * status.f_frsize if status.f_blocks else None, status.f_favail if status.f_files else None)
 
@@ -143,10 +141,10 @@ class TreeWriter:
                     raise AssertionError("a listing is not written")
         except OSError as error:
             name = name if self._file is None else self._file_name
-            raise self._failed(name if self._links else b"", error) from error  # the root has a name of ours as yet
+            raise self._failed(name if self._links else b"", error) from error  # the root still has its temporary name
 
     def commit(self) -> None:
-        """Give the finished tree its place."""
+        """Move the finished tree into place."""
         assert self._file is None, "commit comes after the last event"
         if self._is_wrapped:
             self.write(CLOSE)
@@ -221,7 +219,7 @@ class TreeWriter:
     # --- the target -------------------------------------------------------------------------------------------------------
 
     def _look(self, name: bytes, mode: int) -> None:
-        """Whether an entry can have its place, before its bytes are fetched."""
+        """Check an entry for conflicts before its bytes are fetched."""
         if not self._links:
             self._look_at_root(mode)
         elif self._ground is not None:
@@ -241,13 +239,13 @@ class TreeWriter:
         self._check_root(mode)
 
     def _check_root(self, mode: int) -> int | None:
-        """The mode of what is there, which may be replaced."""
+        """Check that the target may be replaced, and return its mode."""
         there = mode_at(self._name, self._base_fd)
         check_place(path_text(str(self._base), self._name), there, mode, overwrite=self._overwrite)
         return there
 
     def _settle(self) -> None:
-        """In one step, as a whole."""
+        """Move the root into place in one step."""
         made = os.fsencode(self._temporary.name)
         if self._check_root(os.stat(made, dir_fd=self._base_fd, follow_symlinks=False).st_mode) is None:
             appear(made, self._base_fd, self._name, self._base_fd)
@@ -284,7 +282,7 @@ class TreeWriter:
 
 
 def check_output(target: Path, *, overwrite: bool, into: bool = False) -> None:
-    """What can be seen of an output before anything is fetched.
+    """Validate an output path before anything is fetched.
 
     Raises:
         InputError: nothing could be written to it.
@@ -305,7 +303,7 @@ class StreamWriter:
 
         Raises:
             InputError: the content is a directory or a symbolic link.
-            StorageError: the stream was closed, or has no room.
+            StorageError: the stream was closed, or is full.
         """
         match event:
             case Data():

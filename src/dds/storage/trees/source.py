@@ -1,10 +1,9 @@
-"""From a path on this machine to a content DAG.
+"""Builds a content DAG from a local path.
 
-Decides what of a file tree becomes content: regular files, directories (empty ones too) and symbolic links as themselves;
-hidden entries (a name that starts with a dot) only when asked for, and none that a pattern leaves out (ignoring.py); anything
-else is refused by name. Names are the file
-system's bytes. The path that was named is followed (named_path.py); below it no link is, unless asked for. A file or directory
-that changes while it is read is an error, never a mixture of two states. Shapes of nodes: content/builder.py.
+Regular files, directories (even empty ones) and symbolic links become content. Hidden entries (names that start with a dot) are
+included only on request, and patterns may exclude entries (ignoring.py). Any other kind of file is an error that names it.
+Names are the file system's bytes. The given path is followed (named_path.py); links below it are followed only on request. A
+file or directory that changes while it is read is an error. content/builder.py defines the DAG's shape.
 
 Directories are walked relative to an open descriptor, one at a time, without recursion: neither depth nor path length nor the
 number of open files limits the tree.
@@ -59,7 +58,7 @@ class SourceOptions:
     chunker: str = FIXED
     hidden: bool = False
     follow_symlinks: bool = False
-    exclude: tuple[str, ...] = ()  # patterns of what is left out, as in .gitignore; from the root on
+    exclude: tuple[str, ...] = ()  # patterns as in .gitignore, relative to the root
 
     @classmethod
     def of(cls, chosen: Chosen) -> SourceOptions:
@@ -67,7 +66,7 @@ class SourceOptions:
 
 
 class Chosen(Protocol):
-    """What the options of a put say of its source."""
+    """The options of a put that concern its source."""
 
     @property
     def chunker(self) -> str: ...
@@ -81,11 +80,11 @@ class Chosen(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NotKept:
-    """What a source has and its content has not."""
+    """Counts of what a source has but its content does not keep."""
 
-    hidden: int = 0  # entries that were left out for their names; what is below them does not count
+    hidden: int = 0  # hidden entries that were skipped, not counting their children
     ignored: int = 0  # the same for patterns
-    executables: int = 0  # files that are stored, but not that they can be run
+    executables: int = 0  # files stored without their executable bit
     caveats: Caveats = field(default_factory=Caveats, compare=False)
 
 
@@ -102,7 +101,7 @@ class BuiltTree:
 
     @property
     def kind(self) -> str:
-        """As a manifest says it."""
+        """The kind as a manifest records it."""
         if self.directories:
             return "directory"
         return "file" if self.files else "symlink"
@@ -123,7 +122,7 @@ def build_dag(path: Path, options: SourceOptions, sink: Sink) -> BuiltTree:
 
 class Readable(Protocol):
     def read(self, size: int, /) -> bytes:
-        """At most `size` bytes, none only at the end."""
+        """Return at most `size` bytes; the result is empty only at the end."""
 
 
 def build_stream(stream: Readable, options: SourceOptions, sink: Sink) -> BuiltTree:
@@ -146,13 +145,13 @@ def compute_cid(path: Path, options: SourceOptions | None = None) -> CID:
 
 @dataclass(frozen=True, slots=True)
 class MeasuredTree(BuiltTree):
-    """A tree that is not built yet. The root's CID in it means nothing."""
+    """The measurements of an unbuilt tree. Its root CID is meaningless."""
 
-    blocks: int = 0  # at most, repeats counted
+    blocks: int = 0  # an upper bound, counting duplicates
 
 
 class _Counting(SizeOnly):
-    """Counts what it forgets."""
+    """Counts the blocks that it discards."""
 
     blocks = 0
 
@@ -168,7 +167,7 @@ def measure_dag(
     hashed). `on_file` is told each file's name and size. Raises what `build_dag` raises."""
     wanted, out = options or SourceOptions(), _Counting()
     tree = _Walk(path, wanted, out, on_file).run()
-    # A file of the fixed chunker is counted as one block. Each chunk behind its first brings at most one node above chunks.
+    # A file of the fixed chunker is counted as one block. Each chunk after its first adds at most one inner node.
     more = 2 * (tree.content_bytes // CHUNK_BYTES) if wanted.chunker == FIXED else 0
     return MeasuredTree(
         tree.root, tree.files, tree.directories, tree.symlinks, tree.content_bytes, tree.not_kept, out.blocks + more
@@ -184,7 +183,7 @@ class _Frame:
         self.name = name
         self.before = before
         self.entries = entries  # name to the type bits of its mode
-        self.return_fd = return_fd  # the parent, where ".." does not lead back: behind a symbolic link
+        self.return_fd = return_fd  # the parent, if a symbolic link was followed and ".." does not lead back
         self.builder: DirectoryBuilder | None = None
         self.built: dict[bytes, Built] = {}
         self.todo: Iterator[bytes] = iter(entries)
@@ -209,7 +208,7 @@ class _Walk:
         self._caveats = Caveats()
 
     def run(self) -> BuiltTree:
-        make_chunker(self._options.chunker)  # a wrong name shows before any work
+        make_chunker(self._options.chunker)  # reject an invalid name before any work
         try:
             root = self._run_at(None, os.fsencode(self._path), stat.S_IFMT(status_of(self._path).st_mode))
         finally:
@@ -230,7 +229,7 @@ class _Walk:
         return [(name, built.tsize) for name, built in frame.built.items()]
 
     def _run_at(self, directory_fd: int | None, name: bytes, mode: int) -> Built:
-        """Build one thing to the end, with all that is below it."""
+        """Build one entry and everything below it."""
         floor = len(self._frames)
         built = self._entry(directory_fd, name, mode)
         while len(self._frames) > floor:
@@ -364,7 +363,7 @@ class _Walk:
         return entries
 
     def _judge(self, directory_fd: int, name: bytes) -> Judge | None:
-        """By the patterns that hold for a directory's entries, its own file of them included; a link to one is none."""
+        """Apply the patterns in force, including the directory's own .ddsignore unless that is a link."""
         raw, path = b"", os.path.join(name, IGNORE_FILE)
         try:
             fd = os.open(IGNORE_FILE, _OPEN | os.O_NOFOLLOW, dir_fd=directory_fd)
@@ -398,8 +397,9 @@ class _Walk:
         return self._cwd
 
     def _is_sharded(self, frame: _Frame) -> bool:
-        """Decided before the entries are read, because it fixes their order; in the narrow band where it hangs on the sizes
-        of the entries, those are measured first."""
+        """Decide on sharding before the entries are read, because it fixes their order. In the narrow band where it depends on
+        their sizes, measure them first.
+        """
         decided = needs_shards_by_names(frame.entries)
         if decided is not None:
             return decided
@@ -474,7 +474,7 @@ def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:
 
 
 def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
-    """Asked of what may be left out: a link that leads nowhere is no error yet."""
+    """Used for entries that may be excluded, so a dangling link is not an error yet."""
     return entry.is_dir(follow_symlinks=follow)
 
 
@@ -484,12 +484,13 @@ def _says_nothing(fd: int, status: os.stat_result) -> bool:
 
 
 def _is_whole(read_bytes: int, status: os.stat_result) -> bool:
-    """Whether all of a file was read. What the kernel makes up as it is read lies in no block, and its size is only said: 0 in
-    /proc, a page in /sys."""
+    """Return whether all of a file was read. Files generated by the kernel occupy no blocks and report a nominal size: 0 in
+    /proc, a page in /sys.
+    """
     said = status.st_size
     return read_bytes == said or said == 0 or (status.st_blocks == 0 and read_bytes < said)
 
 
 def _state(status: os.stat_result) -> tuple[int, ...]:
-    """What changes when a file or directory does."""
+    """Return the metadata that changes when a file or directory does."""
     return (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns)

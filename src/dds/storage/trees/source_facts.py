@@ -1,7 +1,6 @@
-"""What is known of a source on this machine before it is read: name, type and size for the class policy, and for people what of
-it will not be stored.
+"""Inspects a local source before it is read: its name, type and size for the class policy, and warnings for the user.
 
-Decides what a directory's type and size are: those of the files that a put would take. Reads no file that says its size.
+A directory's type and size are those of the files that a put would include. Files that report their size are not read.
 Source: docs/spec/policy.md, "Facts".
 """
 
@@ -31,7 +30,7 @@ def facts_of(path: Path, options: SourceOptions) -> Facts:
 
 
 def look_at(path: Path, options: SourceOptions) -> tuple[Facts, list[str]]:
-    """The same, and what whoever stores it should know: a line each."""
+    """Like `facts_of`, and also return the warnings, one line each."""
     name = os.path.basename(os.path.abspath(path))
     sizes: Counter[str] = Counter()
 
