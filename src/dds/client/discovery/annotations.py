@@ -1,4 +1,4 @@
-"""Placing annotations (wire/annotations.py) with a segment's holders, and asking which ones they have.
+"""Stores annotations (wire/annotations.py) with a segment's holders, and queries which ones they have.
 
 Source: docs/spec/manifest.md, "Annotations".
 """
@@ -25,7 +25,7 @@ from dds.wire.manifest import open_manifest
 from dds.wire.manifest_sync import HELD_PATH, ITEMS_MAX, REQUEST_BYTES_MAX, HeldReply, HeldRequest
 from dds.wire.providers import ProviderKey
 
-ANSWERS_WANTED: Final = 3  # holders that are asked for an annotation: a new one may not have it yet
+ANSWERS_WANTED: Final = 3  # holders asked per annotation, because a new holder may not have it yet
 TIMEOUT_S: Final = 10.0
 REPLY_BYTES_MAX: Final = 4 * KIB
 
@@ -33,7 +33,7 @@ _log: Final = logging.getLogger(__name__)
 
 
 async def annotate(network: Network, annotation: Annotation, nodes: Collection[NodeID]) -> int:
-    """Sign it and offer it to these holders. Returns how many keep it."""
+    """Sign the annotation and send it to these holders. Returns how many keep it."""
     manifest = annotation.manifest(PublisherID(network.key.public))
     return await _offer(network, manifest.sign(network.key, network.name), nodes)
 
@@ -57,9 +57,9 @@ async def _offer(network: Network, raw: bytes, nodes: Collection[NodeID]) -> int
 async def own_annotations(
     network: Network, purpose: Purpose, holders: Mapping[SegmentID, Sequence[NodeID]]
 ) -> dict[SegmentID, list[NodeID]]:
-    """By segment, those of the holders asked that have this identity's annotation. A segment is left out if no holder answers.
+    """For each segment, return the queried holders that have this identity's annotation. Omits segments with no answer.
 
-    All segments ask their holders in the same order, so that few requests carry many of them.
+    All segments query their holders in the same order, so that a few requests cover many segments.
     """
     seed, timeout_s = os.urandom(16), network.connections.wait_s(TIMEOUT_S)
     unasked = {each: sorted(set(nodes), key=lambda node: sha256(seed + node)) for each, nodes in holders.items()}
@@ -89,10 +89,10 @@ async def own_annotations(
 
 
 async def indexed_keys(network: Network, holders: Mapping[SegmentID, Sequence[NodeID]]) -> set[ProviderKey]:
-    """The keys of the blocks that any home of this identity has indexed in these segments.
+    """Return the keys of the blocks that any home of this identity has indexed in these segments.
 
     Raises:
-        UnavailableError: the holders of one do not say.
+        UnavailableError: no holder of some segment answered.
     """
     found, keys = await own_annotations(network, Purpose.BLOCKS, holders), set[ProviderKey]()
     for segment in holders:
@@ -108,7 +108,7 @@ async def indexed_keys(network: Network, holders: Mapping[SegmentID, Sequence[No
 
 
 async def copy_annotations(network: Network, segment: SegmentID, old: Collection[NodeID], new: Collection[NodeID]) -> None:
-    """Everybody's annotations of a segment, from its old holders to those of its new encoding."""
+    """Copy all publishers' annotations of a segment from its old holders to those of its new encoding."""
     for copies in await gather_all([_fetch(network, purpose, segment, old) for purpose in Purpose]):
         for raw in copies:
             await _offer(network, raw, new)
@@ -117,7 +117,7 @@ async def copy_annotations(network: Network, segment: SegmentID, old: Collection
 async def _fetch(
     network: Network, purpose: Purpose, segment: SegmentID, nodes: Collection[NodeID]
 ) -> dict[bytes, tuple[PublisherID, Annotation]]:
-    """The distinct ones that these nodes have, by their signed bytes."""
+    """Fetch the distinct annotations that these nodes have, keyed by their signed bytes."""
     path, timeout_s = f"/v1/content/{cid_text(annotation_name(purpose, segment))}", network.connections.wait_s(TIMEOUT_S)
 
     async def ask(node: NodeID) -> list[bytes]:

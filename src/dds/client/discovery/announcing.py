@@ -27,8 +27,8 @@ from dds.wire.discovery import (
 )
 
 ANNOUNCE_TIMEOUT_S: Final = 5.0
-WITHDRAW_TIMEOUT_S: Final = 2.0  # somebody waits for the process to end; live nodes have the word long before
-ORIGIN_LIFETIME_MS: Final = 15 * 60_000  # for one that was killed: it cannot withdraw its word
+WITHDRAW_TIMEOUT_S: Final = 2.0  # short, because it delays the process's exit; live nodes receive it much sooner
+ORIGIN_LIFETIME_MS: Final = 15 * 60_000  # short, because a killed origin cannot withdraw its announcement
 
 
 async def put_holders_record(
@@ -51,8 +51,9 @@ async def put_holders_record(
 async def put_origin_record(
     dht: DHTNode, key: SigningKey, network: str, content: CID, addresses: list[str], *, is_over: bool = False
 ) -> None:
-    """Announce the owner of `key` as an origin of `content`, or that he `is_over` with it. What does not get through is
-    logged: it is renewed soon, or expires soon."""
+    """Announce the owner of `key` as an origin of `content`, or withdraw the announcement if `is_over`. Failures are only
+    logged, because the record is renewed soon or expires soon.
+    """
     now = wall_clock_ms()
     until = now if is_over else now + ORIGIN_LIFETIME_MS
     record = ContentProvider(RECORD_VERSION, network, content, key.public, "origin", addresses, now, until)

@@ -1,4 +1,4 @@
-"""Keeping handshakes off the path of small requests, and fitting short waits to the round-trip time.
+"""Keeps handshakes off the path of small requests, and scales short timeouts to the round-trip time.
 
 TCP and TLS cost two round trips, more than reading a post. A session therefore connects ahead and pings its peers while it is
 in use. Pings also keep NAT mappings alive, and work whatever a node's idle timeout is. Source: docs/why/latency.md.
@@ -18,11 +18,11 @@ from dds.protocol.addresses import all_loopback
 from dds.runtime.tasks import cancel_all
 from dds.transport.client import PeerClient
 
-SMALL_NETWORK_NODES_MAX: Final = 24  # storing nodes; asking all of them costs less than a DHT lookup
+SMALL_NETWORK_NODES_MAX: Final = 24  # storage nodes; querying all of them costs less than a DHT lookup
 DISTANT_S: Final = 0.01  # below this round-trip time, extra requests cost more CPU than they save waiting
 WAIT_ROUND_TRIPS: Final = 6  # twice what a request on a new connection takes
-PROGRESS_BYTES_MIN: Final = 2 * KIB  # in one wait; a peer that sends a trickle must not hold up a read
-OPENING_S: Final = 0.4  # that opening a session waits for its connections
+PROGRESS_BYTES_MIN: Final = 2 * KIB  # per wait, so that a peer that trickles data cannot stall a read
+OPENING_S: Final = 0.4  # how long a new session waits for its connections
 PING_EVERY_S: Final = 25.0  # below the idle timeouts of clients (30 s) and nodes (75 s)
 IN_USE_S: Final = 3.0  # a peer heard this recently is not pinged: the ping would occupy its connection
 PINGS_MAX: Final = 24  # rounds after the last use: ten minutes
@@ -31,7 +31,7 @@ PING_REPLY_BYTES_MAX: Final = 4 * KIB
 
 
 class Connections:
-    """Of one session. `pings` gives the peers to stay connected to, each with a path that is cheap to GET."""
+    """A session's warm connections. `pings` returns the peers to stay connected to, each with a path that is cheap to GET."""
 
     def __init__(self, client: PeerClient, pings: Callable[[], Mapping[NodeID, str]]) -> None:
         self.are_borrowed = False  # from the home's daemon, which keeps them open
@@ -45,11 +45,11 @@ class Connections:
         return self._client.link.base_round_trip_s >= DISTANT_S
 
     def wait_s(self, local_s: float) -> float:
-        """A wait that is `local_s` on a local network, extended for this link."""
+        """Scale a timeout of `local_s` on a local network to this link."""
         return local_s + (WAIT_ROUND_TRIPS * self._client.link.base_round_trip_s if self.is_distant else 0.0)
 
     def progress(self, nodes: Collection[NodeID]) -> Callable[[], bool]:
-        """A check whether replies of these nodes have advanced since now. Asking others too would only share the link."""
+        """Return a check for whether these nodes have sent data since now. If so, asking others only splits the bandwidth."""
 
         def received() -> int:
             counters = self._client.counters
@@ -66,7 +66,7 @@ class Connections:
             self._pinging = asyncio.create_task(self._keep_pinging())
 
     async def open(self) -> None:
-        """`keep_open`, and wait for the peers that answer promptly."""
+        """Like `keep_open`, but wait for the peers that answer promptly."""
         self.keep_open()
         if self._detached:
             await asyncio.wait(self._detached, timeout=self.wait_s(OPENING_S))

@@ -19,11 +19,11 @@ log = logging.getLogger(__name__)
 
 CONTACT_WAIT_S_MIN: Final = 1.5  # OpenDHT repeats a lost ping after 1 s
 CONTACT_WAIT_S_MAX: Final = 4.0
-WAIT_AGAIN_S: Final = 20.0  # after a wait in vain, nobody waits for this long
+WAIT_AGAIN_S: Final = 20.0  # after a timeout, callers do not wait again for this long
 
 
 class DhtGuest:
-    """Joins at the first use. `addresses`: of DHT nodes, best first."""
+    """Joins the DHT on first use. `addresses` returns DHT nodes, best first."""
 
     def __init__(self, network: str, addresses: Callable[[], Sequence[Address]]) -> None:
         self._dht, self._addresses = DHTNode(network, is_guest=True), addresses
@@ -32,9 +32,9 @@ class DhtGuest:
         self._wait_until_s = -math.inf
 
     async def node(self, request_s: float, wait_s_min: float = 0.0) -> DHTNode | None:
-        """None while no DHT node answers. `request_s`: how long a request over TCP took on this link.
+        """Return the DHT node, or None while no other node answers.
 
-        `wait_s_min`: for a caller that would rather wait for an answer than do without the DHT.
+        `request_s`: how long a TCP request took on this link. `wait_s_min`: the minimum wait, for callers that need the DHT.
         """
         if not self.contact.connected.is_set() and self._addresses():
             self._task = self._task or asyncio.create_task(self._run())

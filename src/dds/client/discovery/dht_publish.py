@@ -27,7 +27,7 @@ async def say(
     timeout_s: float,
     level: int = logging.WARNING,
 ) -> None:
-    """Returns when another node has it, or the time is over."""
+    """Publish a record. Returns when another node has stored it, or after `timeout_s`."""
     try:
         await dht.put(place.key, seal(place, kind, sign_record(key, kind, record)), value_type, timeout_s=timeout_s)
     except DDSError as error:

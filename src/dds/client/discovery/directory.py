@@ -29,21 +29,21 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 NODES_MAX: Final = 4096
-RECORDS_CACHED_MAX: Final = 256  # verified ones: every node that is asked tells of the same others
+RECORDS_CACHED_MAX: Final = 256  # verified records; every queried node returns much the same ones
 
 
 class Directory:
     def __init__(self, config: ClientConfig, client: PeerClient, clock_ms: Callable[[], int]) -> None:
         self._config, self._client, self._clock_ms = config, client, clock_ms
-        self.records: dict[NodeID, NodeRecord] = {}  # that were current when they arrived
+        self.records: dict[NodeID, NodeRecord] = {}  # records that were current when they arrived
         self.bootstrap: dict[NodeID, list[Address]] = {}
-        self.answered: dict[NodeID, float] = {}  # in the latest exchange, with the seconds it took
-        self._latest: dict[NodeID, tuple[NodeRecord, bytes]] = {}  # expired ones too
+        self.answered: dict[NodeID, float] = {}  # nodes that answered the latest exchange, with response times in seconds
+        self._latest: dict[NodeID, tuple[NodeRecord, bytes]] = {}  # includes expired records
         self._saved: list[bytes] = []
         self._saving = asyncio.Lock()
 
     def load(self, remembered: Sequence[bytes]) -> None:
-        """Begin with the configured nodes and those of an earlier session."""
+        """Load the configured nodes and those of an earlier session."""
         for node, host, port in map(parse_node_address, self._config.bootstrap):
             self.bootstrap.setdefault(node, []).append((host, port))
             self._client.learn(node, self.bootstrap[node])
@@ -51,7 +51,7 @@ class Directory:
         self.learn(remembered)
 
     def learn(self, records: Sequence[bytes]) -> list[NodeID]:
-        """Keep what is new of these signed records. Returns the nodes of the valid ones."""
+        """Store those of these signed records that are new. Returns the nodes of all valid ones."""
         nodes = []
         for raw in records:
             with suppress(FormatError):
@@ -71,14 +71,14 @@ class Directory:
         self.dial_at(node, [])
 
     def dial_at(self, node: NodeID, first: Sequence[Address]) -> None:
-        """Dial the node at `first`, then where its record says, then where it is configured: a DNS name outlives a record."""
+        """Dial `first`, then the record's addresses, then the configured ones, since a DNS name outlives a record."""
         recorded = dial_addresses(self._latest[node][0]) if node in self._latest else []
         self._client.learn(node, list(dict.fromkeys([*first, *recorded, *self.bootstrap.get(node, ())])))
 
     async def exchange(self) -> bool:
-        """Ask for current records. Whether any node answered."""
+        """Fetch current records. Returns whether any node answered."""
         contacts = _by_turns(self._best(), list(self.bootstrap))
-        contacts.sort(key=lambda node: node in self._latest and is_private_daemon(self._latest[node][0]))  # they hear news late
+        contacts.sort(key=lambda node: node in self._latest and is_private_daemon(self._latest[node][0]))  # their records lag
         exchange = Exchange(self._client, contacts, self._ledger_hosts(), self.learn)
         await exchange.run(one_is_enough=bool(self.records))
         self.answered = exchange.answered
@@ -92,13 +92,13 @@ class Directory:
         return [node for node, _, _ in hosts]
 
     def _best(self) -> list[NodeID]:
-        """Nodes that answered, then the others in the order in which we heard of them, those with expired records last."""
+        """Rank the nodes: those that answered, then the others in order of discovery, then those with expired records."""
         now_ms = self._clock_ms()
         others = sorted(self._latest, key=lambda node: self._latest[node][0].expires_ms <= now_ms)
         return [node for node in dict.fromkeys([*self.answered, *others]) if node in self._latest][:NODES_KEPT_MAX]
 
     async def save(self, path: Path) -> None:
-        """Remember the best nodes for the next session. A read-only home does without."""
+        """Save the best nodes for the next session, unless the home is read-only."""
         async with self._saving:
             records = [self._latest[node][1] for node in self._best()]
             if records[:1] == self._saved[:1] and set(records) == set(self._saved):
@@ -110,7 +110,9 @@ class Directory:
                 log.info("cannot save the known nodes: %s", error.message)
 
     def dht_addresses(self) -> list[Address]:
-        """Of the nodes that answered, then by turns the configured ones and a sample of all."""
+        """Return DHT addresses, alternating the configured ones with a sample of known nodes that starts with those that
+        answered.
+        """
         records = [record for record in self.records.values() if not is_private_daemon(record)] or list(self.records.values())
         random.SystemRandom().shuffle(records)
         records.sort(key=lambda record: record.node_id not in self.answered)

@@ -20,13 +20,13 @@ from dds.transport.client import PeerClient
 log = logging.getLogger(__name__)
 
 PEX_TIMEOUT_S: Final = 3.0
-LATE_TIMEOUTS_S: Final = (10.0, 10.0)  # further attempts: the link may be slow, or the network just starting
-LATE_ASKED_MAX: Final = 12  # such attempts in all
+LATE_TIMEOUTS_S: Final = (10.0, 10.0)  # for retries: the link may be slow, or the network just starting
+LATE_ASKED_MAX: Final = 12  # retries in total
 FIRST_WAVE: Final = 3  # requests in flight; doubles every WAVE_S
 WAVE_MAX: Final = 24
 WAVE_S: Final = 1.0
-HEAD_START_S: Final = 0.05  # of the first contact, which answered first last time
-LINGER_S: Final = 0.25  # for further answers, where the first is all that we know
+HEAD_START_S: Final = 0.05  # for the first contact, which was the fastest last time
+LINGER_S: Final = 0.25  # wait for more answers if the first is our only source
 
 
 class Exchange:
@@ -44,7 +44,7 @@ class Exchange:
         self._running: set[asyncio.Task[None]] = set()
         self._late_left = LATE_ASKED_MAX
         self._is_informed = False
-        self.answered: dict[NodeID, float] = {}  # in order of arrival, with the seconds it took
+        self.answered: dict[NodeID, float] = {}  # in order of arrival, with response times in seconds
 
     async def run(self, *, one_is_enough: bool) -> None:
         now = asyncio.get_running_loop().time
@@ -66,7 +66,7 @@ class Exchange:
             await asyncio.gather(*self._running, return_exceptions=True)
 
     def _fill(self, width: int) -> bool:
-        """Whether any request is in flight afterwards."""
+        """Start requests up to `width`. Returns whether any is in flight."""
         while self._waiting and len(self._running) < width:
             self._running.add(asyncio.create_task(self._ask_node(*self._waiting.popleft())))
         while self._ledger_hosts and not self.answered and (width > FIRST_WAVE or not self._running):

@@ -36,18 +36,18 @@ from dds.wire.discovery import (
 )
 from dds.wire.providers import ProviderKey
 
-LOOKUP_TIMEOUT_S: Final = 3.0  # a DHT with dead nodes says after 1.2 s that it has nothing; what it has comes in 0.05 s
-GRACE_S: Final = 0.05  # further values are waited for so long, each time one has come
+LOOKUP_TIMEOUT_S: Final = 3.0  # with dead nodes, the DHT reports a miss after 1.2 s; hits arrive in 0.05 s
+GRACE_S: Final = 0.05  # wait for more values after each one that arrives
 LOOKUPS_AT_ONCE: Final = 16
-LOOKUPS_WAITING_MAX: Final = 32  # beyond it a lookup is left out: the DHT is too slow for its answer to matter
-PUBLISHERS_MAX: Final = 64  # with a good hook at one place; past this a place is under attack and a sample must do
+LOOKUPS_WAITING_MAX: Final = 32  # further lookups are skipped: the DHT is too slow for their answers to help
+PUBLISHERS_MAX: Final = 64  # valid hooks per key; more means an attack, and a sample must do
 VALUES_SEEN_MAX: Final = 1024
 SEGMENTS_PER_BLOCK_MAX: Final = 3  # segments tried for one block
 HOOKS_PER_PUT_MAX: Final = 512
 HOOKS_PER_S_MAX: Final = 200
 ANNOTATION_COPIES: Final = 3  # sent by the publisher; the other holders get theirs by reconciling
 ANNOTATED_AT_ONCE: Final = 16  # segments
-HOOK_TIMEOUT_S: Final = 1.5  # live nodes have a value long before; dead ones are waited for
+HOOK_TIMEOUT_S: Final = 1.5  # live nodes store a value much sooner; only dead ones run into this
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class NewHook:
 
 
 class Hooks:
-    """The hooks of one network, as one client sees and makes them."""
+    """Looks up and announces hooks for one client."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
@@ -69,7 +69,7 @@ class Hooks:
         self._waiting = 0
 
     async def find(self, block: CID) -> list[SegmentHook]:
-        """Verified hooks of a block, at most SEGMENTS_PER_BLOCK_MAX: our own first, a flood notwithstanding."""
+        """Return up to SEGMENTS_PER_BLOCK_MAX verified hooks of a block. Our own come first, even if the key is flooded."""
         if self._waiting >= LOOKUPS_AT_ONCE + LOOKUPS_WAITING_MAX:
             return []
         self._waiting += 1
@@ -82,7 +82,7 @@ class Hooks:
         return self._select(block, signed)
 
     async def _signed(self, dht: DHTNode, place: DhtPlace, block: CID) -> list[bytes]:
-        """What is there soon, of each publisher the newest: an answer's end may take a second longer than its values."""
+        """Return each publisher's newest hook that arrives promptly. A lookup may end a second after its last value."""
         loop, some, seen = asyncio.get_running_loop(), asyncio.Event(), 0
         sieve = Sieve(place, [SEGMENT_HOOK], self._network.name, block, self._network.now_ms())
 
@@ -91,7 +91,7 @@ class Hooks:
             seen += 1
             if not sieve.take(value):
                 return False
-            with contextlib.suppress(RuntimeError):  # the loop has closed: nobody waits
+            with contextlib.suppress(RuntimeError):  # the loop has closed, so nobody is waiting
                 loop.call_soon_threadsafe(some.set)
             return True
 

@@ -29,18 +29,18 @@ log = logging.getLogger(__name__)
 
 NODES_ASKED_MAX: Final = 128
 ASKED_AT_ONCE: Final = 32
-SEGMENTS_SOUGHT_MAX: Final = 256  # looked up in one go; known nodes are asked for all of them
+SEGMENTS_SOUGHT_MAX: Final = 256  # per call; known nodes are still asked about every segment
 REFERRAL_TIMEOUT_S: Final = 3.0
 LEDGER_TIMEOUT_S: Final = 5.0
 
 
 async def indices_held(network: Network, node: NodeID, segment_id: SegmentID) -> list[int]:
-    """The fragment indices of a segment that a node says it holds; none if it does not answer."""
+    """Return the fragment indices of a segment that a node claims to hold, or none if it is unreachable."""
     return (await held_by(network.client, node, [segment_id])).get(segment_id, [])
 
 
 async def holders_among_known(network: Network, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
-    """Ask every node we know, up to NODES_ASKED_MAX, what it holds of a segment: (fragment index, node)."""
+    """Ask up to NODES_ASKED_MAX known nodes which fragments of a segment they hold. Returns (index, node) pairs."""
     return await _holders_among(network, segment_id, network.known_nodes())
 
 
@@ -55,8 +55,9 @@ async def _holders_among(network: Network, segment_id: SegmentID, nodes: Sequenc
 
 
 async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[int, list[NodeID]]]:
-    """Which fragments of these segments known nodes have, up to NODES_ASKED_MAX, and those that announce them; a segment
-    of which nothing is found is left out. Every answer is the holder's own, now."""
+    """Ask up to NODES_ASKED_MAX known nodes, and the announced holders, which fragments of these segments they hold now. Omits
+    segments with no result.
+    """
     room = asyncio.Semaphore(ASKED_AT_ONCE)
 
     async def named(segment_id: SegmentID) -> list[NodeID]:
@@ -79,7 +80,7 @@ async def held_anywhere(network: Network, segments: Sequence[SegmentID]) -> dict
 def holders_by_index(
     nodes: Iterable[NodeID], answers: Iterable[Mapping[SegmentID, list[int]]]
 ) -> dict[SegmentID, dict[int, list[NodeID]]]:
-    """From each node's answer to `held_by`."""
+    """Group the nodes' answers to `held_by` by segment and index."""
     found: dict[SegmentID, dict[int, list[NodeID]]] = {}
     for node, answer in zip(nodes, answers, strict=True):
         for segment_id, indices in answer.items():
@@ -89,7 +90,7 @@ def holders_by_index(
 
 
 async def referred_holders(network: Network, segment_id: SegmentID, nodes: Sequence[NodeID]) -> list[tuple[int, NodeID]]:
-    """Whom these nodes name as the present holders of a segment. Only those that still hold some of it know."""
+    """Ask these nodes for a segment's current holders. Only nodes that still hold part of it know them."""
 
     async def ask(node: NodeID) -> list[tuple[int, NodeID]]:
         path, timeout_s = f"{HOLDERS_PATH}/{id_text(segment_id)}", network.connections.wait_s(REFERRAL_TIMEOUT_S)
@@ -106,7 +107,7 @@ async def referred_holders(network: Network, segment_id: SegmentID, nodes: Seque
 
 
 async def registered_holders(network: Network, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
-    """Whom the ledger pays for a segment; nobody if no ledger is configured or it does not answer."""
+    """Return a segment's holders according to the ledger, or none if no ledger is configured or reachable."""
     if (ledger := network.configured_ledger()) is None:
         return []
     from dds.ledger_client.registered_nodes import assigned_holders  # most reads never need the ledger's modules
@@ -122,14 +123,14 @@ async def registered_holders(network: Network, segment_id: SegmentID) -> list[tu
 
 
 async def find_addresses(network: Network, nodes: Sequence[NodeID]) -> None:
-    """Of nodes that the ledger names. Asks nobody if all can be dialled already."""
+    """Look up the addresses of nodes that the ledger names. Sends no request if all are known."""
     await find_newcomers(network, nodes)
     unknown = [node for node in nodes if not network.client.known(node)]  # referrals for a node's own bucket name that node
     await gather_all([network.search_providers(ProviderKey(node[:KEY_BYTES])).finish() for node in unknown])
 
 
 async def search_holders(network: Network, segment: Segment) -> bool:
-    """Look for more holders of the segment. Whether anybody new was found.
+    """Search for more holders of the segment, and return whether any was found.
 
     Announcements, the holders known so far and up to NODES_ASKED_MAX known nodes are asked together. The ledger is asked only
     if fewer fragments are confirmed than a read needs.

@@ -1,4 +1,4 @@
-"""Writing an invitation from what a home knows, and updating a home from one.
+"""Writes an invitation from what a home knows, and updates a home from one.
 
 Decides which nodes an invitation names and how its contacts merge with a home's: an address that answers wins, so an old
 invitation never undoes a newer one. Source: docs/manual/network.md.
@@ -44,7 +44,7 @@ class Survey:
 
 
 async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = ()) -> Invitation:
-    """An invitation that names storage nodes which answer now. `remembered`: signed node records.
+    """Build an invitation that names storage nodes that are reachable now. `remembered`: signed node records.
 
     Raises:
         UnavailableError: no node answers, or the genesis is neither pinned nor available.
@@ -64,9 +64,10 @@ async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = (
 
 
 async def survey(invitation: Invitation) -> Survey:
-    """
+    """Probe the invitation's contacts.
+
     Raises:
-        UnavailableError: no node answers that it or its ledger names. ConfigError: a ledger host serves another ledger.
+        UnavailableError: no node named by it or by its ledger answers. ConfigError: a ledger host serves another ledger.
     """
     name, hosts = invitation.network, invitation.ledger_hosts
     answers, hashes = await asyncio.gather(
@@ -91,10 +92,7 @@ async def survey(invitation: Invitation) -> Survey:
 
 
 async def require_same_network(config: ClientConfig | NodeConfig, invitation: Invitation) -> None:
-    """
-    Raises:
-        ConfigError: the configuration belongs to another network, even one of the same name.
-    """
+    """Raise ConfigError if the configuration belongs to another network, even one of the same name."""
     hint, access = "a home belongs to one network: choose another home with --home or DDS_HOME", config.ledger_access
     if config.network != invitation.network:
         raise ConfigError(f"this home belongs to network {config.network!r}, not {invitation.network!r}", hint=hint)
@@ -105,7 +103,7 @@ async def require_same_network(config: ClientConfig | NodeConfig, invitation: In
 
 
 def merged(config: Config, found: Survey, own_node: bytes = b"") -> Config:
-    """`config` with the invitation's contacts. Its entry for `own_node`, the node on this machine, stays as it is."""
+    """Return `config` with the invitation's contacts. The entry for `own_node`, the node on this machine, is kept."""
     config = replace(config, bootstrap=_merged_nodes(config.bootstrap, found, own_node))
     if found.invitation.genesis is None or (isinstance(config, NodeConfig) and not config.ledger):  # an unpaid node stays so
         return config
@@ -131,7 +129,7 @@ def contact_of(text: str) -> Contact:
 
 
 def is_local(contacts: Sequence[Contact]) -> bool:
-    """Whether all of them can be dialled from this machine only."""
+    """Whether all the contacts are reachable only from this machine."""
     return all(all_loopback([at]) or is_wildcard(at[0]) for at in (parse_address(each.address) for each in contacts))
 
 
@@ -149,7 +147,7 @@ async def _genesis_at(network: str, host: str) -> bytes | None:
 
 
 async def _ask_nodes(network: str, contacts: Sequence[Contact]) -> dict[Contact, list[bytes]]:
-    """The node records of each contact that answers at exactly that address."""
+    """Fetch node records from each contact that answers at exactly that address."""
 
     async def ask(contact: Contact) -> list[bytes] | None:
         with suppress(DDSError):
@@ -164,7 +162,7 @@ async def _ask_nodes(network: str, contacts: Sequence[Contact]) -> dict[Contact,
 
 
 def _storage_nodes(network: str, signed: Iterable[bytes]) -> list[Contact]:
-    """A random sample, so that invitations do not all depend on the same nodes."""
+    """Return a random sample, so that invitations do not all depend on the same nodes."""
     records: list[NodeRecord] = []
     for raw in set(signed):
         with suppress(FormatError):

@@ -23,17 +23,17 @@ from dds.wire.api import PEERS_MAX
 log = logging.getLogger("dds.lan")
 
 ASK_TIMEOUT_S: Final = 3.0
-ASK_PAUSE_S: Final = 0.1  # between two finds: bounds what a flood of names can cost
+ASK_PAUSE_S: Final = 0.1  # between queries; bounds the cost of a flood of advertisements
 
-Offer = Callable[[bytes, NodeID], object]  # a signed node record, and who sent it
+Offer = Callable[[bytes, NodeID], object]  # takes a signed node record and its sender
 
 
 class LanPeers:
-    """Looks for nodes on the LAN for as long as it runs.
+    """Discovers nodes on the LAN while it runs.
 
     Args:
-        offer: told of each record, its sender's own among them.
-        service: what to say of ourselves; None: a client, which only looks.
+        offer: called with each record, including the sender's own.
+        service: what to advertise; None for a client, which only listens.
     """
 
     def __init__(
@@ -44,15 +44,15 @@ class LanPeers:
         self._lan = Lan(network, interface, self._on_found, service)
         self._first = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
-        self.answered: list[NodeID] = []  # that proved their NodeID, in order; at most FINDS_MAX
+        self.answered: list[NodeID] = []  # peers that proved their NodeID, in order; at most FINDS_MAX
 
     @property
     def found(self) -> list[LanNode]:
-        """Everybody who says that it is there, proven or not."""
+        """All advertised nodes, verified or not."""
         return self._lan.found
 
     def start(self) -> None:
-        """Begin, in the background: a LAN that cannot be spoken to is logged and hinders nobody."""
+        """Start in the background. An unusable LAN is logged and is not an error."""
         self._tasks = [asyncio.create_task(self._speak()), asyncio.create_task(self._ask_loop())]
 
     async def stop(self) -> None:
@@ -62,7 +62,7 @@ class LanPeers:
         await self._lan.stop()
 
     async def wait_for_first(self, timeout_s: float) -> bool:
-        """Wait until one node has answered. Whether one did in time."""
+        """Wait for the first node to answer. Returns False on timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._first.wait()
@@ -85,7 +85,7 @@ class LanPeers:
 
     async def _ask(self, find: LanNode) -> None:
         node = find.node_id
-        known = self._client.known(node)  # where it is known to be comes first: a stranger's word displaces nothing
+        known = self._client.known(node)  # known addresses come first, so that an advertisement cannot displace them
         self._client.learn(node, list(dict.fromkeys((*known, *find.addresses))))
         try:
             records = await peers_of(self._client, node, timeout_s=ASK_TIMEOUT_S)

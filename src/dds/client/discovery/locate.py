@@ -36,28 +36,29 @@ from dds.wire.discovery import (
     segment_place,
 )
 
-SIGNERS_WANTED_MAX: Final = 512  # with a good record each; past this a key is under attack and a sample must do
-TIMEOUT_S: Final = 15.0  # 3,000 values have come by then; a day of an origin's renewals, as older releases put them, is 288
-QUIET_S: Final = 3.0  # without another value: a DHT with dead nodes says after 1.2 s that it has nothing
-CROWDED: Final = 64  # values of one answer that may not be whole
-ASKED_MAX: Final = 4  # times, then
-SEGMENT_RECORDS_MAX: Final = 2 * N_MAX  # a segment's holders, and as many that were
+SIGNERS_WANTED_MAX: Final = 512  # valid records per key; more means an attack, and a sample must do
+TIMEOUT_S: Final = 15.0  # enough for 3,000 values; an origin of an older release writes 288 a day
+QUIET_S: Final = 3.0  # without a new value; with dead nodes, the DHT reports a miss after 1.2 s
+CROWDED: Final = 64  # an answer with this many values may be incomplete
+ASKED_MAX: Final = 4  # queries for such a key
+SEGMENT_RECORDS_MAX: Final = 2 * N_MAX  # a segment's holders, and as many former ones
 CACHE_ENTRIES_MAX: Final = 1024
 FRESH_MS: Final = 60_000
-FRESH_EMPTY_MS: Final = 2_000  # nobody has it: ask again soon
+FRESH_EMPTY_MS: Final = 2_000  # an empty result expires sooner
 
 
 @dataclass(frozen=True)
 class ContentHolders:
-    """Who serves a content, best first: by their own word, and by its publishers'. Edges are left out: readers know those near
-    them by their node records, and a popular content has hundreds."""
+    """The nodes that serve an object, best first, according to their own records and the publishers'. Edges are omitted:
+    readers find nearby ones through node records, and a popular object has hundreds.
+    """
 
     providers: list[ContentProvider]
     announces: list[ContentAnnounce]
 
     @property
     def node_ids(self) -> list[NodeID]:
-        """Both sorts together; a provider's own word comes first."""
+        """All the nodes, self-announced providers first."""
         own = [NodeID(record.node_id) for record in self.providers]
         named = [NodeID(holder) for record in self.announces for holder in record.holders]
         return list(dict.fromkeys(own + named))
@@ -65,7 +66,7 @@ class ContentHolders:
 
 @dataclass(frozen=True)
 class _Answer:
-    """What was selected out of one get: at most RECORDS_MAX of each kind, so a flooded key stays small in the cache."""
+    """The records selected from one lookup: at most RECORDS_MAX of each kind, so a flooded key stays small in the cache."""
 
     asked_ms: int
     providers: list[ContentProvider]
@@ -81,7 +82,7 @@ class Locator:
     """Finds providers through the DHT.
 
     Args:
-        seed: 32 secret bytes of this node, for the draw among unknown providers.
+        seed: 32 secret bytes of this node, used to sample among unknown providers.
     """
 
     def __init__(self, network: str, dht: DHTNode, seed: bytes, *, clock_ms: Callable[[], int] = wall_clock_ms) -> None:
@@ -94,11 +95,10 @@ class Locator:
         self._asking: dict[bytes, asyncio.Task[_Answer]] = {}
 
     async def find_content(self, content: CID, *, timeout_s: float = TIMEOUT_S, fresh: bool = False) -> ContentHolders:
-        """Who serves this content. Empty lists: nobody that the DHT knows of.
+        """Find the nodes that serve `content`. The lists are empty if the DHT knows none.
 
         Args:
-            fresh: do not answer from the cache.
-
+            fresh: bypass the cache.
         Raises:
             UnavailableError: the DHT node is not running.
         """
@@ -111,7 +111,7 @@ class Locator:
     async def find_segment(
         self, segment_id: SegmentID, *, timeout_s: float = TIMEOUT_S, fresh: bool = False
     ) -> list[SegmentProvider]:
-        """Who holds which fragment index of this segment.
+        """Find the holder of each fragment index of a segment.
 
         Raises:
             UnavailableError: the DHT node is not running.
@@ -120,19 +120,19 @@ class Locator:
         return self._in_order(answer.segments, SEGMENT_PROVIDER, segment_id)
 
     def remembered(self, subject: CID | SegmentID) -> list[NodeID]:
-        """Nodes that had this content or segment before, the latest success first. Answers at once."""
+        """Return the nodes that served this object or segment before, most recent first, without a lookup."""
         return [NodeID(signer) for signer in self._memory.recall(subject)]
 
     def proved(self, subject: CID | SegmentID, node_id: NodeID) -> None:
-        """The node had it: it is asked first from now on."""
+        """Record that the node served the subject, so that it is tried first from now on."""
         self._memory.proved(subject, node_id)
 
     def failed(self, subject: CID | SegmentID, node_id: NodeID) -> None:
-        """The node did not have it after all."""
+        """Record that the node did not have the subject."""
         self._memory.failed(subject, node_id)
 
     def _in_order(self, records: list[R], kind: Kind[R], subject: bytes) -> list[R]:
-        """Still current ones, those that proved good first."""
+        """Return the unexpired records, those of proven nodes first."""
         now_ms = self._clock_ms()
         rank = {signer: at for at, signer in enumerate(self._memory.recall(subject))}
         current = [record for record in records if is_current(record, kind, now_ms)]
@@ -147,7 +147,7 @@ class Locator:
         task = self._asking.get(place.key)
         if task is None:
             task = self._asking[place.key] = asyncio.create_task(self._ask(place, subject, timeout_s))
-            task.add_done_callback(lambda done: done.cancelled() or done.exception())  # whoever still waits is told
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())  # waiters still get the error
         return await asyncio.shield(task)
 
     async def _ask(self, place: DhtPlace, subject: bytes, timeout_s: float) -> _Answer:
@@ -170,7 +170,7 @@ class Locator:
         return answer
 
     async def _fill(self, sieve: Sieve, place: DhtPlace, timeout_s: float) -> None:
-        """Long answers lose datagrams, and with them the newest values: such a place is asked until it has no more."""
+        """Query a crowded key until nothing new arrives: long answers lose datagrams, and with them the newest values."""
         now = asyncio.get_running_loop().time
         until = now() + timeout_s
         for _ in range(ASKED_MAX):

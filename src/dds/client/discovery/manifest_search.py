@@ -1,4 +1,4 @@
-"""Which nodes are asked for a content's manifests, and when. Checking the replies is resolver.py's job.
+"""Decides which nodes to ask for an object's manifests, and when. resolver.py checks the replies.
 
 A full reply may be large, so full requests go out one at a time, and one more after each wait without progress. Over a distant
 link only remembered and confirmed holders get one. Other nodes are probed in parallel: a probe's reply is small, yet holds a
@@ -23,10 +23,10 @@ from dds.wire.api import CONTENT_REPLY_BYTES_MAX, PROBE, PROBE_REPLY_BYTES_MAX, 
 from dds.wire.providers import content_key
 
 ASK_TIMEOUT_S: Final = 5.0
-ASK_PATIENCE_S: Final = 0.4  # without a byte, before one more node is asked
-HEAD_START_S: Final = 0.05  # of remembered holders, and of all nodes of a small network, before announcements are looked up
-DIRECT_PATIENCE_S: Final = 0.3  # how long the lookups are given before known nodes are asked directly as well
-ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; anybody may announce many that are none
+ASK_PATIENCE_S: Final = 0.4  # without progress for this long, one more node is asked
+HEAD_START_S: Final = 0.05  # for remembered holders, or all nodes of a small network, before announcements are looked up
+DIRECT_PATIENCE_S: Final = 0.3  # how long the lookups run before known nodes are also asked directly
+ANNOUNCED_FIRST: Final = 16  # announced holders asked before known nodes; limited, since anyone can announce false ones
 PROBES_AT_ONCE: Final = 9  # two waves cannot miss the 7 copies of a post among 24 nodes
 
 
@@ -44,16 +44,16 @@ class ManifestSearch:
         self._now, self._wait_s = asyncio.get_running_loop().time, network.connections.wait_s
         self._lookup: asyncio.Task[ContentProviders] | None = None
         self._index = network.search_providers(content_key(content))
-        self._advancing: asyncio.Task[None] | None = None  # the search of the index, up to its next answer
+        self._advancing: asyncio.Task[None] | None = None  # the index search, up to its next answer
         self._look_up_at = self._now() + self._wait_s(HEAD_START_S)
-        self._is_direct = network.is_small  # whether nodes that nobody names are asked yet
+        self._is_direct = network.is_small  # whether unannounced nodes are being asked yet
         self._requests: dict[asyncio.Task[ContentReply], NodeID] = {}
         self._probes: dict[asyncio.Task[ContentReply], NodeID] = {}
-        self._confirmed: list[NodeID] = []  # by probes: they hold more than fitted the reply
+        self._confirmed: list[NodeID] = []  # probed nodes whose manifests did not fit in the reply
         self._stalls = 0
 
     async def replies(self) -> AsyncGenerator[tuple[NodeID, ContentReply], None]:
-        """Replies as they arrive. No request is started while the caller works with one."""
+        """Yield replies as they arrive. No request starts while the caller processes one."""
         try:
             while True:
                 self._ask_more()
@@ -79,7 +79,7 @@ class ManifestSearch:
         return self._lookup is not None and self._lookup.done() and self._index.is_over
 
     def _announced(self) -> list[NodeID]:
-        """As far as the provider index and the DHT have answered, by turns."""
+        """Interleave the holders that the provider index and the DHT have named so far."""
         lookup = self._lookup
         in_dht = lookup.result().holders if lookup is not None and lookup.done() and not lookup.cancelled() else []
         by_turns = chain.from_iterable(zip_longest(self._index.manifest_holders(), in_dht))
@@ -104,7 +104,7 @@ class ManifestSearch:
         return len(self._requests) <= self._stalls
 
     def _nearest(self, nodes: Iterable[NodeID]) -> list[NodeID]:
-        """Among equals each search has its own order, so that the holders of a post share its reads."""
+        """Sort by expected latency. Each search breaks ties differently, so that the holders of a post share its reads."""
         expected_s = self._network.ranking.expected_s
         return sorted(nodes, key=lambda node: (round(expected_s(node), 2), hash(self._order + node)))
 
@@ -129,7 +129,7 @@ class ManifestSearch:
         )
 
     async def _wait(self) -> None:
-        """Until a reply arrives or the next step is due."""
+        """Wait until a reply arrives or the next step is due."""
         if self._lookup is None:
             wait_s = self._look_up_at - self._now()
         elif self._is_direct:

@@ -48,7 +48,7 @@ from dds.wire.discovery import (
 )
 from dds.wire.providers import ProviderKey, content_key, segment_key
 
-if TYPE_CHECKING:  # imported at their use: reading a post needs none of them
+if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
     from dds.client.discovery.lan import LanPeers
     from dds.client.discovery.locate import Locator
     from dds.ledger_client.client import LedgerClient
@@ -59,47 +59,47 @@ log = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
-NODES_KNOWN_MS: Final = 5 * 60_000  # then it is asked again who is there: what nodes say of themselves holds for 15 minutes
-RECHECK_MS: Final = 15_000  # the least between exchanges that are caused by unreachable nodes
-LAN_WAIT_S: Final = 5.0  # for a first node of the LAN, where no bootstrap node is named
-ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for announcements under way
+NODES_KNOWN_MS: Final = 5 * 60_000  # then peers are queried again; node records are valid for 15 minutes
+RECHECK_MS: Final = 15_000  # minimum time between exchanges triggered by unreachable nodes
+LAN_WAIT_S: Final = 5.0  # for the first LAN node, if no bootstrap node answers
+ANNOUNCING_ENDS_S: Final = 6.0  # how long `stop` waits for pending announcements
 EDGE_ROLE: Final = "ecn"
 
 
 @dataclass(frozen=True, slots=True)
 class ContentProviders:
-    """Whom announcements name for a content; nothing of it is proven."""
+    """The announced providers of an object. None of them is verified."""
 
-    holders: list[NodeID]  # of its manifest
-    origins: list[NodeID]  # serve its blocks themselves; the latest word first
+    holders: list[NodeID]  # hold its manifest
+    origins: list[NodeID]  # serve its blocks directly; latest announcement first
 
 
 class Purse(Payer, Protocol):
-    """What pays nodes for what is read from them, as far as a network needs it (client/payment/channels.py)."""
+    """The interface through which a network pays nodes for reads (client/payment/channels.py)."""
 
     def start(self, client: PeerClient, ledger: Callable[[], LedgerClient] | None = None) -> None:
         """Pay over these connections."""
         ...
 
     def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
-        """Pay unasked, at most `amount` base units in any 30 days."""
+        """Pay without confirmation, at most `amount` base units in any 30 days."""
         ...
 
     def lied(self, node: NodeID) -> None:
-        """What came from it was wrong: it is not paid."""
+        """Stop paying a node that sent corrupt data."""
         ...
 
     async def settle(self) -> int:
-        """Pay what is owed; what was paid in this session."""
+        """Pay outstanding debts, and return the total paid in this session."""
         ...
 
     def hint(self) -> str | None:
-        """What somebody can do whose reads nodes wanted to be paid for and were not."""
+        """Return advice if nodes demanded payment and did not get it."""
         ...
 
 
 class Network:
-    """Use `open_network`. `client` and `ranking` are shared by everything that asks nodes."""
+    """Create it with `open_network`. All requests to nodes share `client` and `ranking`."""
 
     def __init__(
         self,
@@ -113,9 +113,10 @@ class Network:
         cache: Path | None = None,
         clock_ms: Callable[[], int] = wall_clock_ms,
     ) -> None:
-        """`dht`: a node that has joined already and stays joined; without it one is made at the first use. `purse`: what
-        `client` pays nodes with. `remembered`: signed records of nodes that answered lately, best first. `cache`: where
-        such records are saved for the next session."""
+        """`dht`: an already joined node, which is left running; by default one is started on first use. `purse`: pays for the
+        reads of `client`. `remembered`: signed records of recently reachable nodes, best first. `cache`: where those records
+        are saved for the next session.
+        """
         self.key, self.name, self.client = key, config.network, client
         self.ranking = NodeRanking(self.is_near)
         self.edge_choice = EdgeChoice()
@@ -139,11 +140,11 @@ class Network:
         self._ledgers: dict[str | LedgerAccess, LedgerClient] = {}
 
     def ledger(self, address: str | LedgerAccess) -> LedgerClient:
-        """The session's one client of the ledger at "NODEID@host:port": its nonces are handed out in one place. Imported here:
-        who asks no ledger carries nothing of it.
+        """Return the session's only client of the ledger at "NODEID@host:port", so that nonces are assigned in one place. The
+        ledger code is imported here, so that sessions without a ledger do not load it.
 
         Raises:
-            InputError: not an address.
+            InputError: the address is invalid.
         """
         from dds.ledger_client.client import ledger_at
 
@@ -159,10 +160,10 @@ class Network:
     # -- starting and stopping --------------------------------------------------------------------------------------------
 
     async def start(self, from_daemon: Sequence[bytes] = ()) -> None:
-        """Learn who is there. `from_daemon`: current records; more than the daemon's own replace the peer exchange.
+        """Discover the nodes. `from_daemon`: current records; if they go beyond the daemon's own, no peer exchange is needed.
 
         Raises:
-            UnavailableError: none of the bootstrap nodes answers, and nobody on the LAN.
+            UnavailableError: no bootstrap node or LAN node answers.
         """
         if self._config.lan:
             from dds.client.discovery.lan import LanPeers
@@ -179,7 +180,7 @@ class Network:
             await self._start_link()
 
     async def _start_link(self) -> None:
-        """The library is optional, and 19 MB: imported where it is asked for."""
+        """Start the iroh link. The library is optional and 19 MB, so it is imported only here."""
         from dds.transport.iroh_link import IrohLink
 
         self._link = IrohLink(
@@ -194,13 +195,13 @@ class Network:
         return set(self._directory.answered)
 
     async def keep_current(self) -> None:
-        """Ask who is there, where that was long ago: a session may last for days. Where nobody answers, what is known stays."""
+        """Refresh the node list if it is stale, since a session may last for days. Keeps the old list if no node answers."""
         self.connections.used()
         if self.now_ms() - self._refreshed_ms >= (RECHECK_MS if self._was_offline else NODES_KNOWN_MS):
             await self._try_refresh()
 
     def _recheck(self, _unreachable: NodeID) -> None:
-        """The node may have moved, or our own link may be down: an exchange tells."""
+        """Start a peer exchange, which shows whether the node has moved or our own link is down."""
         if self.now_ms() - self._refreshed_ms >= RECHECK_MS and (self._rechecking is None or self._rechecking.done()):
             self._rechecking = asyncio.create_task(self._try_refresh())
 
@@ -242,15 +243,15 @@ class Network:
         self.learn([raw])
 
     def learn(self, records: Sequence[bytes]) -> None:
-        """Signed node records from elsewhere; what does not hold is passed over."""
+        """Add signed node records from another source, ignoring invalid ones."""
         self._directory.learn(records)
 
     async def stop(self) -> None:
-        """Wait for announcements under way, but not for long; then leave the DHT."""
+        """Wait briefly for pending announcements, then leave the DHT."""
         if self._rechecking is not None:
             self._rechecking.cancel()
             await asyncio.gather(self._rechecking, return_exceptions=True)
-        self._refreshed_ms = self.now_ms()  # no further one begins
+        self._refreshed_ms = self.now_ms()  # prevents another recheck
         await self.connections.close()
         if self._announcing:
             _, late = await asyncio.wait(self._announcing, timeout=ANNOUNCING_ENDS_S)
@@ -263,13 +264,13 @@ class Network:
             await self._lan.stop()
         await self._guest.stop()
 
-    # -- who is there -----------------------------------------------------------------------------------------------------
+    # -- known nodes ------------------------------------------------------------------------------------------------------
 
     def known_nodes(self) -> list[NodeID]:
         return list(dict.fromkeys([*self._nodes, *self._directory.bootstrap]))
 
     def storing_nodes(self) -> list[NodeID]:
-        """Known nodes, without those whose records say that they store nothing."""
+        """Return the known nodes, except those whose records show no storage role."""
         return [node for node in self.known_nodes() if node not in self._nodes or STORAGE_ROLES & set(self._nodes[node].roles)]
 
     @property
@@ -282,13 +283,13 @@ class Network:
         return ledger | dict.fromkeys(nodes[: 2 * SMALL_NETWORK_NODES_MAX], "/v1/node")
 
     def candidates(self, class_name: str) -> list[Candidate]:
-        """Nodes that keep this class for others and have room, weighted by it."""
+        """Return the nodes that store this class and have free space, weighted by that space."""
         now, role = self.now_ms(), storage_role(class_name)
         known = self._nodes.items()
         return self.places([node for node, r in known if role in r.roles and r.free_bytes > 0 and is_current(r, NODE, now)])
 
     def places(self, nodes: Iterable[NodeID]) -> list[Candidate]:
-        """Where these nodes say that they are, whether or not they take anything now; without those that are not known."""
+        """Return the declared locations of these nodes, whether or not they accept data now. Omits unknown nodes."""
         from dds.placement.draw import WEIGHT_MAX, Candidate
 
         records = [(node, self._nodes[node]) for node in nodes if node in self._nodes]
@@ -297,17 +298,17 @@ class Network:
         ]
 
     def labels(self, node: NodeID) -> tuple[str, str]:
-        """(region, operator) as the node declares them; unknown nodes count as one of their own."""
+        """Return the node's declared (region, operator). An unknown node counts as its own region and operator."""
         record = self._nodes.get(node)
         return (record.region, record.operator) if record else (id_text(node), id_text(node))
 
     def is_near(self, node: NodeID) -> bool:
-        """Whether the node says that it stands in our region."""
+        """Whether the node declares our region."""
         record = self._nodes.get(node)
         return record is not None and record.region == self._config.region
 
     def edges(self) -> list[tuple[NodeID, bool]]:
-        """Nodes that cache for readers, and whether each is near."""
+        """Return the edges, and whether each is in our region."""
         now = self.now_ms()
         return [
             (node, record.region == self._config.region)
@@ -316,18 +317,18 @@ class Network:
         ]
 
     def lied(self, node: NodeID) -> None:
-        """A node sent wrong bytes: others are preferred, and it is not paid for them."""
+        """Record that a node sent corrupt data: it is ranked lower and not paid."""
         self.ranking.lied(node)
         if self.purse is not None:
             self.purse.lied(node)
 
     def distance_s(self, node: NodeID) -> float:
-        """Of a simulated network: seconds of a round trip that are added to what this machine takes."""
+        """Return the seconds that a simulated network adds to each round trip to this node."""
         record = self._nodes.get(node)
         return self._config.simulated_rtt_ms / 1000 if record is not None and record.region != self._config.region else 0.0
 
     def describe(self, node: NodeID) -> str:
-        """For people: the start of the NodeID and where it says it is."""
+        """Describe a node for messages: the start of its NodeID and its declared location."""
         record = self._nodes.get(node)
         return id_text(node)[:12] + (f" ({record.region}, {record.addresses[0]})" if record and record.addresses else "")
 
@@ -337,8 +338,8 @@ class Network:
         """GET a message.
 
         Raises:
-            RemoteError: the peer's fault or absence.
-            FormatError: what came is not such a message.
+            RemoteError: the peer failed or is unreachable.
+            FormatError: the reply is not a message of this kind.
         """
         try:
             raw = await self.client.get(node, path, max_bytes=max_bytes, timeout_s=timeout_s)
@@ -348,7 +349,7 @@ class Network:
         return decode(raw, kind, max_bytes=max_bytes)
 
     def count_silent(self) -> int:
-        """How often `fetch` has failed for what may have been over a moment later."""
+        """Return how many `fetch` calls have failed with a transient error."""
         return self._silent
 
     def received_bytes(self) -> int:
@@ -357,21 +358,21 @@ class Network:
     def now_ms(self) -> int:
         return self._clock_ms()
 
-    # -- who holds what ---------------------------------------------------------------------------------------------------
+    # -- finding holders --------------------------------------------------------------------------------------------------
 
     def search_providers(self, key: ProviderKey) -> ProviderSearch:
-        """A lookup in the provider index that has not begun yet."""
+        """Create a lookup in the provider index, without starting it."""
         return ProviderSearch(key, self.client, self._directory, self.connections)
 
     async def content_providers(self, content: CID) -> ContentProviders:
-        """Holders of the content's manifest according to the provider index and the DHT, and its origins."""
+        """Find an object's origins, and its manifest's holders in the provider index and the DHT."""
         search = self.search_providers(content_key(content))
         _, found = await gather_all([search.finish(), self.providers_in_dht(content)])
         assert found is not None
         return ContentProviders(list(dict.fromkeys([*search.manifest_holders(), *found.holders])), found.origins)
 
     async def segment_holders(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
-        """(fragment index, node) as the nodes themselves announce, in the provider index or the DHT."""
+        """Return the (fragment index, node) pairs that nodes announce in the provider index or the DHT."""
         search = self.search_providers(segment_key(segment_id))
         lookup = self._ask_dht(lambda locator: locator.find_segment(segment_id, fresh=True))
         _, records = await gather_all([search.finish(), lookup])
@@ -381,13 +382,13 @@ class Network:
     # -- the DHT ----------------------------------------------------------------------------------------------------------
 
     async def dht(self, wait_s_min: float = 0.0) -> DHTNode | None:
-        """Our DHT node, joined at the first use; None while no other answers, as where UDP is blocked."""
+        """Return our DHT node, joining on first use. None while no other node answers, as when UDP is blocked."""
         if self._given_dht is not None:
             return None if self._given_dht.is_isolated else self._given_dht
         return await self._guest.node(min(self._directory.answered.values(), default=0.0), wait_s_min)
 
     async def _ask_dht(self, question: Callable[[Locator], Awaitable[T]]) -> T | None:
-        """What our DHT node finds; None where there is none, or it has just stopped."""
+        """Run a DHT query. Returns None if there is no DHT node, or it has just stopped."""
         dht = await self.dht()
         if dht is None:
             return None
@@ -401,8 +402,9 @@ class Network:
             return None
 
     async def providers_in_dht(self, content: CID) -> ContentProviders:
-        """Whom the DHT names as holders of the content's manifest, by turns of each record, and as its origins.
-        Without the DHT, any known node may be a holder."""
+        """Find an object's manifest holders, interleaved across records, and its origins in the DHT. Without the DHT, any known
+        node may be a holder.
+        """
         found = await self._ask_dht(lambda locator: locator.find_content(content, fresh=True))
         if found is None:
             return ContentProviders([node for node, record in self._nodes.items() if not is_private_daemon(record)], [])
@@ -410,13 +412,13 @@ class Network:
         named = [[NodeID(holder) for holder in record.holders] for record in found.announces]
         by_turns = chain.from_iterable(zip_longest(*named, own))
         origins = sorted((record for record in found.providers if record.kind == "origin"), key=lambda record: -record.seq)
-        for record in origins:  # each put's is somewhere else
+        for record in origins:  # each put serves from a different address
             self._directory.dial_at(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
         holders = list(dict.fromkeys(node for node in by_turns if node is not None))
         return ContentProviders(holders, [NodeID(record.node_id) for record in origins])
 
     def _provider(self, record: ContentProvider | SegmentProvider) -> NodeID:
-        """The node that says so. It is dialled where its latest word says that it is."""
+        """Return the record's node, and adopt the record's addresses if they are the newest."""
         node = NodeID(record.node_id)
         known = self._nodes.get(node)
         if not self.client.known(node) or (known is not None and known.seq < record.seq):
@@ -424,11 +426,11 @@ class Network:
         return node
 
     async def announce(self, content: CID, holders: Sequence[NodeID]) -> None:
-        """Say in the DHT who holds the manifest. Goes on in the background; `stop` waits for it."""
+        """Announce the manifest's holders in the DHT, in the background. `stop` waits for it."""
         self.in_background(self._announce(content, holders))
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run an announcement that nobody waits for before `stop`."""
+        """Run an announcement in the background. Only `stop` waits for it."""
         task = asyncio.create_task(work)
         self._announcing.add(task)
         task.add_done_callback(self._announcing.discard)
@@ -443,12 +445,12 @@ class Network:
 
     @property
     def origin_host(self) -> str | None:
-        """The address that this home serves its own puts from; None when it is one that others on this network can't dial."""
+        """The address from which this home serves its own puts, or None if other nodes cannot reach it."""
         host = self._config.host
         return host if not is_loopback(host) or self._directory.is_on_loopback() else None
 
     async def announce_origin(self, content: CID, address: str) -> None:
-        """Say in the DHT that this home serves the blocks of `content` at `address`, for ORIGIN_LIFETIME_MS."""
+        """Announce in the DHT that this home serves the blocks of `content` at `address`, for ORIGIN_LIFETIME_MS."""
         from dds.client.discovery.announcing import put_origin_record
 
         dht = await self.dht()
@@ -456,7 +458,7 @@ class Network:
             await put_origin_record(dht, self.key, self.name, content, [address])
 
     async def withdraw_origin(self, content: CID, address: str) -> None:
-        """Say in the DHT that it does so no more."""
+        """Withdraw the announcement made by `announce_origin`."""
         from dds.client.discovery.announcing import put_origin_record
 
         dht = await self.dht()
@@ -474,8 +476,9 @@ async def open_network(
     cache: Path | None = None,
     daemon: str = "",
 ) -> AsyncIterator[Network]:
-    """A started network; left cleanly whatever happens inside. Nodes that want to be paid are paid from `purse`. `remembered`,
-    `cache`: as of a Network. `daemon`: the socket at which to borrow connections."""
+    """Start a network, and stop it cleanly on exit. `purse` pays the nodes that charge for reads. `remembered`, `cache`: as in
+    Network. `daemon`: the socket through which to borrow connections.
+    """
     known: list[Network] = []
     distance = (lambda node: known[0].distance_s(node)) if config.simulated_rtt_ms else None
     async with BorrowingClient(key, network=config.network, distance=distance, payer=purse) as client:

@@ -1,6 +1,6 @@
-"""Addresses of nodes that the ledger names and that this client has not heard of yet.
+"""Finds the addresses of nodes that the ledger names and that this client does not know yet.
 
-A client may have its records from the home's daemon or from minutes ago, while the ledger selects new nodes at once.
+A client's records may come from the home's daemon or be minutes old, while the ledger selects new nodes at once.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ NEXT_NODE_S: Final = 0.2
 
 
 async def find_newcomers(network: Network, nodes: Sequence[NodeID]) -> None:
-    """Ask some known nodes for their peers until all of `nodes` have an address. Asks nobody if they already have."""
+    """Ask some known nodes for their peers until all of `nodes` have an address. Sends nothing if they already do."""
 
     async def ask(peer: NodeID) -> None:
         network.learn(await peers_of(network.client, peer, timeout_s=PEX_TIMEOUT_S))

@@ -22,7 +22,7 @@ TIMEOUT_S: Final = 3.0
 
 
 async def without_manifest(network: Network, notes: Sequence[ContentNote], holders: Collection[NodeID]) -> set[CID]:
-    """Those of which each of `holders` says that it lacks this home's manifest. One that had it is asked first, then all."""
+    """Return the objects whose manifest all of `holders` report missing. Asks one earlier holder first, then all."""
     first: dict[NodeID, list[CID]] = {}
     for note in notes:
         if (node := next((each for each in note.holders if each in holders), None)) is not None:
@@ -34,7 +34,7 @@ async def without_manifest(network: Network, notes: Sequence[ContentNote], holde
 
 
 async def _held(network: Network, asked: Mapping[NodeID, Sequence[CID]]) -> set[CID]:
-    """A node that does not say, as an older release, may have them all."""
+    """Return the manifests that these nodes may hold. A node that gives no answer, such as an older release, may hold all."""
     room, timeout_s = asyncio.Semaphore(NODES_AT_ONCE), network.connections.wait_s(TIMEOUT_S)
 
     async def ask(node: NodeID, contents: Sequence[CID]) -> set[CID]:

@@ -1,4 +1,4 @@
-"""From a block's CID to the segments that have it: the provider index names holders, and these name the segments.
+"""Finds the segments that contain a block: the provider index names holders, and they name the segments.
 
 Every answer is a hint; the caller checks the segment's index and the block. Source: docs/spec/deduplication.md, "Pointers".
 """
@@ -23,21 +23,21 @@ from dds.wire.codec import decode
 from dds.wire.manifest import SegmentRow
 from dds.wire.providers import segment_key
 
-HOLDERS_ASKED_MAX: Final = 16  # in one lookup
+HOLDERS_ASKED_MAX: Final = 16  # per lookup
 
 _log: Final = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Pointer:
-    """`row.holders` may be only some of them."""
+    """A segment that may contain the block. `row.holders` may be incomplete."""
 
     row: SegmentRow
     publisher: PublisherID
 
 
 class PointerSearch:
-    """One lookup. That of a hook asks a single index node: a put makes many, and a miss costs only an upload."""
+    """One lookup. A hook lookup asks only one index node, because a put makes many and a miss costs only an upload."""
 
     def __init__(self, network: Network, purpose: Purpose, block: CID) -> None:
         self._network, self._path = network, f"{POINTERS_PATH}/{purpose}/{cid_text(block)}"
@@ -56,7 +56,7 @@ class PointerSearch:
         return [node for node in self._index.manifest_holders() if node not in self._asked]
 
     async def pointers(self) -> AsyncGenerator[Pointer, None]:
-        """Each segment once for each publisher, as the holders answer."""
+        """Yield each segment once per publisher, as the holders answer."""
         seen: set[tuple[bytes, bytes]] = set()
         while len(self._asked) < HOLDERS_ASKED_MAX and await self.has_holder():
             self._asked.add(node := self._unasked()[0])
@@ -84,7 +84,7 @@ async def is_indexed(network: Network, block: CID) -> bool:
 
 
 async def pointed_segment(network: Network, resolver: Resolver, pointer: Pointer) -> Segment:
-    """With the holders that the provider index names, unless the pointer has them all. Raises as `Resolver.segment`."""
+    """Load the segment, adding holders from the provider index if the pointer lacks some. Raises as `Resolver.segment`."""
     segment = await resolver.segment(pointer.row, encoder=pointer.publisher)
     if len(pointer.row.holders) < segment.record.width:
         search = network.search_providers(segment_key(segment.segment_id))

@@ -1,4 +1,4 @@
-"""Looking a key up in the provider index. Whom to ask is decided in protocol/providers.py; every answer is a hint.
+"""Looks up a key in the provider index. protocol/providers.py decides which nodes to ask; every answer is a hint.
 
 Source: docs/spec/discovery.md, "The provider index".
 """
@@ -31,7 +31,7 @@ from dds.wire.providers import (
 log = logging.getLogger(__name__)
 
 TIMEOUT_S: Final = 3.0
-HEDGE_S: Final = 0.4  # without a reply, before other index nodes are asked
+HEDGE_S: Final = 0.4  # without a reply for this long, other index nodes are asked
 
 
 class ProviderSearch:
@@ -45,7 +45,7 @@ class ProviderSearch:
         self._answers: list[list[Provider]] = []
 
     def be_quick(self) -> None:
-        """Before it begins: ask only the nearest index node that answers."""
+        """Ask only the nearest index node that answers. Call before the lookup starts."""
         self._lookup.is_quick = True
 
     @property
@@ -53,7 +53,7 @@ class ProviderSearch:
         return self._lookup.is_over
 
     def _providers(self) -> list[Provider]:
-        """One of each answer in turn, so that no index node can bury the others' answers."""
+        """Interleave the answers, so that no index node can bury those of the others."""
         return [each for each in chain.from_iterable(zip_longest(*self._answers)) if each is not None]
 
     def manifest_holders(self) -> list[NodeID]:
@@ -68,7 +68,7 @@ class ProviderSearch:
             await self.advance()
 
     async def advance(self) -> None:
-        """Go on until another index node has named providers, or the lookup is over."""
+        """Continue until another index node has named providers, or the lookup is over."""
         answers = len(self._answers)
         while len(self._answers) == answers and not self.is_over:
             for node in self._lookup.next_requests():

@@ -28,17 +28,17 @@ from dds.wire.codec import decode
 from dds.wire.segment import FragmentRecord
 
 HOLDING_TIMEOUT_S: Final = 3.0
-HOLDING_ROUND_TRIPS: Final = 30  # added to it: many nodes are asked at once, and their handshakes share the link
+HOLDING_ROUND_TRIPS: Final = 30  # added to the timeout: many nodes are asked at once, and their handshakes share the link
 HOLDING_REPLY_BYTES_MAX: Final = 256 * KIB
-LEAF_REPLY_BYTES_MAX: Final = LEAF_BYTES + 16 * (ID_BYTES + 2)  # with its path
+LEAF_REPLY_BYTES_MAX: Final = LEAF_BYTES + 16 * (ID_BYTES + 2)  # including its Merkle path
 REPLY_FRAME_BYTES: Final = 4 * KIB
 
 
 async def peers_of(client: PeerClient, node: NodeID, *, timeout_s: float) -> list[bytes]:
-    """Signed records of the nodes that it knows, unchecked.
+    """Fetch the signed, unverified records of the nodes that `node` knows.
 
     Raises:
-        RemoteError: it does not answer, or with something else.
+        RemoteError: the node is unreachable, or its reply is malformed.
     """
     raw = await client.get(node, "/v1/peers", max_bytes=PEERS_REPLY_BYTES_MAX, timeout_s=timeout_s)
     try:
@@ -48,7 +48,7 @@ async def peers_of(client: PeerClient, node: NodeID, *, timeout_s: float) -> lis
 
 
 async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID]) -> dict[SegmentID, list[int]]:
-    """The fragment indices of these segments that a node says it holds; one that fails once is not asked for the rest."""
+    """Return the fragment indices of these segments that a node claims to hold. Stops at the first failed request."""
     said: dict[SegmentID, list[int]] = {}
     for at in range(0, len(segments), SEGMENTS_PER_QUERY_MAX):
         part = segments[at : at + SEGMENTS_PER_QUERY_MAX]
@@ -73,10 +73,10 @@ async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID
 async def leaves_of(
     client: PeerClient, node: NodeID, root: FragmentRoot, first: int, count: int, *, timeout_s: float
 ) -> LeavesReply:
-    """Leaves `first` and on of a fragment, with their paths to its root; nothing of it is checked.
+    """Fetch `count` leaves of a fragment from `first` on, with their Merkle paths, unverified.
 
     Raises:
-        RemoteError: the node's refusal or absence. FormatError: what came is no such answer.
+        RemoteError: the node refused or is unreachable. FormatError: the reply is malformed.
     """
     most = count * LEAF_REPLY_BYTES_MAX + REPLY_FRAME_BYTES
     question = LeavesRequest(root, first, count)
@@ -84,7 +84,7 @@ async def leaves_of(
 
 
 def are_proven(reply: LeavesReply, record: FragmentRecord, first: int, count: int) -> bool:
-    """Whether a reply holds just these leaves of the fragment that the record describes."""
+    """Whether the reply proves exactly these leaves of the fragment that `record` describes."""
     if not len(reply.leaves) == len(reply.paths) == count:
         return False
     proofs = zip(range(first, first + count), reply.leaves, reply.paths, strict=True)

@@ -34,12 +34,12 @@ from dds.wire.manifest import Manifest, SegmentRow, open_manifest
 
 log = logging.getLogger(__name__)
 
-MANIFESTS_LOOKED_AT_MAX: Final = 16  # of one content, on the way to this home's own
+MANIFESTS_LOOKED_AT_MAX: Final = 16  # per object, while searching for this home's own
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A verified manifest, and what came with it."""
+    """A verified manifest, and the reply that carried it."""
 
     manifest: Manifest
     raw: bytes
@@ -52,31 +52,31 @@ class Resolver:
         self._network = network
         self._lookups: dict[CID, asyncio.Task[ContentProviders]] = {}
         self._loading: set[asyncio.Task[Segment]] = set()
-        self._refused: set[bytes] = set()  # hashes of encoding records that did not serve
-        self._refused_sources: set[tuple[SegmentID, NodeID | None]] = set()  # who gave them
-        self._unknown: dict[bytes, UnsupportedVersion] = {}  # by content or segment: records that only a newer release reads
+        self._refused: set[bytes] = set()  # hashes of encoding records that did not work
+        self._refused_sources: set[tuple[SegmentID, NodeID | None]] = set()  # the nodes that sent them
+        self._unknown: dict[bytes, UnsupportedVersion] = {}  # by object or segment: records that need a newer release
 
     def providers(self, content: CID) -> asyncio.Task[ContentProviders]:
-        """What the DHT says of a content: asked once, however many wait for it. `close` ends it."""
+        """Return the DHT lookup for an object, which all callers share. `close` cancels it."""
         if content not in self._lookups:
             self._lookups[content] = asyncio.create_task(self._network.providers_in_dht(content))
         return self._lookups[content]
 
     def ask_anew(self, content: CID) -> None:
-        """What the DHT has said of it is old news: the next who wants to know has it asked again."""
+        """Discard a finished DHT lookup, so that the next caller starts a new one."""
         if content in self._lookups and self._lookups[content].done():
             del self._lookups[content]
 
     def start(self, row: SegmentRow, found: Found) -> asyncio.Task[Segment]:
-        """`segment` in a task that outlives whoever waits for it; `close` ends it."""
+        """Run `segment` in a task that outlives its waiters. `close` cancels it."""
         task = asyncio.create_task(self.segment(row, found))
         self._loading.add(task)
         task.add_done_callback(self._loading.discard)
-        task.add_done_callback(lambda done: done.cancelled() or done.exception())  # whoever still waits is told
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())  # waiters still get the error
         return task
 
     def close(self) -> None:
-        """Ask the DHT, and whoever is still being asked for segments, no more."""
+        """Cancel all DHT lookups and segment loads."""
         for task in self._loading:
             task.cancel()
         for lookup in self._lookups.values():
@@ -84,18 +84,19 @@ class Resolver:
         self._lookups.clear()
 
     async def manifests(self, content: CID, hints: Sequence[NodeID] = ()) -> AsyncGenerator[Found, None]:
-        """Verified manifests of `content`, best first, each publisher's statement at most once.
+        """Yield the verified manifests of `content`, best first, each at most once.
 
-        A node names first what came with a segment. Every node's answer gives one that is new at a time, so that nobody can
-        hide another's behind many of his own; the rest come when all have been asked, the better places of all answers first.
+        A node lists first the manifests that came with a segment. Only one new manifest is taken from each reply at first, so
+        that nobody can hide another's behind many of their own. The rest follow after all nodes have been asked, ordered by
+        their position in the reply.
 
-        Raises (only when nothing was yielded):
-            NotFoundError: nobody asked has one.
-            UnavailableError: the same, but most of those asked, or all that this home remembers as holders, did not answer.
+        Raises (only if nothing was yielded):
+            NotFoundError: no queried node has one.
+            UnavailableError: the same, but most queried nodes, or all remembered holders, did not answer.
         """
         seen: set[bytes] = set()
         search = ManifestSearch(self._network, content, hints, lambda: self.providers(content))
-        rest: list[tuple[int, Found]] = []  # with its place in the answer
+        rest: list[tuple[int, Found]] = []  # with its position in the reply
         nothing = True
         async with contextlib.aclosing(search.replies()) as replies:
             async for node, reply in replies:
@@ -112,7 +113,7 @@ class Resolver:
             raise _nobody_has(content, hints, search.asked, search.answered)
 
     def _manifests_in(self, reply: ContentReply, content: CID, seen: set[bytes]) -> list[tuple[bytes, Manifest]]:
-        """Those of a reply that are valid, of this content and not seen before; now they are."""
+        """Return the reply's valid manifests of `content` that are not in `seen`, and add them to it."""
         fresh: list[tuple[bytes, Manifest]] = []
         for raw in reply.manifests[:MANIFESTS_PER_REPLY_MAX]:
             if raw in seen:
@@ -130,13 +131,13 @@ class Resolver:
         return fresh
 
     async def segment(self, row: SegmentRow, found: Found | None = None, *, encoder: bytes = b"") -> Segment:
-        """A segment ready to be read: record verified, holders learned.
+        """Load a segment for reading, with its verified encoding record and its holders.
 
-        The same blocks may have been encoded twice, by different publishers or with another geometry: the record of as many
-        fragments as the row has holders is preferred, and of these that of `encoder`, where it is known.
+        The same blocks may have been encoded twice, by different publishers or in another geometry. A record with as many
+        fragments as the row has holders is preferred, and among those the one signed by `encoder`.
 
         Raises:
-            NotFoundError: no holder that could be reached has a valid encoding record.
+            NotFoundError: no reachable holder has a valid encoding record.
         """
         if found is not None:
             encoder = encoder or found.manifest.publisher
@@ -160,7 +161,7 @@ class Resolver:
         )
 
     def refuse(self, segment: Segment) -> None:
-        """What this record names cannot be had, or is wrong: find another from now on, from another node."""
+        """Reject an encoding record whose fragments are unavailable or wrong. Later lookups use another, from another node."""
         self._refused.add(sha256(segment.encoding))
         self._refused_sources.add((segment.segment_id, segment.source))
 
@@ -182,7 +183,7 @@ class Resolver:
         if (row.segment_id, found.source) in self._refused_sources:
             return None
         encodings = found.reply.encodings[: MANIFESTS_PER_REPLY_MAX * ENCODINGS_PER_SEGMENT_MAX]
-        encodings = [raw for raw in encodings if bytes(row.segment_id) in raw]  # those of other segments take long to read
+        encodings = [raw for raw in encodings if bytes(row.segment_id) in raw]  # skips slow parsing of other segments
         segment = self._best(encodings, row, found.manifest.publisher, found.source)
         if segment is not None:
             _learn_named(segment, row)
@@ -199,14 +200,14 @@ class Resolver:
         return [node for _, node in await self._network.segment_holders(row.segment_id)]
 
     async def _known(self, row: SegmentRow) -> list[NodeID]:
-        """Known nodes that say they hold some of it: those that it has just moved to are not announced everywhere yet."""
+        """Return known nodes that claim to hold part of it. After a move, the new holders are not announced everywhere yet."""
         return [node for _, node in await holders_among_known(self._network, row.segment_id)]
 
     async def _registered(self, row: SegmentRow) -> list[NodeID]:
         return [node for _, node in await registered_holders(self._network, row.segment_id)]
 
     async def _first_record(self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID]) -> Segment | None:
-        """The first valid record. The next holder is asked after a failure, or a short wait without progress."""
+        """Return the first valid record. The next holder is asked after a failure, or a short wait without progress."""
         queue, asked, connections = list(nodes), list[NodeID](), self._network.connections
         running: set[asyncio.Task[Segment | None]] = set()
         is_arriving = False
@@ -253,25 +254,25 @@ class Resolver:
 
 
 def _holders_by_now(lookup: asyncio.Task[ContentProviders]) -> list[NodeID] | None:
-    """None: the DHT is still being asked."""
+    """Return the lookup's holders, or None while it is running."""
     if not lookup.done():
         return None
     return [] if lookup.cancelled() else lookup.result().holders
 
 
 def _learn_named(segment: Segment, row: SegmentRow) -> None:
-    """A row names holders by the index of one encoding: where it has another number of indices, that one is not this."""
+    """A row lists the holders of one encoding by index, so it is ignored for an encoding of another width."""
     if segment.record.width == len(row.holders):
         segment.learn_holders(row.holders)
 
 
 def _only_newer(what: str, error: UnsupportedVersion) -> NotFoundError:
-    """Somebody has it, in a form that this release does not know."""
+    """Build the error for data that exists only in a format that this release cannot read."""
     return NotFoundError(f"{what}: {error.message}", hint=error.hint)
 
 
 def _nobody_has(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]) -> UnavailableError:
-    """What it means that none of `asked` gave a manifest."""
+    """Build the error for a search in which none of `asked` returned a manifest."""
     silent = len(asked - answered)
     if 2 * silent > len(asked) or (hints and answered.isdisjoint(hints)):
         return UnavailableError(
@@ -287,10 +288,10 @@ def _nobody_has(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answe
 
 
 async def own_manifest(network: Network, resolver: Resolver, note: ContentNote, noted: bytes | None = None) -> Found:
-    """The manifest that this home signed. `noted`, from its catalog, wins over one that a node has from before a compaction.
+    """Find the manifest that this home signed. `noted`, from its catalog, overrides a node's copy from before a compaction.
 
     Raises:
-        NotFoundError: none of the nodes asked has it.
+        NotFoundError: no queried node has it.
     """
     seen = 0
     async with contextlib.aclosing(resolver.manifests(note.cid, note.holders)) as manifests:

@@ -1,4 +1,4 @@
-"""Waiting for unreachable nodes: a node that does not respond now has not necessarily lost its data.
+"""Retries reads while nodes are unreachable: a node that does not respond now has not necessarily lost its data.
 
 Decides which failures are transient (response timeout, connection timeout, "busy") and how long a read waits for them, and
 tells the user what it is waiting for. A refused connection or an explicit rejection is final.
@@ -18,14 +18,14 @@ from dds.transport.link import Link
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-Silence = Callable[[UnavailableError], "str | None"]  # who is silent, in words; None: that is not why it failed
+Silence = Callable[[UnavailableError], "str | None"]  # describes the unreachable nodes; None if the error has another cause
 
-RETRY_DEADLINE_S: Final = 60.0  # a read begins no further try after it
-PAUSE_S: Final = 1.0  # between tries: who asks silent nodes waits for their answers anyway
+RETRY_DEADLINE_S: Final = 60.0  # no new attempt starts after this
+PAUSE_S: Final = 1.0  # between attempts; short, since each attempt waits for its timeouts anyway
 
 
 def is_transient(error: DDSError) -> bool:
-    """Whether a request failed for what may be over in a moment."""
+    """Whether a request failed for a reason that may soon pass."""
     match error:
         case PeerTimeout():
             return True
@@ -39,18 +39,14 @@ def is_transient(error: DDSError) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """Of one read. `tell` is given a sentence for people each time something is waited for, and "" when it is there."""
+    """The retry policy of one read. `tell` receives a message for the user at each wait, and "" when the wait is over."""
 
     limit_s: float = 0.0
     tell: Callable[[str], None] = lambda text: None
     link: Link | None = None  # time during which it is down does not count
 
     async def run(self, work: Callable[[], Awaitable[T]], silence: Silence) -> T:
-        """What `work` gives; it is tried again while it fails for silence.
-
-        Raises:
-            What `work` raises, at the latest when the patience is at its end.
-        """
+        """Run `work`, retrying while nodes time out. Raises its last error when the deadline has passed."""
         wait = _Wait(self, silence)
         while True:
             try:
@@ -63,7 +59,7 @@ class Retry:
             await asyncio.sleep(PAUSE_S)
 
     async def run_stream(self, begin: Callable[[], AsyncGenerator[T, None]], silence: Silence) -> AsyncGenerator[T, None]:
-        """What `begin` gives; it is begun again while it fails for silence before it has given anything."""
+        """Yield from `begin()`, restarting it while nodes time out before the first item."""
         wait, nothing = _Wait(self, silence), True
         while nothing:
             try:
@@ -81,18 +77,15 @@ class Retry:
 
 
 class _Wait:
-    """For one thing that is asked for."""
+    """The retry deadline of one operation."""
 
     def __init__(self, patience: Retry, silence: Silence) -> None:
         self._patience, self._silence = patience, silence
-        self._until: float | None = None  # counted from the first failure: on a slow link one try outlasts the limit
+        self._until: float | None = None  # counted from the first failure: on a slow link one attempt outlasts the limit
         self._told = False
 
     async def begin(self, error: UnavailableError) -> None:
-        """
-        Raises:
-            UnavailableError: `error`, when waiting is of no use, or has been long enough.
-        """
+        """Start a wait, or raise `error` if it is not transient or the deadline has passed."""
         who = self._silence(error)
         if who is None:
             raise error
@@ -116,7 +109,7 @@ def _now() -> float:
 
 
 class SilentAnswers:
-    """A Silence for what is asked of many nodes: whether any of them has been silent since this was last looked at."""
+    """A Silence for requests to many nodes: reports whether any has timed out since the previous call."""
 
     def __init__(self, count: Callable[[], int]) -> None:
         self._count, self._before = count, count()
@@ -126,7 +119,7 @@ class SilentAnswers:
         return "unreachable nodes" if self._before > before else None
 
     def unless_answered(self, error: UnavailableError) -> str | None:
-        """The same where enough of them have answered to know that nobody has it, if that is the error."""
+        """The same, but never retries a NotFoundError, for which enough nodes have answered."""
         return None if isinstance(error, NotFoundError) else self(error)
 
 

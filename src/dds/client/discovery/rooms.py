@@ -22,7 +22,7 @@ ASK_TIMEOUT_S: Final = 5.0
 
 
 async def room_at(network: Network, node: NodeID, record: EncodingRecord) -> Room | None:
-    """None: the node keeps fragments of the segment, or nothing, or does not answer."""
+    """Ask one node for the room. Returns None if it holds fragments of the segment, holds nothing, or is unreachable."""
     if not may_be_room(record):
         return None
     path = f"{ROOMS_PATH}/{id_text(record.segment_id)}"
@@ -34,7 +34,7 @@ async def room_at(network: Network, node: NodeID, record: EncodingRecord) -> Roo
 
 
 async def find_room(network: Network, segment: Segment) -> Room | None:
-    """From the first of its known holders that names it."""
+    """Return the room from the first known holder that names it."""
     if segment.room is None and may_be_room(segment.record):
         asking = [asyncio.create_task(room_at(network, node, segment.record)) for node in segment.nodes()]
         try:

@@ -30,22 +30,22 @@ HOLDERS_PER_INDEX_MAX = 4
 class Segment:
     segment_id: SegmentID
     record: EncodingRecord
-    encoding: bytes  # the signed record, as it came
-    publisher: bytes  # who signed it
-    source: NodeID | None = None  # who gave it
-    search: asyncio.Task[bool] | None = None  # for more holders than were named
+    encoding: bytes  # the signed record, as received
+    publisher: bytes  # the record's signer
+    source: NodeID | None = None  # the node that sent the record
+    search: asyncio.Task[bool] | None = None  # the search for more holders
     _holders: dict[int, list[NodeID]] = field(default_factory=dict)
     shunned: set[NodeID] = field(default_factory=set)
     entries: list[IndexEntry] | None = None
-    room: Room | None = None  # its holders have no fragments, and its blocks follow from this (rooms.py)
-    files_read: int = 0  # small ones, singly (read/read_ahead.py)
+    room: Room | None = None  # set if the holders have no fragments and the blocks derive from a room (rooms.py)
+    files_read: int = 0  # small files read one at a time (read/read_ahead.py)
     by_cid: dict[CID, int] = field(default_factory=dict)
     inline: dict[FragmentRoot, tuple[NodeID, bytes]] = field(
         default_factory=dict
     )  # small fragments that came with the manifest
 
     def learn_holder(self, index: int, node: NodeID) -> bool:
-        """A hint that `node` has fragment `index`; hints cost a wasted request at worst. Whether it is new."""
+        """Add a hint that `node` has fragment `index`, and return whether it is new. A wrong hint costs one request."""
         known = self._holders.setdefault(index, [])
         if node in known or len(known) >= HOLDERS_PER_INDEX_MAX or not 0 <= index < self.record.width:
             return False
@@ -60,15 +60,15 @@ class Segment:
         return [node for node in self._holders.get(index, []) if node not in self.shunned]
 
     def nodes(self) -> list[NodeID]:
-        """Every node named as a holder, by index."""
+        """Return every known holder, in index order."""
         return list(dict.fromkeys(node for index in sorted(self._holders) for node in self._holders[index]))
 
     def shun(self, node: NodeID) -> None:
-        """Not asked again for this segment: it lied, or would not prove what it sent."""
+        """Stop using a node for this segment, because it sent corrupt data or would not prove what it sent."""
         self.shunned.add(node)
 
     def accepts_index(self, raw: bytes | memoryview) -> bool:
-        """Take the index if it is this segment's."""
+        """Load the index if it matches the segment ID, and return whether it did."""
         try:
             if segment_id_of(bytes(raw)) != self.segment_id:
                 return False
@@ -93,7 +93,7 @@ def open_segment(encoding: bytes, segment_id: SegmentID, network: str) -> Segmen
 
 
 def read_segment(encoding: bytes, segment_id: SegmentID, network: str) -> Segment | None:
-    """The same, for who wants to know what is wrong with the record; None if it is another segment's.
+    """Like `open_segment`, but raises for an invalid record. Returns None for another segment's record.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion
@@ -104,7 +104,7 @@ def read_segment(encoding: bytes, segment_id: SegmentID, network: str) -> Segmen
 
 
 def stripes_of(segment: Segment, entries: set[int]) -> set[int]:
-    """The stripes in which these entries and the segment's own index lie."""
+    """Return the stripes that hold these entries and the segment's index."""
     assert segment.entries is not None
     record, layout = segment.record, Layout.of(segment.record)
     ranges = layout.locate(record.index_offset, record.data_bytes)

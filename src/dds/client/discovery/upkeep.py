@@ -1,6 +1,6 @@
-"""Marks the requests of operations that look after content, so that nodes do not count them as reads.
+"""Marks the requests of maintenance operations, so that nodes do not count them as reads.
 
-The mark follows the operation into the tasks that it starts. Source: docs/spec/tiering.md, "Popularity".
+Tasks that the operation starts inherit the mark. Source: docs/spec/tiering.md, "Popularity".
 """
 
 from __future__ import annotations
@@ -34,5 +34,5 @@ def upkeep(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Para
 
 
 def marked(path: str) -> str:
-    """The path of a request for stored bytes, as the present operation sends it."""
+    """Add the maintenance mark to a request path if the current operation has it."""
     return f"{path}{'&' if '?' in path else '?'}{FOR_UPKEEP}" if _is_upkeep.get() else path

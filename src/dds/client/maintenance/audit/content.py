@@ -22,17 +22,17 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.tasks import gather_all
 
-SEGMENTS_AT_ONCE: Final = 2  # a node lets few folds wait
+SEGMENTS_AT_ONCE: Final = 2  # a node queues only a few possession proofs
 MISENCODED: Final = "misencoded"
 UNKNOWN: Final = "unknown"
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Of a share, or of a whole segment."""
+    """A problem with one share or with a whole segment."""
 
     segment: SegmentID
-    found: str  # a Found that is not there, MISENCODED or UNKNOWN
+    found: str  # a failing Found value, MISENCODED or UNKNOWN
     index: int | None = None
     node: NodeID | None = None
     why: str = ""
@@ -41,19 +41,19 @@ class Problem:
 @dataclass(slots=True)
 class AuditResult:
     content: CID
-    publisher: bytes  # whose manifest says which segments it lies in
+    publisher: bytes  # signer of the manifest that lists the segments
     segments: int = 0
     shares: int = 0
-    proven: int = 0  # shares, those that were read too
+    proven: int = 0  # shares, including those that were read
     read: int = 0
     proven_bytes: int = 0
-    to_spare: int | None = None  # of the worst segment that could be audited
+    to_spare: int | None = None  # of the worst audited segment
     liars_needed: int | None = None
     moved_bytes: int = 0
     seconds: float = 0.0
     problems: list[Problem] = field(default_factory=list)
-    paid: int = 0  # base units, to holders for what was read beyond what they give away
-    is_room: bool = False  # a head or log: its holders showed a sample of it, not every byte
+    paid: int = 0  # base units paid to holders for reads beyond their free allowance
+    is_room: bool = False  # a head or log, whose holders showed a sample instead of every byte
 
     def add(self, segment_id: SegmentID, audited: AuditedSegment) -> None:
         self.is_room = audited.is_room
@@ -85,10 +85,10 @@ async def audit_content(
     read: bool = False,
     progress: Callable[[Progress], None] = lambda progress: None,
 ) -> AuditResult:
-    """`hints`: who may have its manifest. `read`: fetch every share instead of its fold.
+    """Audit an object. `hints`: nodes that may have its manifest. `read`: download every share instead of a proof.
 
     Raises:
-        DDSError: its manifest cannot be read, or the ledger does not answer.
+        DDSError: the manifest or the ledger is unavailable.
     """
     before_paid = await _paid(network)
     started_s, before_bytes = time.monotonic(), _moved_bytes(network)

@@ -19,12 +19,12 @@ from dds.wire.room_audit import MESSAGE_BYTES_MAX, Replica, RoomReply, RoomReque
 from dds.wire.rooms import ROOMS_PATH, Room
 
 TIMEOUT_S: Final = 20.0
-PAGES_MAX: Final = 64  # of a holder that says it is full; the largest log has 49 pages of the smallest batches
+PAGES_MAX: Final = 64  # read from a holder that claims to be full; the largest log has 49 pages of the smallest batches
 
 
 @dataclass(frozen=True, slots=True)
 class RoomQuestions:
-    """About one room. Methods that name a node raise RemoteError, or FormatError for what its key has not signed."""
+    """Queries about one room. Methods that take a node raise RemoteError, or FormatError for data not signed by its key."""
 
     client: PeerClient
     network: str
@@ -32,16 +32,16 @@ class RoomQuestions:
     room: Room
 
     async def show(self, node: NodeID, duty: Duty, offer: Replica | None = None) -> tuple[Shown, bool]:
-        """What it has of the duty once it has stored the offer, and whether it says that it is full."""
+        """Send the offer; return what the node then has of the duty, and whether it claims to be full."""
         wanted = None if duty.header is None else tuple(duty.header.id)
         return await self._ask(node, wanted=wanted, is_written=duty != Duty(), offer=offer)
 
     async def sample(self, node: NodeID) -> Shown:
-        """Its record, or its marks and a random batch."""
+        """Fetch the node's record, or its marks and a random batch."""
         return (await self._ask(node, point=secrets.randbelow(LISTED_MAX)))[0]
 
     async def shows_bytes(self, node: NodeID, wanted_bytes: int, marks: Marks) -> bool:
-        """Whether it gives so many bytes of batches that are not truncated."""
+        """Whether the node returns at least `wanted_bytes` of untruncated batches."""
         sizes, point = dict[tuple[int, int], int](), 0
         for _ in range(PAGES_MAX):
             shown, _ = await self._ask(node, point=point, count=FETCHED_MAX)
@@ -52,7 +52,7 @@ class RoomQuestions:
         return sum(sizes.values()) >= wanted_bytes
 
     async def survey(self, holders: Sequence[NodeID]) -> Shown:
-        """The newest record or marks that these holders have, and one random batch. Never raises."""
+        """Fetch the newest record or marks among these holders, and one random batch. Never raises."""
         answers = await self._ask_all(holders, point=secrets.randbelow(LISTED_MAX), with_bodies=False)
         found = newest(list(answers.values()))
         for header in found.headers:
@@ -65,7 +65,7 @@ class RoomQuestions:
         return found
 
     async def _ask_all(self, nodes: Sequence[NodeID], **question: Any) -> dict[NodeID, Shown]:
-        """Of those that answer, in their order."""
+        """Return the answers of the nodes that respond, in the order given."""
 
         async def ask(node: NodeID) -> Shown | None:
             try:

@@ -34,19 +34,19 @@ from dds.wire.segment import EncodingRecord
 
 FOLD_TIMEOUT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 20.0
-BUSY_PAUSES_S: Final = (1.0, 4.0, 16.0)  # before a busy holder is asked again
+BUSY_PAUSES_S: Final = (1.0, 4.0, 16.0)  # before each retry of a busy holder
 READ_SHARES_AT_ONCE: Final = 4
 TOO_MANY: Final = 429
 
 
 class Found(StrEnum):
-    """Of a share, the best first."""
+    """The audit result for a share, from best to worst."""
 
-    PROVEN = "proven"  # its fold agrees with the others'
-    READ = "read"  # every byte came, and gave its root
-    SILENT = "silent"  # its holder is away, busy or unwilling
-    MISSING = "missing"  # nobody has it, or its holder says that it is damaged
-    WRONG = "wrong"  # its holder sent other bytes
+    PROVEN = "proven"  # its possession proof agrees with the others
+    READ = "read"  # it was read in full and matches its root
+    SILENT = "silent"  # its holder is offline, busy or refusing
+    MISSING = "missing"  # no node has it, or its holder reports it damaged
+    WRONG = "wrong"  # its holder sent corrupt data
 
     @property
     def is_there(self) -> bool:
@@ -64,20 +64,20 @@ class Share:
 @dataclass(frozen=True, slots=True)
 class AuditedSegment:
     shares: tuple[Share, ...]
-    to_spare: int  # fragments of its worst stripe beyond those that are needed
-    liars_needed: int | None  # who would have had to agree on false folds; None: nothing rests on folds
-    is_misencoded: bool  # the fragments are those that the publisher sent, and do not fit one another
+    to_spare: int  # fragments of its worst stripe beyond the k needed
+    liars_needed: int | None  # holders that must collude to fake the proofs; None if no result rests on proofs
+    is_misencoded: bool  # the fragments are as the publisher sent them, but inconsistent with each other
     is_room: bool = False  # its holders showed a sample of a head or log
 
 
 async def audit_segment(
     network: Network, ledger: LedgerClient | None, segment_id: SegmentID, named: Sequence[NodeID], *, read: bool = False
 ) -> AuditedSegment:
-    """`named`: who is said to hold it; where a ledger pays, those count whom it pays. `read`: believe no fold.
+    """Audit a segment. `named`: its holders, unless a ledger lists them. `read`: download the shares instead of proofs.
 
     Raises:
-        NotFoundError: nobody has its encoding record. UnavailableError: nobody pays for it.
-        RemoteError: the ledger does not answer.
+        NotFoundError: no node has its encoding record. UnavailableError: it is not paid for.
+        RemoteError: the ledger is unreachable.
     """
     if ledger is None:
         holdings, released = await look_at(network, segment_id, named), 0
@@ -103,7 +103,7 @@ async def audit_segment(
 
 
 async def _audit_room(questions: RoomQuestions, entry: Segment, holders: dict[int, NodeID]) -> AuditedSegment:
-    """Each holder shows its record, or its marks and a random batch. One that shows nothing while others do lacks its copy."""
+    """Each holder shows its record, or its marks and a random batch. One that shows nothing while others do lacks a copy."""
 
     async def sample(index: int) -> Shown | Found:
         try:
@@ -146,7 +146,7 @@ def _together(rounds: Sequence[_Round], holders: dict[int, NodeID]) -> AuditedSe
 
 
 class _Round:
-    """The stripes of one geometry, under one nonce. `found` is by index, and changed for those of `holders`."""
+    """Audits the stripes of one geometry under one nonce. Updates `found`, by index, for the indices in `holders`."""
 
     def __init__(
         self,
@@ -163,9 +163,9 @@ class _Round:
         self.is_misencoded = False
         self._root, self._nonce = record.root(), secrets.token_bytes(ID_BYTES)
         self._downloader = Downloader(network)
-        self._said: dict[int, bytes] = {}  # folds, as their holders sent them
-        self._true: dict[int, bytes] = {}  # of what was read
-        self._open = set(holders)  # nothing is found of them yet
+        self._said: dict[int, bytes] = {}  # possession proofs as the holders sent them
+        self._true: dict[int, bytes] = {}  # possession proofs computed from downloaded shares
+        self._open = set(holders)  # indices whose holder has not failed
 
     async def run(self, *, read: bool) -> None:
         if not read:
@@ -183,14 +183,16 @@ class _Round:
         return len(folds) <= self.k or len(agreeing(self.k, self._m, folds)) == len(folds)
 
     async def _ask(self, index: int) -> None:
-        """The leaf ties the holder to the segment's root: holders that have nothing could all say zero, which is a codeword."""
+        """Request a proof and a leaf. The leaf binds the holder to the root: empty holders could all send zero, a valid
+        codeword.
+        """
         row = self._record.records[secrets.choice(self._stripes)][index]
         leaf = secrets.randbelow(row.leaf_count)
         try:
             fold = await self._fold(index)
             shown = await leaves_of(self._network.client, self._holders[index], row.root, leaf, 1, timeout_s=READ_TIMEOUT_S)
         except DDSError as error:
-            if _refusal(error) != "not-found":  # so answers an earlier release too, which knows no folds
+            if _refusal(error) != "not-found":  # an earlier release without possession proofs also answers not-found
                 self._failed(index, error)
         else:
             if are_proven(shown, row, leaf, 1):

@@ -1,9 +1,9 @@
-"""Compaction of a home: repack, switch the contents to their new manifests, release what nothing needs any more.
+"""Compacts a home: repacks live data, switches objects to their new manifests, and releases unused segments.
 
-    store and check the new segment -> note the new manifests; contents need old and new -> publish them
-    -> contents need only the new -> release the old
+    store and check the new segment -> record the new manifests; objects need old and new -> publish them
+                                    -> objects need only the new -> release the old
 
-Every state between two steps is readable and paid for, and the next run goes on from it. Source: docs/spec/compaction.md.
+Every intermediate state is readable and paid for, and the next run resumes from it. Source: docs/spec/compaction.md.
 """
 
 from __future__ import annotations
@@ -44,30 +44,30 @@ from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.annotations import Purpose
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest
 
-AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while somebody waits for a removal
-DAEMON_BYTES_MAX: Final = GIB  # copied in one round: within what nodes serve for free by default
+AFTER_REMOVAL_BYTES_MAX: Final = 64 * MIB  # copied while the user waits for a removal
+DAEMON_BYTES_MAX: Final = GIB  # copied per round: within the nodes' default free allowance
 UNLIMITED_BYTES: Final = 1 << 62
-LOCK_WAIT_S: Final = 30.0  # for puts that began during the copy
-UNREGISTERED_KEPT_MS: Final = DAY_MS  # in the journal: a registration that a crash cut off may still reach the ledger
+LOCK_WAIT_S: Final = 30.0  # for puts that started during the copy
+UNREGISTERED_KEPT_MS: Final = DAY_MS  # kept in the journal, since a registration sent before a crash may still reach the ledger
 
 
 @dataclass(slots=True)
 class Compaction:
-    """Use `run`, once."""
+    """One compaction. Call `run` once."""
 
     network: Network
     catalog: Catalog
     ledger: LedgerClient
     spool_dir: Path
-    bytes_max: int = UNLIMITED_BYTES  # of live data that is copied
-    only_home: bool = False  # its owner says that no other home stores with this key
-    pay: Confirm = accept  # asked with the quote for each new segment
+    bytes_max: int = UNLIMITED_BYTES  # the most live data to copy
+    only_home: bool = False  # the owner states that no other home stores with this key
+    pay: Confirm = accept  # confirms the quote for each new segment
     progress: Callable[[Progress], None] = lambda progress: None
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
     _problems: list[str] = field(default_factory=list)
 
     async def plan(self) -> CompactionResult:
-        """What `run` would do; changes nothing on the network. Raises as `run`."""
+        """Return what `run` would do, without changing anything on the network. Raises as `run`."""
         found, jobs = await self._jobs(None)
         if jobs:
             await self._require_only_home(found)
@@ -76,11 +76,11 @@ class Compaction:
     async def run(
         self, near: Collection[SegmentID] | None = None, confirm: Callable[[CompactionResult], bool] = lambda plan: True
     ) -> CompactionResult:
-        """`near`: look only at contents that need one of these segments. A repack that fails is a problem in the result.
+        """Compact. `near` limits it to objects that need one of these segments. Failed repacks are reported in the result.
 
         Raises:
-            InputError: declined. UnavailableError: the home is busy, or another home may rely on its segments.
-            RemoteError: the ledger does not answer.
+            InputError: the plan was declined. UnavailableError: the home is busy, or another home may rely on its segments.
+            RemoteError: the ledger is unreachable.
         """
         async with only_compaction(self.catalog):
             with surviving_outages():
@@ -119,7 +119,7 @@ class Compaction:
         return found, jobs
 
     async def _claimed(self, books: Books, segments: Collection[SegmentID]) -> set[SegmentID]:
-        """Those that another home of this identity relies on, or whose holders do not say."""
+        """Return the segments that another home of this identity relies on, or whose holders do not answer."""
         if self.only_home or not segments:
             return set()
         found = await own_annotations(self.network, Purpose.CLAIM, await self._holders(books, segments))
@@ -128,7 +128,7 @@ class Compaction:
         return {each for each in segments if found.get(each, True)}
 
     async def _holders(self, books: Books, segments: Iterable[SegmentID]) -> dict[SegmentID, list[NodeID]]:
-        """Whom the ledger pays for each."""
+        """Return each segment's holders according to the ledger."""
         holders = {}
         for segment_id in segments:
             entry = books.segments.get(segment_id)
@@ -144,7 +144,7 @@ class Compaction:
         """Homes with one key pay from the same contracts, so the ledger cannot tell which of them needs a segment.
 
         Raises:
-            UnavailableError: a contract pays for segments that this home never knew, or the catalog may have lost content.
+            UnavailableError: a contract pays for segments unknown to this home, or the catalog may have lost content.
         """
         if kept := await asyncio.to_thread(damaged_copies, self.catalog.path):
             raise UnavailableError(
@@ -161,8 +161,9 @@ class Compaction:
             )
 
     async def _count_unknown(self, books: Books) -> int:
-        """Sponsorships that the key's contracts count, less those of segments that this home uses or has used. A released
-        segment is not looked up again before its last epoch ends, so the cost does not grow with the number of versions."""
+        """Count the key's sponsorships of segments that this home has never used. A released segment is not looked up again
+        before its last epoch ends, so the cost does not grow with the number of versions.
+        """
         journal = self.catalog.compaction
         used, forgotten, leaving = await asyncio.to_thread(
             lambda: (self.catalog.segment_ids() | set(journal.retiring()), journal.forgotten(), journal.leaving(books.epoch))
@@ -170,7 +171,7 @@ class Compaction:
         running = {each for each, contract in books.contracts.items() if contract.cancelled_epoch < 0}
         ours = {(segment, contract) for segment, contract in leaving if contract in running and segment not in used}
         asked = list((used | forgotten) - {segment for segment, _ in ours})
-        contracts = await find_all(self.ledger, CONTRACTS, list(books.contracts))  # first: what ends meanwhile hides nothing
+        contracts = await find_all(self.ledger, CONTRACTS, list(books.contracts))  # read first, so a later end hides nothing
         entries = dict(zip(asked, await find_all(self.ledger, SEGMENTS, asked), strict=True))
         paid = [
             (segment, each)
@@ -205,7 +206,7 @@ class Compaction:
         return await self._publish_pending()
 
     async def _require_unchanged(self, job: Job, repacked: Repacked) -> None:
-        """The contents are as they were before the copy, and the new segments are paid at least as long as the old ones."""
+        """Check that no object changed during the copy, and that the new segments are paid as long as the old ones."""
         sources = [each.segment_id for each in job.repack.sources]
         books = await read_books(self.ledger, self.network.key.public, [*sources, *repacked.stored], self.network.now_ms)
         old, new = ([_paid_end(books, each, job.contract) for each in side] for side in (sources, repacked.stored))
@@ -223,7 +224,7 @@ class Compaction:
             raise changed()
 
     async def _publish_pending(self) -> bool:
-        """Whether all new manifests are published now. The others' contents go on needing their old segments too."""
+        """Publish the pending manifests and return whether all succeeded. Until then an object also needs its old segments."""
         pending = await asyncio.to_thread(self.catalog.compaction.switching)
         if not pending:
             return True
@@ -247,10 +248,10 @@ class Compaction:
         holders: Mapping[SegmentID, Sequence[NodeID]],
         retiring: Collection[SegmentID],
     ) -> None:
-        """To the holders that are to keep it, and to those that may have the old one, which it replaces.
+        """Send the new manifest to its holders, and to nodes that may have the old one, which it replaces.
 
         Raises:
-            NotEnoughNodes: fewer keep it than a put requires.
+            NotEnoughNodes: fewer nodes keep it than a put requires.
         """
         note, raw = await asyncio.to_thread(lambda: (self.catalog.content(cid), self.catalog.care.manifest(cid)))
         manifest = parse_stored(raw)
@@ -272,7 +273,7 @@ class Compaction:
     # -- releasing --------------------------------------------------------------------------------------------------------
 
     async def _release(self) -> int:
-        """End the rent of what is in the journal and no content needs; how many segments."""
+        """End the rent of the journal's segments that no object needs, and return their number."""
         journal, now_ms = self.catalog.compaction, self.network.now_ms()
         async with changing_segments(self.catalog, LOCK_WAIT_S):
             retiring, needed = await asyncio.to_thread(journal.retiring), self._needed(await self._look())
@@ -294,14 +295,14 @@ class Compaction:
 
 
 def _paid_end(books: Books, segment_id: SegmentID, contract: bytes) -> int:
-    """0 where the contract does not pay for it, or is leaving."""
+    """Return the contract's end epoch for the segment, or 0 if it does not pay for it or is leaving."""
     segment = books.segments[segment_id]
     sponsors = () if segment is None else segment.sponsors
     return max((each.end_epoch for each in sponsors if each.contract == contract and each.course == Course.PAID), default=0)
 
 
 def _anchors(manifest: Manifest) -> list[SegmentID]:
-    """The segments whose holders keep a manifest (docs/spec/manifest.md, "Reconciling")."""
+    """Return the segments whose holders keep a manifest (docs/spec/manifest.md, "Reconciling")."""
     body = manifest.meta if manifest.sections else manifest.body
     return [body.segments[at].segment_id for at in (body.runs[-1].segment, 0, -1)]
 

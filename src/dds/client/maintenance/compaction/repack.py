@@ -1,6 +1,6 @@
 """One repack: copies live blocks into a new segment, checks it, and signs the manifests that name it.
 
-Changes nothing that a content relies on: switching and releasing are compaction.py's. Source: docs/spec/compaction.md.
+Changes nothing that an object relies on; compaction.py does the switching and releasing. Source: docs/spec/compaction.md.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Repacked:
 
 @dataclass(slots=True)
 class Repacking:
-    """Use `run`, once."""
+    """One repack. Call `run` once."""
 
     network: Network
     catalog: Catalog
@@ -76,13 +76,12 @@ class Repacking:
     confirm: Confirm
     progress: Callable[[Progress], None]
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
-    indexed: Collection[ProviderKey] = ()  # of the sources' blocks that can be found by their CIDs
+    indexed: Collection[ProviderKey] = ()  # keys of the source blocks that can be looked up by CID
     _stored: dict[SegmentID, Segment] = field(default_factory=dict)
 
     async def run(self) -> Repacked:
-        """
-        Raises:
-            DDSError: a block cannot be read, stored or paid for. New segments are in the journal, to be released.
+        """Raises:
+        DDSError: a block cannot be read, stored or paid for. New segments stay in the journal, to be released.
         """
         sources = await asyncio.to_thread(self._sources)
         needs = await asyncio.to_thread(self.catalog.terms.needs)
@@ -122,7 +121,7 @@ class Repacking:
         return sources
 
     async def _read(self, live: Mapping[CID, tuple[Segment, IndexEntry]]) -> AsyncIterator[StoredBlock]:
-        """Each block is checked against its CID."""
+        """Yield the live blocks, each verified against its CID."""
         fetcher, done = Fetcher(self.network), 0
         for batch in batches([entry for _, entry in live.values()]):
             groups: dict[SegmentID, list[IndexEntry]] = {}
@@ -140,7 +139,7 @@ class Repacking:
             self.progress(Progress("compacting", done, self.job.repack.live_bytes))
 
     async def _announce_hooks(self, live: Mapping[CID, tuple[Segment, IndexEntry]], row: SegmentRow) -> None:
-        """Only blocks of segments that were announced for deduplication: the others may have been put with `--dedup home`."""
+        """Announce only blocks of segments that were announced before. The others may have been put with `--dedup home`."""
         sources, care = [each.segment_id for each in self.job.repack.sources], self.catalog.care
         hooked = await asyncio.to_thread(lambda: set(filter(care.is_hooked, sources)))
         blocks = hooks_of([(cid, entry.raw_bytes) for cid, (segment, entry) in live.items() if segment.segment_id in hooked])
@@ -186,7 +185,7 @@ class Repacking:
     # -- storing ----------------------------------------------------------------------------------------------------------
 
     async def _store(self, blocks: AsyncIterator[StoredBlock], entries: Sequence[IndexEntry]) -> tuple[Segment, SegmentRow]:
-        """As a put stores a segment. `entries` name and size the blocks."""
+        """Store the blocks as one segment, as a put does. `entries` gives their CIDs and sizes."""
         contract, geometry = self.contract, Geometry(self.contract.k, self.contract.m)
         name = contract.class_name.partition("-")[0]
         options = PutOptions(name) if name in CLASSES else PutOptions(name, *geometry)
@@ -225,7 +224,7 @@ class Repacking:
             closed = await asyncio.to_thread(builder.close_beside, closed.record.segment_id)
         record = closed.record
         await asyncio.to_thread(self.catalog.compaction.retire, record.segment_id, self.network.now_ms())
-        if twin is Twin.WHOLE:  # of an interrupted run
+        if twin is Twin.WHOLE:  # stored by an interrupted run
             row = await segments.use_twin(0, closed)
             await desk.reuse(record.segment_id, record, set(range(len(record.stripes))))
             return closed, row
@@ -236,7 +235,7 @@ class Repacking:
 
 
 def _live_blocks(sources: Mapping[SegmentID, Segment], bodies: Sequence[Body]) -> dict[CID, tuple[Segment, IndexEntry]]:
-    """In the order in which a reader of the first body wants them, then what only later ones need."""
+    """Return the live blocks in the reading order of the first body, followed by those that only later bodies need."""
     live: dict[CID, tuple[Segment, IndexEntry]] = {}
     for body in bodies:
         for run in body.runs:

@@ -1,7 +1,7 @@
-"""How much of its segments a home still needs, and which of them compaction may touch.
+"""Measures how much of each segment a home still needs, and which segments compaction may touch.
 
-Reads the manifests and indexes that the catalog has; only the sections of a large manifest come from the network. Whatever is
-in doubt counts as live and stays where it is. Source: docs/spec/compaction.md.
+Reads the manifests and indexes in the catalog; only the sections of a large manifest come from the network. Anything in doubt
+counts as live and is not moved. Source: docs/spec/compaction.md.
 """
 
 from __future__ import annotations
@@ -39,29 +39,29 @@ from dds.wire.api import ContentReply
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, encode_body
 from dds.wire.segment import INDEX_ROW_BYTES
 
-MANIFEST_GROWTH_MAX: Final = 2  # that a quote allows for: moving blocks may split runs
+MANIFEST_GROWTH_MAX: Final = 2  # the factor that a quote allows for, since moving blocks may split runs
 
 
 @dataclass(frozen=True, slots=True)
 class Live:
-    """What the home's contents need of one segment."""
+    """The live data in one segment."""
 
     size_bytes: int  # blocks as stored, with their index rows
     blocks: int
-    root: bytes  # of the encoding that the catalog knows
+    root: bytes  # of the encoding in the catalog
 
 
 @dataclass(slots=True)
 class Survey:
-    users: dict[SegmentID, list[ContentNote]] = field(default_factory=dict)  # the newest first
-    live: dict[SegmentID, Live] = field(default_factory=dict)  # only where every user's manifest was read
-    contracts: dict[CID, bytes] = field(default_factory=dict)  # that each content was put under
-    manifest_bytes: dict[CID, int] = field(default_factory=dict)  # of the bodies of those that were read
+    users: dict[SegmentID, list[ContentNote]] = field(default_factory=dict)  # newest first
+    live: dict[SegmentID, Live] = field(default_factory=dict)  # only segments whose users' manifests were all read
+    contracts: dict[CID, bytes] = field(default_factory=dict)  # the contract that each object was put under
+    manifest_bytes: dict[CID, int] = field(default_factory=dict)  # body sizes of the manifests that were read
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A repack, the contract that pays for it, and the contents that get a new manifest, the newest first."""
+    """A repack, the contract that pays for it, and the objects that get a new manifest, newest first."""
 
     repack: Repack
     contract: bytes
@@ -70,10 +70,7 @@ class Job:
 
 
 async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
-    """
-    Raises:
-        DDSError: its sections cannot be read.
-    """
+    """Return the manifest's bodies. Raises DDSError if its sections cannot be read."""
     if not manifest.sections:
         return [manifest.body]
     with closing(Resolver(network)) as resolver:
@@ -84,7 +81,7 @@ async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
 async def survey(
     network: Network, catalog: Catalog, found: HomeTerms, patience_s: float, only: Collection[SegmentID] | None = None
 ) -> Survey:
-    """Of all segments that `found` needs, or `only` these. `patience_s`: for the sections of large manifests, together."""
+    """Survey the segments that `found` needs, or `only` these. `patience_s`: the total timeout for manifest sections."""
     result = Survey()
     notes = {
         note.cid: note for note in found.notes if any(only is None or each in only for each in found.needs.get(note.cid, ()))
@@ -101,7 +98,7 @@ async def survey(
         usage = Usage()
         for body in (*bodies, manifest.meta):
             usage.add(body)
-        if usage.bits.keys() == found.needs[manifest.content].keys():  # else it is not the manifest that is paid for
+        if usage.bits.keys() == found.needs[manifest.content].keys():  # otherwise a different manifest is paid for
             read.add(manifest.content)
             result.manifest_bytes[manifest.content] = sum(len(encode_body(body)) for body in bodies)
             for segment, rows in usage.bits.items():
@@ -138,7 +135,7 @@ def _measure(catalog: Catalog, network: str, bits: Mapping[SegmentID, int]) -> I
 
 
 def _live_and_paid(books: Books, seen: Survey) -> dict[SegmentID, tuple[int, int]]:
-    """By segment, the bytes that are needed and the bytes that this publisher pays for, both without parity."""
+    """Return each segment's live bytes and the bytes that this publisher pays for, both without parity."""
     sizes = {}
     for segment_id in seen.users:
         if (entry := books.segments.get(segment_id)) is not None:
@@ -149,7 +146,7 @@ def _live_and_paid(books: Books, seen: Survey) -> dict[SegmentID, tuple[int, int
 
 
 async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, listed: HomeList) -> HomeList:
-    """The list with live and paid bytes, where the ledger has answered."""
+    """Add live and paid bytes to the listing, if the ledger has answered."""
     if found.books is None:
         return listed
     sizes = _live_and_paid(found.books, await survey(network, catalog, found, LIST_PATIENCE_S))
@@ -168,7 +165,7 @@ async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, liste
 
 
 def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int) -> list[Job]:
-    """A segment is merged only with others of the newest content that needs it. Together the jobs copy at most `bytes_max`."""
+    """Plan jobs that copy at most `bytes_max` in total. A segment is merged only with others of its newest object."""
     books = found.books
     assert books is not None, "somebody pays"
     families: dict[tuple[CID, bytes], list[Candidate]] = {}
@@ -190,7 +187,7 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int) -> list[Job]:
 
 
 def _cost_max(repack: Repack, terms: Terms, manifest_bytes: Sequence[int]) -> int:
-    """The new segment, and one for each new manifest that may need sections; each quoted as a put is."""
+    """Quote, as for a put, the new segment and one more for each new manifest that may need sections."""
     grown = [MANIFEST_GROWTH_MAX * size for size in manifest_bytes]
     sizes = [repack.live_bytes, *(size for size in grown if size > INLINE_BODY_BYTES_MAX)]
     price = terms.price + share_ppm(terms.price, PRICE_SLACK_PPM)
@@ -198,7 +195,7 @@ def _cost_max(repack: Repack, terms: Terms, manifest_bytes: Sequence[int]) -> in
 
 
 def _candidate(books: Books, seen: Survey, segment_id: SegmentID) -> Candidate | None:
-    """None unless one running contract alone pays for it, all its users were put under that one, and it is no anchor."""
+    """A segment qualifies if one active contract alone pays for it, all its objects use that one, and none is an anchor."""
     entry, live = books.segments.get(segment_id), seen.live.get(segment_id)
     if entry is None or live is None or live.root != entry.segment_root:
         return None

@@ -44,24 +44,24 @@ from dds.wire.manifest import open_manifest
 from dds.wire.segment import decode_index
 
 LOOKS_AT_ONCE: Final = 8  # segments
-MENDED_AT_ONCE: Final = 4  # segments; together they have no more stripes in memory than one
-MANIFESTS_KEPT_MAX: Final = 256  # in memory, while their segments are repaired: 16 MiB at most
+MENDED_AT_ONCE: Final = 4  # segments; they share one memory limit for stripes
+MANIFESTS_KEPT_MAX: Final = 256  # cached in memory during the repair: at most 16 MiB
 RETURN_HINT: Final = f"the repair will be retried when holders return; {PUT_AGAIN}"
 
 
 @dataclass(slots=True)
 class _Subject:
-    """One content on its way."""
+    """An object being repaired."""
 
     cid: CID
-    note: ContentNote | None  # of this home's
-    segments: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # and who was said to hold each, by index
+    note: ContentNote | None  # set if it belongs to this home
+    segments: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # with their listed holders, by index
     problem: DDSError | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """What is known of a segment now; small, for there may be thousands."""
+    """A segment's current state. Kept small, because there may be thousands."""
 
     urgency: Urgency
     k: int
@@ -75,7 +75,7 @@ class _State:
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The most endangered first."""
+        """A sort key that puts the most endangered segment first."""
         return -self.urgency, self.there - self.k
 
     @property
@@ -85,13 +85,13 @@ class _State:
 
 @dataclass(slots=True)
 class Repair:
-    """One run over some contents. `ledger`: None where nobody pays."""
+    """One repair run over some objects. `ledger` is None on an unpaid network."""
 
     network: Network
     catalog: Catalog
     ledger: LedgerClient | None
     progress: Callable[[Progress], None] = lambda progress: None
-    only: Collection[SegmentID] = ()  # of their segments; none: all
+    only: Collection[SegmentID] = ()  # limit the repair to these segments; empty: all
     _states: dict[SegmentID, _State] = field(default_factory=dict)
     _failures: dict[SegmentID, DDSError] = field(default_factory=dict)
     _manifests: dict[CID, bytes | None] = field(default_factory=dict)
@@ -101,10 +101,7 @@ class Repair:
 
     @upkeep
     async def run(self, contents: Sequence[CID]) -> RepairResult:
-        """
-        Raises:
-            RemoteError: the ledger does not answer.
-        """
+        """Repair the objects. Raises RemoteError if the ledger is unreachable."""
         started = time.monotonic()
         subjects = await self._subjects(contents)
         named = {segment: holders for each in subjects for segment, holders in each.segments.items()}
@@ -130,10 +127,10 @@ class Repair:
         )
 
     async def explain(self, contents: Sequence[CID], segments: Sequence[SegmentID] = ()) -> list[ExplainedSegment]:
-        """How each segment of the contents is, and of these `segments`, and why it is not repaired yet.
+        """Report the state of the objects' segments and of `segments`, and why each is not repaired yet.
 
         Raises:
-            DDSError: what belongs to a content cannot be found out.
+            DDSError: an object's segments cannot be determined.
         """
         subjects = await self._subjects(contents)
         for problem in (subject.problem for subject in subjects if subject.problem is not None):
@@ -150,7 +147,7 @@ class Repair:
 
         return await gather_all([one(*each) for each in named.items()])
 
-    # -- what belongs to them ---------------------------------------------------------------------------------------------
+    # -- finding the segments ---------------------------------------------------------------------------------------------
 
     async def _subjects(self, contents: Sequence[CID]) -> list[_Subject]:
         notes = await asyncio.to_thread(lambda: {cid: self.catalog.content(cid) for cid in contents})
@@ -167,7 +164,7 @@ class Repair:
         return subjects
 
     async def _read(self, subject: _Subject) -> None:
-        """What its manifest names."""
+        """Read the object's segments from its manifest."""
         hints = () if subject.note is None else subject.note.holders
         try:
             found, rows = await Reading(self.network, subject.cid, hints).segments()
@@ -179,7 +176,7 @@ class Repair:
             subject.segments = {row.segment_id: row.holders for row in rows}
 
     async def _manifest(self, subject: _Subject) -> bytes | None:
-        """Signed; this home's own from the network, or as it was noted."""
+        """Return the signed manifest. This home's own comes from the catalog, or else from the network."""
         if subject.cid not in self._manifests:
             self._manifests[subject.cid] = None if subject.note is None else await self._own_manifest(subject.note)
             while len(self._manifests) > MANIFESTS_KEPT_MAX:
@@ -229,7 +226,7 @@ class Repair:
         self._states[found.segment_id] = _State(found.urgency, *shape, holders, len(found.made), found.problem)
 
     async def _repair(self, named: dict[SegmentID, tuple[NodeID, ...]], subjects: Sequence[_Subject]) -> None:
-        """What lacks anything, the most endangered first. Small ones wait for answers more than for bytes: so some at once."""
+        """Repair degraded segments, most endangered first. Several run at once, because small ones are bound by latency."""
         lacking = [each for each, state in self._states.items() if state.there < state.width]
         lacking = [each for each in lacking if self._states[each].urgency != Urgency.HOPELESS]
         lacking.sort(key=lambda each: self._states[each].rank)
@@ -269,7 +266,7 @@ class Repair:
         await gather_all([one(segment) for segment in lacking])
 
     async def _manifest_of(self, segment: SegmentID, subjects: Iterable[_Subject]) -> bytes | None:
-        """One that names the segment itself: its holders keep it."""
+        """Return a manifest whose root section names the segment, so that the segment's holders keep it."""
         for subject in subjects:
             if segment in subject.segments:
                 raw = await self._manifest(subject)
@@ -278,7 +275,7 @@ class Repair:
         return None
 
     async def _remember(self, found: SegmentReport, cached: CachedSegment | None) -> None:
-        """Who holds it now, where that is news: in this home, and in the hooks that lead others there."""
+        """Record changed holders in the catalog, and in the hooks that point to the segment."""
         holders = tuple(node for node in found.holders if node is not None)
         if cached is None or len(holders) < found.width or holders == cached.holders:
             return
@@ -294,7 +291,7 @@ class Repair:
     # -- manifests --------------------------------------------------------------------------------------------------------
 
     async def _tell(self, subject: _Subject) -> None:
-        """Have enough nodes keep the manifest, and announce them."""
+        """Store the manifest on enough nodes, and announce them."""
         raw = await self._manifest(subject)
         if raw is None:
             return
@@ -312,7 +309,7 @@ class Repair:
         if subject.note is not None and not self.catalog.refusal:
             await asyncio.to_thread(self.catalog.note_keepers, subject.cid, keepers)
 
-    # -- what is told -----------------------------------------------------------------------------------------------------
+    # -- results ----------------------------------------------------------------------------------------------------------
 
     def _row(self, subject: _Subject) -> RepairedContent:
         name = cid_text(subject.cid) if subject.note is None else subject.note.name
@@ -338,7 +335,7 @@ class Repair:
         return RepairedContent(subject.cid, name, state, len(subject.segments), made, live, needed, width, problem, hint)
 
     def _note_looks(self, subjects: Sequence[_Subject]) -> None:
-        """As they are now, for `dds list` and the daemon."""
+        """Record the objects' current health, for `dds list` and the daemon."""
         if self.catalog.refusal:
             return
         now_ms, found = self.network.now_ms(), {}
@@ -351,6 +348,6 @@ class Repair:
 
 
 def _root_segments(manifest: bytes, network: str) -> list[SegmentID]:
-    """Those that the root section names: only their holders keep the manifest."""
+    """Return the segments that the root section names. Only their holders keep the manifest."""
     opened = open_manifest(manifest, network)
     return [row.segment_id for body in (opened.body, opened.meta) for row in body.segments]

@@ -27,7 +27,7 @@ BY_HOME: Final = "its storage is unpaid, so only the publisher's daemon or 'dds 
 async def explain(
     network: Network, ledger: LedgerClient | None, segment_id: SegmentID, named: Sequence[NodeID] = (), *, encoding: bytes = b""
 ) -> ExplainedSegment:
-    """What cannot be found out is said in `why`."""
+    """Explain one segment. Errors are reported in `why` instead of being raised."""
     try:
         found = await check_segment(network, ledger, segment_id, named, encoding=encoding)
         turn = None if ledger is None else await _turn(ledger, segment_id)
@@ -53,7 +53,7 @@ async def explain(
 
 
 async def _turn(ledger: LedgerClient, segment_id: SegmentID) -> tuple[Lack, int] | None:
-    """Its health according to the ledger, and when the present turn ends."""
+    """Return the segment's health according to the ledger, and when the current repairer's turn ends."""
     entry, chain, params, upgrade = await ledger.find_many(
         [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b"")]
     )

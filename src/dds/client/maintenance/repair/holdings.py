@@ -35,11 +35,11 @@ ASK_TIMEOUT_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Worst:
-    """Of a segment's stripes the one that is nearest to its loss."""
+    """The state of a segment's most endangered stripe."""
 
     urgency: Urgency
     k: int
-    there: int  # of its fragments
+    there: int  # available fragments
 
     @property
     def to_spare(self) -> int:
@@ -47,7 +47,7 @@ class Worst:
 
 
 def worst_stripe(record: EncodingRecord, there: Collection[int]) -> Worst:
-    """`there`: the fragment indices that somebody holds. Stripes of one geometry fare alike."""
+    """`there`: the available fragment indices. Stripes of the same geometry are equally healthy."""
     kinds = {(shape.k, shape.m) for shape in record.stripes}
     found = [(k, m, sum(index < k + m for index in there)) for k, m in kinds]
     return max(
@@ -57,14 +57,14 @@ def worst_stripe(record: EncodingRecord, there: Collection[int]) -> Worst:
 
 @dataclass(slots=True)
 class Holdings:
-    """One encoding of a segment, and who has what of it."""
+    """One encoding of a segment, and the holders of its fragments."""
 
     record: EncodingRecord
-    encoding: bytes  # the signed record, as it came
+    encoding: bytes  # the signed record, as received
     holders: dict[int, list[NodeID]] = field(default_factory=dict)  # by fragment index
-    silent: set[NodeID] = field(default_factory=set)  # did not answer
-    asked: int = 0  # nodes
-    unproven: set[NodeID] = field(default_factory=set)  # said that they have it, and gave no leaf of it
+    silent: set[NodeID] = field(default_factory=set)  # unreachable nodes
+    asked: int = 0  # nodes queried
+    unproven: set[NodeID] = field(default_factory=set)  # nodes that claimed a fragment but could not prove it
 
     @property
     def there(self) -> set[int]:
@@ -78,31 +78,31 @@ class Holdings:
         return node in self.holders.get(index, ())
 
     def lack_of(self, node: NodeID) -> str:
-        """In words, why a node does not count as a holder."""
+        """Describe why a node does not count as a holder."""
         return (
             "does not answer" if node in self.silent else "failed to prove it" if node in self.unproven else "does not have it"
         )
 
     def drop(self, index: int, node: NodeID) -> None:
-        """It has not got the fragment after all."""
+        """Remove a holder that turned out not to have the fragment."""
         if self.has(index, node):
             self.holders[index].remove(node)
 
 
 class _Answers:
-    """What nodes said of a segment."""
+    """The nodes' answers about one segment."""
 
     def __init__(self, network: Network, segment_id: SegmentID) -> None:
         self._network, self._segment_id = network, segment_id
         self._room = asyncio.Semaphore(ASKED_AT_ONCE)
         self.silent: set[NodeID] = set()
         self.asked: set[NodeID] = set()
-        self.encodings: dict[bytes, Segment] = {}  # by the hash of their payload
-        self._hashes: dict[bytes, bytes | None] = {}  # by that of the signed record: most send the same one
-        self._said: dict[NodeID, tuple[list[bytes], list[int]]] = {}  # those hashes, and indices
+        self.encodings: dict[bytes, Segment] = {}  # by payload hash
+        self._hashes: dict[bytes, bytes | None] = {}  # payload hash by signed record hash; most nodes send the same one
+        self._said: dict[NodeID, tuple[list[bytes], list[int]]] = {}  # each node's payload hashes and indices
 
     async def ask(self, nodes: Iterable[NodeID]) -> None:
-        """Those that were not asked yet."""
+        """Query the nodes that have not been asked yet."""
         new = [node for node in dict.fromkeys(nodes) if node not in self.asked]
         self.asked.update(new)
         await gather_all([self._ask(node) for node in new])
@@ -115,14 +115,14 @@ class _Answers:
                     node, path, SegmentReply, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=ASK_TIMEOUT_S
                 )
         except DDSError as error:
-            if is_transient(error) or not isinstance(error, PeerRefused):  # a plain no is an answer: it has nothing of it
+            if is_transient(error) or not isinstance(error, PeerRefused):  # a refusal is an answer: it holds nothing
                 self.silent.add(node)
             return
         hashes = [self.opened(raw) for raw in reply.encodings[:ENCODINGS_PER_SEGMENT_MAX]]
         self._said[node] = [each for each in hashes if each is not None], reply.indices
 
     def opened(self, raw: bytes) -> bytes | None:
-        """The hash of a signed encoding record's payload, by which `encodings` has it; None where it does not hold."""
+        """Parse a signed encoding record into `encodings` and return its payload hash, or None if it is invalid."""
         sent = sha256(raw)
         if sent not in self._hashes:
             found = open_segment(raw, self._segment_id, self._network.name)
@@ -132,7 +132,7 @@ class _Answers:
         return self._hashes[sent]
 
     async def holdings(self, encoding_hash: bytes) -> Holdings:
-        """Of one encoding. Indices of a node that has several are another's perhaps: it proves them."""
+        """Return the holders of one encoding. A node with several encodings must prove that its indices belong to this one."""
         segment = self.encodings[encoding_hash]
         found = Holdings(segment.record, segment.encoding, silent=set(self.silent), asked=len(self.asked))
         named = [
@@ -156,7 +156,7 @@ class _Answers:
 
 
 async def _has_proven(network: Network, record: EncodingRecord, index: int, node: NodeID) -> bool:
-    """One leaf that nobody could foresee. A room has none: audits ask for its head or log."""
+    """Challenge the node for one random leaf. A room has no leaves; audits ask for its head or log instead."""
     if await room_at(network, node, record) is not None:
         return True
     fragments = record.fragments_of(index)
@@ -170,7 +170,7 @@ async def _has_proven(network: Network, record: EncodingRecord, index: int, node
 
 
 async def keep_proven(network: Network, holdings: Holdings, claims: Mapping[int, NodeID]) -> None:
-    """Have these nodes prove that they hold these indices, as they say; who does not has none."""
+    """Make these nodes prove the indices that they claim, and drop those that fail."""
     said = [(index, node) for index, node in claims.items() if holdings.has(index, node)]
     proven = await gather_all([_has_proven(network, holdings.record, index, node) for index, node in said])
     for (index, node), holds in zip(said, proven, strict=True):
@@ -188,16 +188,15 @@ async def look_at(
     known: bytes = b"",
     wide: bool = True,
 ) -> Holdings:
-    """Who holds the segment.
+    """Find the segment's current holders.
 
     Args:
-        named: who is said to hold it.
-        encoding_hash: the one encoding that counts, where the ledger has it.
-        known: a signed encoding record of it, for when nobody gives one; where nobody pays, it is preferred to others.
-        wide: ask others too where those named do not hold all of it.
-
+        named: the listed holders.
+        encoding_hash: the only encoding that counts, if the ledger names one.
+        known: a signed encoding record, in case no node returns one. On an unpaid network it is preferred to others.
+        wide: also ask other nodes if the listed ones lack fragments.
     Raises:
-        NotFoundError: nobody has its encoding record.
+        NotFoundError: no node has the encoding record.
     """
     answers = _Answers(network, segment_id)
     preferred = (answers.opened(known) if known else None) or b""
@@ -231,7 +230,7 @@ def _is_explained(found: Holdings | None) -> bool:
 
 
 async def _best(answers: _Answers, encoding_hash: bytes | None, preferred: bytes) -> Holdings | None:
-    """Of the encoding that counts. Where none is said to, of one that can be read: the preferred one, else the best off."""
+    """Return the holdings of `encoding_hash`. Without one, choose a readable encoding: `preferred`, or else the healthiest."""
     hashes = [each for each in answers.encodings if encoding_hash in (None, each)]
     found = [(each == preferred, await answers.holdings(each)) for each in hashes]
     return max(found, key=_rank)[1] if found else None

@@ -24,19 +24,19 @@ log = logging.getLogger(__name__)
 
 
 def upload_of(network: Network, root: SegmentRoot) -> UploadID:
-    """Of this key's repair of one encoding."""
+    """Derive the upload ID for this key's repair of one encoding."""
     return UploadID(tagged_hash(b"dds/mend-upload/v1", network.key.public, root)[:UPLOAD_ID_BYTES])
 
 
 @dataclass(slots=True)
 class NewShare:
-    """Use: `begin`, `add` until it has every stripe, `commit`."""
+    """The upload of one share. Call `begin`, then `add` for every stripe, then `commit`."""
 
     network: Network
     place: Place
     record: EncodingRecord
     encoding: bytes  # signed
-    is_there: bool = False  # the node has it all, and only its receipt is missing
+    is_there: bool = False  # the node already has the share; only its receipt is missing
     sent_bytes: int = 0
     problem: str = ""
     receipt: bytes = b""
@@ -52,11 +52,11 @@ class NewShare:
 
     @property
     def _is_small(self) -> bool:
-        """All of it rides in the commit."""
+        """Whether the whole share fits inline in the commit."""
         return sum(each.size for _, each in self.record.fragments_of(self.place.index)) <= INLINE_BYTES_MAX
 
     async def begin(self) -> bool:
-        """Whether the node answers and takes it."""
+        """Start the upload, and return whether the node accepts it."""
         try:
             if self.place.ticket:
                 await self._upload.show_ticket(self.record.segment_id, self.place.ticket)
@@ -66,13 +66,13 @@ class NewShare:
         return not self.problem
 
     def needs(self, stripe: int) -> bool:
-        """Whether the node is to get its fragment of this stripe."""
+        """Whether the node still needs its fragment of this stripe."""
         row = self.record.records[stripe]
         has_one = self.place.index < len(row) and room_named(self.place.contract) is None
         return has_one and not (self.is_there or self.problem or row[self.place.index].root in self._staged)
 
     async def add(self, fragments: Mapping[int, bytes]) -> None:
-        """Send fragments, by stripe, in one request: up to FRAME_BODY_BYTES_MAX. A failure is noted."""
+        """Send fragments, by stripe, in one request of up to FRAME_BODY_BYTES_MAX. A failure is recorded in `problem`."""
         if self.problem:
             return
         if self._is_small:
@@ -87,7 +87,7 @@ class NewShare:
             self.sent_bytes += sum(map(len, fragments.values()))
 
     async def commit(self, manifest: bytes | None, ticket: bytes) -> bool:
-        """Whether the node holds it for good now. `ticket`: a young one, however long it took."""
+        """Commit, and return whether the share is stored durably. `ticket` must be fresh, however long the upload took."""
         if self.problem:
             return False
         inline = [self._inline[stripe] for stripe in sorted(self._inline)]

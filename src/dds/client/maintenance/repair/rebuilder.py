@@ -29,31 +29,31 @@ from dds.runtime.tasks import gather_all
 from dds.wire.api import FRAME_BODY_BYTES_MAX
 from dds.wire.segment import FragmentRecord, StripeShape
 
-RUN_STRIPES_MAX: Final = FRAME_BODY_BYTES_MAX // SLOT_BYTES_MAX  # one request carries a node's fragments of them all
-RUN_BYTES_MAX: Final = 44 * MIB  # of a run's sources and results, unless it is a single stripe
+RUN_STRIPES_MAX: Final = FRAME_BODY_BYTES_MAX // SLOT_BYTES_MAX  # one request carries a node's fragments for a whole run
+RUN_BYTES_MAX: Final = 44 * MIB  # a run's inputs and outputs, unless it is a single stripe
 
 log = logging.getLogger(__name__)
 
-AtHand = Callable[[FragmentRecord], Awaitable[bytes | None]]  # what the repairer holds itself
+AtHand = Callable[[FragmentRecord], Awaitable[bytes | None]]  # returns a fragment that the repairer holds itself
 
 
 @dataclass(slots=True)
 class _Sources:
-    """Fragments of one stripe by index, and who sent those that were not checked."""
+    """One stripe's fragments by index, and the senders of those not verified yet."""
 
     have: dict[int, bytes | memoryview] = field(default_factory=dict)
     unchecked: dict[int, NodeID] = field(default_factory=dict)
 
 
 def run_length(stripes_left: int, stripe_bytes: int) -> int:
-    """How many stripes to take next on a fast link: as few runs as memory allows, of equal length."""
+    """Return the next run's stripe count on a fast link: runs of equal length, as few as memory allows."""
     most = max(1, min(RUN_STRIPES_MAX, RUN_BYTES_MAX // stripe_bytes))
     runs = -(-stripes_left // most)
     return -(-stripes_left // runs)
 
 
 class Rebuilder:
-    """Holders that fail or send wrong bytes are dropped from `holdings`."""
+    """Rebuilds fragments. Holders that fail or send corrupt data are dropped from `holdings`."""
 
     def __init__(self, network: Network, holdings: Holdings, at_hand: AtHand | None) -> None:
         self._network, self._holdings, self._at_hand = network, holdings, at_hand
@@ -62,25 +62,25 @@ class Rebuilder:
         self.liars: set[NodeID] = set()
 
     def next_run(self, stripes_left: int, wanted_count: int) -> int:
-        """How many stripes to rebuild together, if so many fragments of each are wanted."""
+        """Return how many stripes to rebuild together, given `wanted_count` fragments of each."""
         if not self._downloader.is_bulk():
             return 1
         stripes = self._holdings.record.stripes
         return run_length(stripes_left, max((shape.k + wanted_count) * shape.slot_bytes for shape in stripes))
 
     async def rebuild(self, wanted: Mapping[int, Sequence[int]]) -> dict[int, dict[int, bytes]]:
-        """Verified fragments by stripe and index.
+        """Return the verified fragments, by stripe and index.
 
         Raises:
-            NotEnoughFragments: of some stripe too few are good.
-            IntegrityError: a stripe was encoded wrongly.
+            NotEnoughFragments: a stripe has too few good fragments.
+            IntegrityError: a stripe was encoded incorrectly.
             LinkDown
         """
         sources = await self._first_sources(wanted)
         return {number: await self._rebuilt(number, indices, sources.pop(number)) for number, indices in wanted.items()}
 
     async def _first_sources(self, wanted: Mapping[int, Sequence[int]]) -> dict[int, _Sources]:
-        """By stripe: what the repairer holds and, for several stripes, what one request to each holder brings."""
+        """Collect, by stripe, the repairer's own fragments and, for several stripes, one batched request to each holder."""
         record, own = self._holdings.record, NodeID(self._network.key.public)
         found = {number: _Sources() for number in wanted}
         for number, sources in found.items() if self._at_hand is not None else ():
@@ -98,7 +98,7 @@ class Rebuilder:
         return found
 
     async def _rebuilt(self, number: int, wanted: Sequence[int], sources: _Sources) -> dict[int, bytes]:
-        """One wrong source spoils all that is made of it: so the k sources are hashed only where the result is wrong."""
+        """One corrupt source spoils every output, so the k sources are hashed only if an output is wrong."""
         shape, rows = self._holdings.record.stripes[number], self._holdings.record.records[number]
         have, unchecked = sources.have, sources.unchecked
         while True:
@@ -128,7 +128,7 @@ class Rebuilder:
     async def _download(
         self, shape: StripeShape, rows: Sequence[FragmentRecord], wanted: Sequence[int], have: Mapping[int, bytes | memoryview]
     ) -> list[Piece]:
-        """What is needed besides `have` to rebuild `wanted`. A failed download counts as a missing fragment.
+        """Download what is needed besides `have` to rebuild `wanted`. A failed download counts as a missing fragment.
 
         Raises:
             NotEnoughFragments, LinkDown
@@ -162,10 +162,7 @@ class Rebuilder:
 def _rebuild(
     shape: StripeShape, rows: Sequence[FragmentRecord], wanted: Sequence[int], have: Mapping[int, bytes | memoryview]
 ) -> dict[int, bytes]:
-    """
-    Raises:
-        IntegrityError: the fragments give one that is not what the record says.
-    """
+    """Decode the wanted fragments. Raises IntegrityError if one does not match its record."""
     made = decode(shape.k, shape.m, have, wanted)
     wrong = [index for index in made if not matches_record(rows[index], made[index])]
     if wrong:

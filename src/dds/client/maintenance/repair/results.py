@@ -10,23 +10,23 @@ from dds.primitives.ids import NodeID, SegmentID
 
 @dataclass(frozen=True, slots=True)
 class RepairedContent:
-    """One content. `live`, `needed`, `fragments`: of its segment that is worst off now; None: it is not known."""
+    """The result for one object. `live`, `needed` and `fragments` describe its weakest segment, and are None if unknown."""
 
     content: CID
     name: str
-    state: str  # "whole", "repaired", "waiting" (it can be read, and is not whole yet), "hopeless", "unknown"
+    state: str  # "whole", "repaired", "waiting" (readable but still degraded), "hopeless", "unknown"
     segments: int
-    made: int  # fragments that were made anew
+    made: int  # fragments rebuilt
     live: int | None
     needed: int | None
     fragments: int | None
-    problem: str | None = None  # why it is not whole
+    problem: str | None = None  # why it is still degraded
     hint: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class ExplainedSegment:
-    """`live`, `needed`, `fragments`: as of a RepairedContent. `repairer`: whose turn it is, where the ledger pays."""
+    """`live`, `needed`, `fragments`: as in RepairedContent. `repairer`: the scheduled repairer, on a paid network."""
 
     segment: SegmentID
     health: str  # "whole", "waiting", "due", "urgent", "at-once", "hopeless", "unknown"
@@ -35,12 +35,12 @@ class ExplainedSegment:
     fragments: int | None
     why: str
     repairer: NodeID | None = None
-    until_ms: int | None = None  # then it is the next holder's turn
+    until_ms: int | None = None  # when the next holder's turn begins
 
 
 @dataclass(frozen=True, slots=True)
 class NewHolder:
-    """A node that took fragments in a repair."""
+    """A node that received fragments in a repair."""
 
     node: NodeID
     written_bytes: int
@@ -48,11 +48,11 @@ class NewHolder:
 
 @dataclass(frozen=True, slots=True)
 class RepairResult:
-    """Over all contents; what several of them share counts once."""
+    """The totals for all objects. Shared segments count once."""
 
     contents: list[RepairedContent]
-    segments: int  # looked at
-    mended: int  # that got fragments
+    segments: int  # segments checked
+    mended: int  # segments that received fragments
     hopeless: int
     made: int  # fragments
     read_bytes: int

@@ -1,7 +1,7 @@
 """Repairs one segment: checks its holders, finds new ones for the missing fragments, and uploads only those fragments.
 
-    look -> what is missing -> places for it -> per stripe: read k good fragments, rebuild the missing ones, stage them
-         -> commit -> receipts to the ledger, where it pays -> look at what is still missing, a few times
+    check -> select nodes for missing fragments -> per stripe: read k good fragments, rebuild the missing ones, stage them
+          -> commit -> send receipts to the ledger, if any -> repeat for what is still missing, a few times
 
 Anyone who can read the segment can repair it, because all data is verifiable (rebuilder.py). An interrupted repair resumes,
 reusing committed and staged fragments.
@@ -39,33 +39,33 @@ from dds.transport.heap import keeping_freed
 from dds.wire.ledger import AddReceipts, HandOver
 from dds.wire.segment import FragmentRecord
 
-STRIPES_AT_ONCE: Final = 2  # of 10+6: some 20 MiB each while they are rebuilt
-ROUNDS_MAX: Final = 3  # after a round some of the new holders have failed, or old ones turned out to have nothing
-RESUMED_BYTES_MIN: Final = MIB  # a smaller share is sent again sooner than looked for
+STRIPES_AT_ONCE: Final = 2  # a 10+6 stripe takes about 20 MiB while it is rebuilt
+ROUNDS_MAX: Final = 3  # in a round, new holders may fail and old ones may turn out to have nothing
+RESUMED_BYTES_MIN: Final = MIB  # resending a smaller share is faster than searching for its upload
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentReport:
-    """What came of one segment. `there`: fragments, of `width`, that somebody holds who is counted on for it."""
+    """The outcome for one segment. `there`: how many of its `width` fragments are with their recognized holders."""
 
     segment_id: SegmentID
-    urgency: Urgency  # as it was found
+    urgency: Urgency  # before the repair
     k: int
     width: int
     loss_tolerance: int
-    share_bytes: int  # that one node keeps of it, at most
+    share_bytes: int  # the most that one node stores of it
     before: int
     there: int
     made: dict[int, NodeID] = field(default_factory=dict)  # new holders, by index
     read_bytes: int = 0
     written_bytes: int = 0
     written_to: dict[NodeID, int] = field(default_factory=dict)
-    holders: tuple[NodeID | None, ...] = ()  # by index, as they are now
+    holders: tuple[NodeID | None, ...] = ()  # current holders, by index
     encoding: bytes = field(default=b"", repr=False)  # signed
-    problem: str = ""  # why it is not whole
-    failing: tuple[str, ...] = ()  # in words, who of the ledger's holders does not count, and why
+    problem: str = ""  # why it is still degraded
+    failing: tuple[str, ...] = ()  # describes each of the ledger's holders that does not count, and why
 
     @property
     def is_whole(self) -> bool:
@@ -89,21 +89,20 @@ async def repair_segment(
     stripes: asyncio.Semaphore | None = None,
     damaged: int | None = None,
 ) -> SegmentReport:
-    """Look at a segment and repair what it lacks, whatever that is.
+    """Check a segment and rebuild every missing fragment.
 
     Args:
-        ledger: None where nobody pays.
-        named: who is said to hold it.
-        encoding: its signed encoding record, if that is known.
-        manifest: a signed one that names the segment: new holders keep it too.
-        at_hand: gives fragments that need not be read from others.
-        count: hears how many bytes went out, each time some did.
-        stripes: a `stripe_room` that it shares with others.
-        damaged: an index that the repairer holds itself, and is to be given anew.
-
+        ledger: None on an unpaid network.
+        named: the listed holders.
+        encoding: the signed encoding record, if known.
+        manifest: a signed manifest that names the segment, for the new holders to keep.
+        at_hand: returns local fragments, which need not be downloaded.
+        count: called with the byte count of each upload.
+        stripes: a `stripe_room` shared with other repairs.
+        damaged: an index that the repairer holds itself and needs rebuilt.
     Raises:
-        NotFoundError: nobody has its encoding record. UnavailableError: nobody pays for it.
-        RemoteError: the ledger does not answer.
+        NotFoundError: no node has the encoding record. UnavailableError: the segment is not paid for.
+        RemoteError: the ledger is unreachable.
     """
     one = _SegmentRepair(network, ledger, segment_id, named, encoding, manifest, at_hand, count, stripes or stripe_room())
     await one.look(damaged)
@@ -111,11 +110,10 @@ async def repair_segment(
 
 
 async def repair_for_put(network: Network, ledger: LedgerClient, segment_id: SegmentID) -> int:
-    """As a sponsor that cannot wait: silent holders are replaced as soon as they have missed an audit. How many fragments were
-    rebuilt; none where the ledger lets one of the silent stay, for the put has to store the blocks anew then.
+    """Repair for a sponsor that cannot wait: unreachable holders are replaced once they have missed one audit.
 
-    Raises:
-        DDSError: as of `repair_segment`.
+    Returns the number of fragments rebuilt. That is 0 if the ledger keeps an unreachable holder, because the put must then
+    store the blocks again. Raises as `repair_segment`.
     """
     one = _SegmentRepair(network, ledger, segment_id, (), b"", None, None, lambda sent: None, stripe_room())
     await one.look()
@@ -123,14 +121,14 @@ async def repair_for_put(network: Network, ledger: LedgerClient, segment_id: Seg
 
 
 def stripe_room() -> asyncio.Semaphore:
-    """What bounds the memory of all segments that are repaired with it."""
+    """Create a semaphore that bounds the memory of all repairs that share it."""
     return asyncio.Semaphore(STRIPES_AT_ONCE)
 
 
 async def check_segment(
     network: Network, ledger: LedgerClient | None, segment_id: SegmentID, named: Sequence[NodeID] = (), *, encoding: bytes = b""
 ) -> SegmentReport:
-    """The same without repairing anything: how it is. Raises as `repair_segment` does."""
+    """Report a segment's state without repairing it. Raises as `repair_segment`."""
     one = _SegmentRepair(network, ledger, segment_id, named, encoding, None, None, lambda sent: None, stripe_room())
     await one.look()
     return one.result()
@@ -139,7 +137,7 @@ async def check_segment(
 async def open_stored(
     network: Network, ledger: LedgerClient, segment_id: SegmentID, at_hand: AtHand | None = None
 ) -> StoredSegment:
-    """Raises as `repair_segment` does."""
+    """Open a segment for reading stripe by stripe. Raises as `repair_segment`."""
     one = _SegmentRepair(network, ledger, segment_id, (), b"", None, at_hand, lambda sent: None, stripe_room())
     await one.look()
     return one.stored()
@@ -158,16 +156,16 @@ class _SegmentRepair:
     stripes: asyncio.Semaphore
     _holdings: Holdings = field(init=False)
     _assigned: Assigned | None = None
-    _found: Worst = field(init=False)  # how it was when it was looked at first
+    _found: Worst = field(init=False)  # the state before the repair
     _before: int = 0
     _made: dict[int, NodeID] = field(default_factory=dict)
-    _avoid: set[NodeID] = field(default_factory=set)  # sent wrong bytes, or did not take what it was given
+    _avoid: set[NodeID] = field(default_factory=set)  # nodes that sent corrupt data or rejected their share
     _written: dict[NodeID, int] = field(default_factory=dict)
     _problem: str = ""
     _rebuilder: Rebuilder = field(init=False)
 
     async def repair(self) -> SegmentReport:
-        """What `look` has found missing."""
+        """Rebuild the fragments that `look` found missing."""
         for _ in range(ROUNDS_MAX):
             missing = self._missing()
             if not missing or self._found.urgency == Urgency.HOPELESS:
@@ -198,7 +196,7 @@ class _SegmentRepair:
         self._rebuilder = Rebuilder(self.network, self._holdings, self.at_hand)
         if damaged is not None:
             self._holdings.drop(damaged, NodeID(self.network.key.public))
-        if self._assigned is not None:  # who proves nothing to the witnesses is not believed without a proof here
+        if self._assigned is not None:  # holders that fail their audits must prove their fragments here
             await keep_proven(self.network, self._holdings, self._assigned.away)
         self._found = worst_stripe(self._holdings.record, self._holdings.there)
         self._before = self._holdings.record.width - len(self._missing())
@@ -214,7 +212,7 @@ class _SegmentRepair:
         return StoredSegment(record, stripe_data)
 
     def _missing(self) -> list[int]:
-        """Indices that nobody holds who is counted on for it."""
+        """Return the indices that no recognized holder has."""
         if self._assigned is not None:
             return [index for index in self._assigned.missing(self._holdings) if index not in self._made]
         return sorted(set(range(self._holdings.record.width)) - self._holdings.there)
@@ -258,10 +256,10 @@ class _SegmentRepair:
             return self.named[index]
         return holders[0] if holders else None
 
-    # -- who takes it -----------------------------------------------------------------------------------------------------
+    # -- choosing new holders ---------------------------------------------------------------------------------------------
 
     async def replace_silent(self) -> bool:
-        """Have successors drawn for silent holders that the ledger still counts on; whether it agrees for all of them."""
+        """Ask the ledger to replace unreachable holders that it still lists. Returns whether it agreed for all of them."""
         ledger, known = self.ledger, self._assigned
         if ledger is None or known is None or self._found.urgency == Urgency.HOPELESS:
             return False
@@ -276,10 +274,10 @@ class _SegmentRepair:
         return True
 
     async def _open(self, missing: Sequence[int]) -> list[NewShare]:
-        """New holders that answer, for as many of the missing indices as there are."""
+        """Start uploads to reachable new holders, for as many of the missing indices as possible."""
         if self.ledger is None or self._assigned is None:
             return await self._open_drawn(missing)
-        if self._made or self._avoid:  # a round has changed what the ledger has
+        if self._made or self._avoid:  # an earlier round changed the ledger entry
             self._assigned = await assigned(self.ledger, self.segment_id)
         places = await paid_places(self.network, self.ledger, self._assigned, self._holdings, self._avoid)
         self._problem = places.why
@@ -291,7 +289,7 @@ class _SegmentRepair:
         return [share for share, takes in zip(shares, answers, strict=True) if takes]
 
     async def _open_drawn(self, missing: Sequence[int]) -> list[NewShare]:
-        """Where nobody pays: whoever has some of it from an interrupted repair, then nodes of a new draw."""
+        """On an unpaid network, prefer nodes with fragments from an interrupted repair, then select new ones."""
         begun = await self._begun(missing)
         left = [index for index in missing if index not in begun]
         drawn = draw_places(self.network, self._holdings, len(left), {*self._avoid, *begun.values()})
@@ -336,7 +334,7 @@ class _SegmentRepair:
         holdings = self._holdings
         return NewShare(self.network, place, holdings.record, holdings.encoding, is_there=holdings.has(place.index, place.node))
 
-    # -- moving it --------------------------------------------------------------------------------------------------------
+    # -- uploading --------------------------------------------------------------------------------------------------------
 
     async def _fill(self, shares: Sequence[NewShare]) -> None:
         """Send each new holder what it lacks. Raises as `Rebuilder.rebuild` does."""
@@ -361,10 +359,10 @@ class _SegmentRepair:
         with keeping_freed((STRIPES_AT_ONCE + 1) * RUN_BYTES_MAX):  # fresh pages for each run cost a tenth of the CPU
             await gather_all([move() for _ in range(len(waiting))])
 
-    # -- keeping it -------------------------------------------------------------------------------------------------------
+    # -- committing -------------------------------------------------------------------------------------------------------
 
     async def _commit(self, shares: Sequence[NewShare]) -> bool:
-        """Whether every share is held for good now, and the ledger knows."""
+        """Commit the shares. Returns whether all are stored durably and recorded on the ledger."""
         ticket = b"" if self.ledger is None else (await self.ledger.proven([(SEGMENTS, self.segment_id)]))[1]
         kept = await gather_all([share.commit(self.manifest, ticket) for share in shares])
         for share, is_kept in zip(shares, kept, strict=True):
@@ -380,14 +378,14 @@ class _SegmentRepair:
         return len(held) == len(shares)
 
     async def _tell(self, shares: Sequence[NewShare]) -> list[NewShare]:
-        """Give the ledger the receipts that it waits for; whose it has taken."""
+        """Send the pending receipts to the ledger, and return the shares that it now recognizes."""
         pending = sorted((share for share in shares if share.place.is_pending), key=lambda share: share.place.index)
         if self.ledger is None or not pending:
             return list(shares)
         done = [share for share in shares if not share.place.is_pending]
         try:
             await self.ledger.submit(self.network.key, AddReceipts(self.segment_id, [share.receipt for share in pending]))
-        except LedgerRefused:  # one that does not hold must not keep the others out
+        except LedgerRefused:  # one invalid receipt must not block the others
             bodies = [AddReceipts(self.segment_id, [share.receipt]) for share in pending]
             outcomes = await self.ledger.submit_many(self.network.key, bodies)
             for share, outcome in zip(pending, outcomes, strict=True):

@@ -16,7 +16,7 @@ from dds.wire.ledger import ExtendSegments, SetContract, SetRenewing, TopUp, Wit
 
 
 def plan_handover(segment: bytes, entry: Segment, source: Contract, name: str, target: Contract | None, cost: int) -> Handover:
-    """`target`: the contract called `name`, if it is open. `cost`: the most that the new encoding takes.
+    """`target`: the contract called `name`, if it is open. `cost`: the maximum cost of the new encoding.
 
     Raises:
         InputError: only one of the two contracts renews its content.
@@ -42,7 +42,7 @@ def plan_handover(segment: bytes, entry: Segment, source: Contract, name: str, t
 
 
 async def complete_handover(ledger: LedgerClient, key: SigningKey, plan: Handover) -> bool:
-    """Whether the segment has moved; if so, term and escrow have followed it. Safe to repeat."""
+    """If the segment has moved, transfer its term and escrow and return True. Safe to repeat."""
     params, chain, entry, source, target = await ledger.find_many(
         [(PARAMS, b""), (CHAIN, b""), (SEGMENTS, plan.segment), (CONTRACTS, plan.source), (CONTRACTS, plan.target)]
     )
@@ -70,7 +70,7 @@ async def complete_handover(ledger: LedgerClient, key: SigningKey, plan: Handove
 
 
 async def _fill(ledger: LedgerClient, key: SigningKey, plan: Handover, level: int) -> int:
-    """Raise the target's free escrow to `level`, as far as the account allows; returns what it has beyond that."""
+    """Raise the target's free escrow to `level`, as far as the account allows. Returns any excess above `level`."""
     target, account = await ledger.find_many([(CONTRACTS, plan.target), (ACCOUNTS, key.public)])
     missing: int = level - target.withdrawable
     if (amount := min(missing, plan.moved_max, account.balance)) > 0:

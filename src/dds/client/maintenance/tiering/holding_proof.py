@@ -1,7 +1,7 @@
 """Verifies that a node stores what it signed a receipt for, by requesting random leaves with their Merkle paths.
 
-Decides how many leaves are asked for, and how often. Does not decide what follows from it. It is a check of one's
-own, at once; what the ledger pays and punishes by are audits (docs/spec/proofs.md).
+Decides how many leaves to request and how often; the caller handles a failure. This is the client's own immediate check. The
+ledger's payments and penalties depend on audits instead (docs/spec/proofs.md).
 Source: docs/spec/tiering.md, "Moving"; docs/spec/wire.md.
 """
 
@@ -23,7 +23,7 @@ from dds.runtime.tasks import gather_all
 from dds.wire.segment import EncodingRecord
 
 ATTEMPTS: Final = 3
-PAUSE_S: Final = 0.5  # between them
+PAUSE_S: Final = 0.5  # between attempts
 TIMEOUT_S: Final = 10.0
 LEAVES_CHECKED: Final = 3
 
@@ -31,10 +31,10 @@ LEAVES_CHECKED: Final = 3
 async def check_new_segment(
     network: Network, closed: ClosedSegment, encoding: bytes, holders: Sequence[NodeID], source: random.Random
 ) -> None:
-    """Every holder proves some of its leaves, and a block comes back through the new encoding.
+    """Make every holder prove some leaves, and read one block back through the new encoding.
 
     Raises:
-        UnavailableError: one does not.
+        UnavailableError: a holder failed.
     """
     await gather_all([prove_holding(network, closed.record, index, node, source) for index, node in enumerate(holders)])
     segment = Segment(closed.record.segment_id, closed.record, encoding, network.key.public)
@@ -43,11 +43,7 @@ async def check_new_segment(
 
 
 async def prove_holding(network: Network, record: EncodingRecord, index: int, node: NodeID, source: random.Random) -> None:
-    """Returns when `node` has proven some leaves of fragment `index`.
-
-    Raises:
-        UnavailableError: it does not, though it was asked ATTEMPTS times.
-    """
+    """Make `node` prove some leaves of fragment `index`. Raises UnavailableError after ATTEMPTS failures."""
     why = ""
     for attempt in range(ATTEMPTS):
         if attempt:
@@ -62,7 +58,7 @@ async def prove_holding(network: Network, record: EncodingRecord, index: int, no
 
 
 async def _ask_for_leaves(network: Network, record: EncodingRecord, index: int, node: NodeID, source: random.Random) -> str:
-    """Empty, or what is wrong."""
+    """Return the reason for a failure, or an empty string."""
     held = record.fragments_of(index)
     for _ in range(LEAVES_CHECKED):
         _, fragment = source.choice(held)

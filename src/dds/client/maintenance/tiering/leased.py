@@ -41,11 +41,11 @@ async def move_leased(
     at_hand: AtHand,
     give_manifests: Callable[[Sequence[NodeID]], Awaitable[object]],
 ) -> int:
-    """Returns the bytes sent.
+    """Move the segment and return the bytes sent.
 
     Raises:
-        IntegrityError: the segment does not give the encoding that its publisher named.
-        DDSError: it cannot be read, too few nodes take it or prove it, or the ledger refuses.
+        IntegrityError: re-encoding does not produce the encoding that the publisher named.
+        DDSError: the segment cannot be read, too few nodes accept or prove it, or the ledger refuses.
     """
     segment_id, upload = SegmentID(lease.segment_id), UploadID(lease.identifier[:UPLOAD_ID_BYTES])
 

@@ -1,4 +1,4 @@
-"""The manifests of other content that shares a segment which moves: small posts packed together, or versions of a directory.
+"""Copies the manifests of other objects that share a moving segment, such as packed posts or versions of a directory.
 
 A node deletes a manifest once it holds none of its segments, so the new holders get them before the old ones are released.
 """
@@ -27,10 +27,11 @@ def names_segment(manifest: Manifest, segment: SegmentID) -> bool:
 async def copy_manifest(
     network: Network, catalog: Catalog, note: ContentNote, segment: SegmentID, to: Sequence[NodeID], copies: int
 ) -> list[NodeID]:
-    """The nodes that took it; none if it does not belong with this segment, or no longer exists.
+    """Copy a manifest to the new holders and return those that accepted it. Returns none if the manifest does not belong with
+    this segment or no longer exists.
 
     Raises:
-        UnavailableError: too few took it.
+        UnavailableError: too few nodes accepted it.
     """
     raw = await asyncio.to_thread(catalog.care.manifest, note.cid)
     if raw is None:  # put by an older release
@@ -47,7 +48,7 @@ async def copy_manifest(
 
 
 async def note_reencoded(network: Network, catalog: Catalog, note: ContentNote, keepers: Sequence[NodeID]) -> None:
-    """A segment of this content has other stripes now, and its class is unchanged."""
+    """Record that one of the object's segments was re-encoded, without changing its class."""
     tier = await asyncio.to_thread(catalog.tier, note.cid)
     same = Tier(note.class_name, tier.k, tier.m)
     await asyncio.to_thread(catalog.note_move, note.cid, same, network.now_ms(), keepers or note.holders)

@@ -64,32 +64,32 @@ from dds.wire.manifest import SegmentRow
 from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord, IndexEntry, StripeShape
 
-READ_BYTES: Final = 8 * MIB  # stored bytes asked for at once while a segment is read
+READ_BYTES: Final = 8 * MIB  # stored bytes per read request
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The class that a content is moved to."""
+    """The class that an object is moved to."""
 
     class_name: str  # of the encoding
     geometry: Geometry
 
     @property
     def is_named(self) -> bool:
-        """Whether the class's name says its geometry."""
+        """Whether the class name determines the geometry."""
         return self.class_name not in (CUSTOM_CLASS, *SIZED_CLASSES, ARCHIVE_CLASS)
 
     @property
     def contract_name(self) -> str:
-        """What the contract that pays is called."""
+        """The name of the paying contract."""
         return contract_class(self.class_name, *self.geometry)
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentStanding:
-    """What a content takes, over all nodes; rent in base units for 720 epochs, 0 where nobody pays."""
+    """An object's total size on all nodes, and its rent in base units for 720 epochs (0 on an unpaid network)."""
 
     class_names: tuple[str, ...]
     stored_bytes: int
@@ -110,13 +110,13 @@ class MovePlan:
 
 @dataclass(frozen=True, slots=True)
 class MoveResult:
-    """`before` and `after` are as stored and as paid for."""
+    """The result of a move. `before` and `after` give the stored size and the rent."""
 
     content: CID
     class_name: str
     geometry: str
     segments: int
-    moved: int  # the others were there already
+    moved: int  # the other segments were already in the target class
     sent_bytes: int
     before: SegmentStanding
     after: SegmentStanding
@@ -126,27 +126,27 @@ class MoveResult:
 
 @dataclass(slots=True)
 class _Part:
-    """One segment of the content, before it is moved."""
+    """One of the object's segments before the move."""
 
     row: SegmentRow
     data_bytes: int
-    class_name: str  # that it has now
-    stored_bytes: int  # by all its holders
-    shapes: list[StripeShape]  # it will have
+    class_name: str  # the current class
+    stored_bytes: int  # on all its holders
+    shapes: list[StripeShape]  # the stripes after the move
     paid: LedgerSegment | None  # its entry on the ledger
-    is_there: bool  # in the target class
+    is_there: bool  # already in the target class
 
 
 @dataclass(slots=True)
 class Move:
-    """One move. Use `run`, once."""
+    """One move. Call `run` once."""
 
     network: Network
     catalog: Catalog
     spool_dir: Path
     note: ContentNote
     target: Target
-    desk: PutPayment | None  # None where nobody pays
+    desk: PutPayment | None  # None on an unpaid network
     on_plan: Callable[[MovePlan], None] = lambda plan: None
     progress: Callable[[Progress], None] = lambda progress: None
     only: SegmentID | None = None  # move just this segment; the content keeps its class
@@ -155,11 +155,10 @@ class Move:
     _random: random.Random = field(default_factory=random.SystemRandom)
 
     async def run(self) -> MoveResult:
-        """
-        Raises:
-            InputError: not this home's content, a segment that others pay for too, or a quote that was declined.
-            UnavailableError: too few nodes, or one that did not prove what it took; the old encoding is as it was. Running it
-                again goes on where it stopped.
+        """Raises:
+        InputError: the content is not this home's, others also pay for a segment, or the quote was declined.
+        UnavailableError: there are too few nodes, or one failed its proof. The old encoding is intact, and running the move
+        again resumes it.
         """
         resolver, fetcher = Resolver(self.network), Fetcher(self.network)
         try:
@@ -175,7 +174,7 @@ class Move:
         finally:
             resolver.close()
 
-    # -- looking ----------------------------------------------------------------------------------------------------------
+    # -- planning ---------------------------------------------------------------------------------------------------------
 
     async def _part(self, blocks: ContentBlocks, row: SegmentRow) -> _Part:
         segment = await blocks.load_index(row)
@@ -191,22 +190,22 @@ class Move:
         paid, is_there = None, (record.class_name, list(record.stripes)) == (self.target.class_name, shapes)
         if self.desk is not None:
             paid, is_there = await self._paid(self.desk, row.segment_id, shapes)
-            if sha256(record.encode()) != paid.encoding_hash:  # a move ended between the ledger and this home's catalog
+            if sha256(record.encode()) != paid.encoding_hash:  # a move reached the ledger but not this home's catalog
                 await asyncio.to_thread(self.catalog.forget_segment, row.segment_id)
                 record = segment.record
         return _Part(row, record.data_bytes, record.class_name, stored_bytes(record.stripes), shapes, paid, is_there)
 
     async def _known_record(self, segment: Segment) -> EncodingRecord:
-        """The encoding that this home knows as the present one, else the one that was found."""
+        """Return the encoding recorded in the catalog, or else the one found on the network."""
         cached = await asyncio.to_thread(self.catalog.segment, segment.segment_id)
         opened = None if cached is None else open_segment(cached.encoding_raw, segment.segment_id, self.network.name)
         return segment.record if opened is None else opened.record
 
     async def _paid(self, desk: PutPayment, segment_id: SegmentID, shapes: Sequence[StripeShape]) -> tuple[LedgerSegment, bool]:
-        """The segment's entry, and whether the target contract pays for it in the target's geometry already.
+        """Return the segment's entry, and whether the target contract already pays for it in the target geometry.
 
         Raises:
-            InputError, UnavailableError: it is not for this home to move, or not now.
+            InputError, UnavailableError: this home cannot move it, or not now.
         """
         chain, entry = await desk.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
         name = f"segment {id_text(segment_id)[:16]}"
@@ -259,7 +258,7 @@ class Move:
     # -- moving -----------------------------------------------------------------------------------------------------------
 
     async def _move_all(self, blocks: ContentBlocks, found: Found, parts: Sequence[_Part]) -> list[NodeID]:
-        """Returns who holds the last segment, and with it the manifest; none where nothing was moved."""
+        """Move the segments and return the manifest's new holders, or none if nothing was moved."""
         moving = [part for part in parts if not part.is_there]
         if not moving:
             return []
@@ -310,7 +309,7 @@ class Move:
         return outcome.holders
 
     async def _sharing(self, segment: SegmentID) -> list[ContentNote]:
-        """The home's other content that lies in this segment."""
+        """Return the home's other objects in this segment."""
         others = [note for note in await asyncio.to_thread(all_contents, self.catalog) if note.cid != self.note.cid]
         needs = await needs_of_home(self.network, self.catalog, others)
         return [note for note in others if segment in needs.get(note.cid, ())]
@@ -320,7 +319,7 @@ class Move:
         return tagged_hash(b"dds/move-source/v1", self.network.key.public, part.row.segment_id, shape.encode())
 
     async def _old_holders(self, part: _Part) -> set[NodeID]:
-        """Nobody should keep two shares of a segment; the ledger takes no such encoding."""
+        """Return the nodes to exclude. No node should hold two shares of a segment, and the ledger refuses such an encoding."""
         if self.desk is None or part.paid is None:
             cached = await asyncio.to_thread(self.catalog.segment, part.row.segment_id)
             if cached is not None:
@@ -339,7 +338,7 @@ class Move:
         """Read the segment batch by batch, and send it stripe by stripe.
 
         Raises:
-            IntegrityError: what was read does not give the same segment.
+            IntegrityError: the blocks that were read do not produce the same segment.
         """
         segment = await blocks.load_index(part.row)
         assert segment.entries is not None, "loaded"
@@ -364,14 +363,14 @@ class Move:
     async def _check_or_forget(
         self, closed: ClosedSegment, encoding: bytes, outcome: SegmentOutcome, upload_id: UploadID
     ) -> None:
-        """After a failed check the next run begins anew, with a draw of its own."""
+        """Check the new segment. On failure, drop the upload so that the next run starts over with new nodes."""
         try:
             await check_new_segment(self.network, closed, encoding, outcome.holders, self._random)
         except DDSError:
             await asyncio.to_thread(self.catalog.close_upload, upload_id)
             raise
 
-    # -- the end ----------------------------------------------------------------------------------------------------------
+    # -- finishing --------------------------------------------------------------------------------------------------------
 
     def _count(self, sent: int) -> None:
         self._sent_bytes += sent
@@ -417,7 +416,7 @@ class Move:
 
 
 def batches(entries: Sequence[IndexEntry]) -> Iterator[list[IndexEntry]]:
-    """Entries in order, about READ_BYTES of stored bytes together."""
+    """Group the entries, in order, into batches of about READ_BYTES of stored data."""
     batch: list[IndexEntry] = []
     size = 0
     for entry in entries:

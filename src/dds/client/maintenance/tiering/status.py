@@ -37,10 +37,10 @@ from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.wire.manifest import SegmentRow
 from dds.wire.retrieval import PopularityReply, PopularityRequest
 
-SEGMENTS_ASKED_MAX: Final = 16  # of one content, spread over it: readers seldom take one end of a file only
+SEGMENTS_ASKED_MAX: Final = 16  # per object, sampled evenly, since readers seldom read only one end of a file
 POPULARITY_TIMEOUT_S: Final = 3.0
 POPULARITY_REPLY_BYTES_MAX: Final = 16 << 10
-CONTENTS_PER_PAGE: Final = 200  # as many as one edge is asked for at once
+CONTENTS_PER_PAGE: Final = 200  # also the size of one request to an edge
 EDGES_ASKED_MAX: Final = 256
 NODES_ASKED_AT_ONCE: Final = 32
 
@@ -49,40 +49,40 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Automatic:
-    """How an object's holders move it."""
+    """The state of an object's automatic tiering."""
 
-    segments: int  # of the object
-    allowed: int  # of them, with a consent
-    archived: int  # of them, in the archive now
-    after_epochs: int  # without reads; the longest
-    waits_for: str  # why a segment could not move now whatever its reads; empty: nothing is in the way
+    segments: int  # all its segments
+    allowed: int  # those with a consent
+    archived: int  # those now in the archive
+    after_epochs: int  # the longest idle time before archiving
+    waits_for: str  # why a segment cannot move now, regardless of its reads; empty if nothing blocks it
 
 
 @dataclass(frozen=True, slots=True)
 class TierStatus:
-    """One content of this home."""
+    """The tiering status of one object."""
 
     content: CID
     name: str
     class_name: str
     size_bytes: int
-    reads: int | None  # thousandths, faded: the larger of what holders and what edges say; None: no holder could be asked
-    edge_reads: int  # what edges say, as far as it counts
-    idle_days: int  # since the last whole read, at least
-    archive_after_days: int  # for this content; 0: never
+    reads: int | None  # in thousandths, decayed; the larger of the holders' and the edges' counts; None if no holder answered
+    edge_reads: int  # the part of the edges' count that is credited
+    idle_days: int  # at least this long since the last full read
+    archive_after_days: int  # for this object; 0: never
     recommendation: Recommendation
-    automatic: Automatic | None = None  # None: no segment of it has a consent
+    automatic: Automatic | None = None  # None if no segment has a consent
 
 
 class TierReporter:
-    """Looks at contents one by one."""
+    """Collects the tiering status of a home's objects."""
 
     def __init__(self, network: Network, catalog: Catalog, archive_after_days: int) -> None:
         self._network, self._catalog, self._archive_after_days = network, catalog, archive_after_days
         self._room = asyncio.Semaphore(NODES_ASKED_AT_ONCE)
 
     async def all(self) -> AsyncIterator[TierStatus]:
-        """Every content of this home, the newest first."""
+        """Yield the status of every object, newest first."""
         last: ContentNote | None = None
         while page := await asyncio.to_thread(self._page, last):
             at_edges = await self._ask_edges(page)
@@ -95,7 +95,7 @@ class TierReporter:
         return self._catalog.contents(after=after, limit=CONTENTS_PER_PAGE)
 
     async def _automatic(self, notes: Sequence[ContentNote]) -> dict[CID, Automatic]:
-        """Of those with a consent; of none if the identity never had a budget, or the ledger does not answer."""
+        """Return the state of objects with a consent. Empty if the identity never had a budget or the ledger is unreachable."""
         ledger, publisher = self._network.configured_ledger(), self._network.key.public
         try:
             if ledger is None or (budget := await ledger.find(MOVE_BUDGETS, publisher)) is None:
@@ -128,7 +128,7 @@ class TierReporter:
         return TierStatus(note.cid, note.name, class_name, note.size_bytes, reads, at_edges, idle, wait.days, advice, automatic)
 
     async def reads(self, note: ContentNote) -> int | None:
-        """Thousandths of reads of a content, as those who hold it say; None where none of them could be asked."""
+        """Return the object's reads in thousandths, according to its holders, or None if they could not be asked."""
         resolver = Resolver(self._network)
         try:
             found = await own_manifest(self._network, resolver, note)
@@ -144,7 +144,7 @@ class TierReporter:
         return content_reads(segment_reads(_k_of(segment), said[segment.segment_id]) for segment in segments)
 
     async def _segment(self, resolver: Resolver, row: SegmentRow) -> Segment:
-        """The segment with its present holders: as this home remembers them, else as others say."""
+        """Load the segment with its current holders, from the catalog or else from the network."""
         cached = await asyncio.to_thread(self._catalog.segment, row.segment_id)
         if cached is not None:
             segment = open_segment(cached.encoding_raw, row.segment_id, self._network.name)
@@ -157,7 +157,7 @@ class TierReporter:
         return segment
 
     async def _ask(self, segments: Sequence[Segment]) -> dict[SegmentID, dict[int, int]]:
-        """By segment and fragment index, what the holder says."""
+        """Return the holders' read counts, by segment and fragment index."""
         asked: dict[NodeID, list[tuple[SegmentID, int]]] = {}
         for segment in segments:
             for index in range(segment.record.width):
@@ -171,7 +171,7 @@ class TierReporter:
         return said
 
     async def _ask_edges(self, notes: Sequence[ContentNote]) -> dict[CID, int]:
-        """Thousandths of reads that the known edges say they answered, the near ones asked first."""
+        """Return the reads, in thousandths, that known edges report. Nearby edges are asked first."""
         edges = [node for node, _ in sorted(self._network.edges(), key=lambda each: not each[1])][:EDGES_ASKED_MAX]
         request = PopularityRequest([], [note.cid for note in notes])
         answers = await gather_all([self._popularity(node, request) for node in edges])
@@ -187,7 +187,7 @@ class TierReporter:
         return [] if reply is None else reply.reads
 
     async def _popularity(self, node: NodeID, request: PopularityRequest) -> PopularityReply | None:
-        """None where nothing comes that fits the question."""
+        """Return the node's reply, or None if it fails or does not match the request."""
         try:
             async with self._room:
                 reply = await self._network.client.call(
@@ -232,6 +232,6 @@ def _k_of(segment: Segment) -> int:
 
 
 def _goes_back_to(tier: TierNote) -> Tier | None:
-    """What the content was before; None too where that was custom, put by a release that did not note its geometry."""
+    """Return the object's previous class. None if it was a custom class whose geometry an older release did not record."""
     before = tier.before
     return None if before is None or (before.class_name == CUSTOM_CLASS and before.k is None) else before

@@ -1,4 +1,4 @@
-"""Which segments of content that was put with no class named can be upgraded now, to what, and why others cannot. No I/O.
+"""Plans upgrades of content that was put with no class named: which segments can move now, and why others cannot. No I/O.
 
 Source: docs/manual/network.md, "Growth".
 """
@@ -22,7 +22,7 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.terms import Books
 from dds.storage.client_state.catalog import ContentNote
 
-NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # for any upgrade
+NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # enough for any upgrade
 PUT_AGAIN: Final = "put it again to store it in the current default class"
 
 
@@ -33,10 +33,10 @@ class Step:
     segment: SegmentID
     contents: tuple[ContentNote, ...]
     target: Target
-    stored_bytes: int  # afterwards
+    stored_bytes: int  # after the upgrade
     cost: int  # rent and fee at today's price
     refund: int  # the unused rent of the old encoding
-    is_within_limit: bool  # it costs no more than the old encoding would at the price limit that the creator accepted
+    is_within_limit: bool  # costs no more than the old encoding would at the price limit that the creator accepted
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class UpgradePlan:
         return list(dict.fromkeys(note for step in self.steps for note in step.contents))
 
     def notes(self) -> list[str]:
-        """What a listing says about it."""
+        """Return the notes for a listing."""
         groups: dict[str, list[ContentNote]] = {}
         if self.steps:
             approval = "" if all(step.is_within_limit for step in self.steps) else " (the cost needs your approval)"
@@ -75,13 +75,13 @@ class Narrow:
 
     @property
     def sized_by(self) -> int:
-        """The bytes that choose its geometry. Every holder of an anchor keeps a whole copy, so it counts as little data."""
+        """The size that determines its geometry. Every holder of an anchor keeps a whole copy, so an anchor counts as small."""
         size = data_bytes(self.entry.stripes)
         return min(size, WIDE_BYTES_MIN - 1) if self.is_anchor else size
 
 
 def narrow_segments(found: HomeTerms) -> list[Narrow]:
-    """Of `found.notes`, which were all put with no class named."""
+    """Return the narrow segments of `found.notes`, which must all have been put with no class named."""
     users: dict[SegmentID, list[ContentNote]] = {}
     for note in found.notes:
         for segment in () if found.terms[note.cid].is_over else found.needs.get(note.cid, ()):
@@ -92,7 +92,7 @@ def narrow_segments(found: HomeTerms) -> list[Narrow]:
 
 
 def without_consent(found: HomeTerms) -> list[Narrow]:
-    """Those that their holders could widen if they were allowed to."""
+    """Return the narrow segments that their holders could widen if they had a consent."""
     own = {} if found.books is None else found.books.contracts
     return [
         each
@@ -149,7 +149,7 @@ def _step(books: Books, narrow: Narrow, nodes: int, more_spares: bool) -> Step |
 
 
 def obstacle(books: Books, entry: Segment) -> str:
-    """Why the ledger would refuse to re-encode a segment, or why that would change who pays for it; empty if nothing."""
+    """Explain why the ledger would refuse to re-encode a segment, or why that would change its payers; empty if neither."""
     contract = books.contracts.get(entry.sponsors[0].contract) if len(entry.sponsors) == 1 else None
     if contract is None or contract.class_name.partition("-")[0] not in (*SIZED_CLASSES, FALLBACK_CLASS):
         return f"another contract also relies on its data: {PUT_AGAIN}"
