@@ -1,7 +1,7 @@
 """One member of a ledger shared by untrusting operators: CometBFT orders the transactions, and the local replica applies them.
 
-Decides how a transaction goes to the local CometBFT and when it is final: when this replica has made its block durable. Does
-not start CometBFT, nor choose validators (docs/manual/engines.md).
+Transactions go to the local CometBFT, and are final once this replica has made their block durable. This module neither starts
+CometBFT nor chooses validators (docs/manual/engines.md).
 Source: docs/spec/ledger.md, "Blocks"; docs/why/ledger.md.
 """
 
@@ -27,17 +27,16 @@ from dds.storage.ledger_state.checkpoint_file import CheckpointShelf
 from dds.wire.ledger_api import Head
 
 SUBMIT_TIMEOUT_S: Final = 30.0
-AGAIN_S: Final = 3.0  # what is in no block after so long is handed over again: CometBFT forgets what waits when it restarts
+AGAIN_S: Final = 3.0  # resubmission interval: CometBFT loses its mempool when it restarts
 STATUS_EVERY_S: Final = 1.0
-LATE_MS_MAX: Final = 30_000  # of a block, for rounds whose proposer is down
-USED: Final = Outcome(0, BAD_NONCE, "the same transaction was already submitted")  # they count once, for who sent them first
+LATE_MS_MAX: Final = 30_000  # how late a block may be, allowing for rounds whose proposer is down
+USED: Final = Outcome(0, BAD_NONCE, "the same transaction was already submitted")  # the first submitter gets the real outcome
 
 
 class AbciEngine:
     """An `Engine`; it closes its replica when it stops.
 
-    `listen`: where CometBFT finds us, its `proxy_app`; `rpc`: where we find it, http://host:port. `shelf`: where the host's
-    checkpoints are.
+    `listen` is CometBFT's `proxy_app`, and `rpc` its address as http://host:port. `shelf` holds the host's checkpoints.
     """
 
     name = "abci"
@@ -73,7 +72,7 @@ class AbciEngine:
         return f"no new block for {age_ms // 1000:,} s: CometBFT is catching up, or has no quorum"
 
     async def start(self) -> None:
-        """Let CometBFT dial. Until it does reads are answered, and `submit` is not.
+        """Listen for CometBFT. Until it connects, reads work but `submit` does not.
 
         Raises:
             ConfigError: the address cannot be bound.
@@ -83,7 +82,7 @@ class AbciEngine:
         self._catching_up = asyncio.create_task(self._catch_up())
 
     async def _catch_up(self) -> None:
-        """Returns once CometBFT takes part in consensus."""
+        """Wait until CometBFT takes part in consensus."""
         while True:
             await asyncio.sleep(STATUS_EVERY_S)
             with suppress(UnavailableError, KeyError, TypeError):
@@ -99,13 +98,13 @@ class AbciEngine:
         await asyncio.to_thread(self._replica.close)
 
     async def let_go(self, height: int) -> None:
-        """CometBFT learns it with the next block (abci_app.py)."""
+        """Nothing to do: CometBFT is told with the next block (abci_app.py)."""
 
     async def submit(self, raws: Sequence[bytes]) -> list[Outcome]:
-        """As engines/port.py says. What CometBFT does not take into a block has an outcome of height 0.
+        """See engines/port.py. A transaction that CometBFT keeps out of blocks has an outcome of height 0.
 
         Raises:
-            UnavailableError: CometBFT is not there or full, or no block came in time.
+            UnavailableError: CometBFT is unreachable or full, or no block came in time.
         """
         problems = await asyncio.to_thread(self._replica.screen, raws)
         sound = [raw for raw, problem in zip(raws, problems, strict=True) if problem is None]
@@ -113,10 +112,10 @@ class AbciEngine:
         return [next(judged) if problem is None else Outcome(0, problem.code, problem.message) for problem in problems]
 
     async def _order(self, raws: Sequence[bytes]) -> list[Outcome]:
-        """The outcomes of transactions that are sound.
+        """Submit well-formed transactions, and return their outcomes.
 
-        CometBFT may forget them (its mempool is in memory alone), or refuse one whose nonce another has that waits there.
-        Neither says what becomes of them: the same bytes are handed over until a block does.
+        CometBFT may lose them (its mempool is only in memory), or refuse one whose nonce is taken by another in the mempool.
+        Neither is final, so the same bytes are resubmitted until a block decides.
         """
         height_before = self._replica.height
         with self._waits.begin(raws) as waits:
@@ -134,17 +133,17 @@ class AbciEngine:
                 ) from None
 
     async def _see_through(self, waits: Sequence[_Wait], height_before: int) -> None:
-        """Until each has its answer: hand over again what has none, after a block that may have changed why, or a while."""
+        """Resubmit unanswered transactions until each has an outcome: after a block that may lift a refusal, or a timeout."""
         loop = asyncio.get_running_loop()
         again_at_s = loop.time() + AGAIN_S
         while left := [wait for wait in waits if not wait.answer.done()]:
-            news = self._waits.news  # before the look: what happens during it is not to be missed
+            news = self._waits.news  # taken before the check, so that no event during it is missed
             height = self._replica.height
             await self._judge([wait for wait in left if wait.refusal is not None], height_before)
             left = [wait for wait in left if not wait.answer.done()]
             first = left[0] if left else None
             if first is not None and first.refusal is not None and first.nonces_before > 0:
-                # Nobody here will use the nonces before it up.
+                # No transaction here will fill the gap before its nonce.
                 first.answer.set_result(Outcome(0, BAD_NONCE, first.refusal.message))
                 continue
             if loop.time() >= again_at_s or any(wait.refusal is not None and wait.refused_at < height for wait in left):
@@ -156,18 +155,18 @@ class AbciEngine:
                     await news.wait()
 
     async def _hand_over_again(self, waits: Sequence[_Wait]) -> None:
-        """In their order: those that were refused, and the rest only where the first is not in the mempool any more."""
+        """Resubmit in order: the refused ones, and all the others if the first has left the mempool."""
         if not waits:
             return
         refused = [wait for wait in waits[1:] if wait.refusal is not None]
         for wait in waits:
             wait.refusal = None
-        with suppress(UnavailableError):  # CometBFT is being started again: it is tried again later
+        with suppress(UnavailableError):  # CometBFT is restarting; retry later
             is_kept = bool(await self._rpc.broadcast([waits[0].raw]))
             await self._rpc.broadcast([wait.raw for wait in (refused if is_kept else waits[1:])])
 
     async def _judge(self, waits: Sequence[_Wait], height_before: int) -> None:
-        """Settle those of which the ledger says what became of them."""
+        """Answer the waiters whose transactions have a final outcome on the ledger."""
 
         def look() -> list[tuple[int, Outcome | None]]:
             return [(self._replica.nonces_before(wait.raw) or 0, self._replica.fate_of(wait.raw)) for wait in waits]
@@ -176,7 +175,7 @@ class AbciEngine:
             wait.nonces_before = nonces_before
             if fate is None or wait.answer.done():
                 continue
-            if fate.height > height_before:  # done since it was asked for here; the news of it is on its way
+            if fate.height > height_before:  # applied since this submission; its notification is still on the way
                 self._waits.settle(wait.tx_id, fate)
             else:
                 wait.answer.set_result(USED if fate.height else fate)
@@ -184,22 +183,22 @@ class AbciEngine:
 
 @dataclass(slots=True, eq=False)
 class _Wait:
-    """One caller's for one transaction."""
+    """One caller's wait for one transaction."""
 
     raw: bytes
     tx_id: bytes
     answer: asyncio.Future[Outcome]
-    refusal: Outcome | None = None  # for its nonce; None again when it was handed over anew
-    refused_at: int = 0  # the height then
-    nonces_before: int = 0  # that are not used up, when it was last looked at
+    refusal: Outcome | None = None  # a nonce refusal; cleared on resubmission
+    refused_at: int = 0  # the height of that refusal
+    nonces_before: int = 0  # unused nonces before its own, at the last check
 
 
 class _Waits:
-    """Who waits for which transaction. Every caller has futures of its own, so that one who gives up disturbs no other."""
+    """The waiters of each transaction. Every caller has its own futures, so a cancellation does not affect the others."""
 
     def __init__(self) -> None:
         self._by_id: dict[bytes, list[_Wait]] = {}
-        self.news = asyncio.Event()  # of a block or a refusal that is not final; replaced with each
+        self.news = asyncio.Event()  # set and replaced on each block or non-final refusal
 
     @contextmanager
     def begin(self, raws: Sequence[bytes]) -> Iterator[list[_Wait]]:
@@ -212,7 +211,7 @@ class _Waits:
         finally:
             for wait in waits:
                 if not wait.answer.cancel() and not wait.answer.cancelled():
-                    wait.answer.exception()  # of a call's many only the first is looked at
+                    wait.answer.exception()  # mark it as retrieved: a call reads only its first error
                 self._forget(wait)
 
     def tell(self) -> None:
@@ -220,13 +219,13 @@ class _Waits:
         news.set()
 
     def settle(self, tx_id: bytes, outcome: Outcome) -> None:
-        """The outcome is for the first who still waits: it happened once, so one is told so."""
+        """Give the outcome to the first remaining waiter. The others get USED, because the transaction happened only once."""
         still_waiting = [wait.answer for wait in self._by_id.pop(tx_id, ()) if not wait.answer.done()]
         for place, answer in enumerate(still_waiting):
             answer.set_result(outcome if place == 0 else USED)
 
     def refuse(self, tx_id: bytes, refusal: Outcome, height: int) -> None:
-        """Its nonce did not fit at `height`: not yet the end of it."""
+        """Record a nonce refusal at `height`, which is not final."""
         for wait in self._by_id.get(tx_id, ()):
             wait.refusal, wait.refused_at = refusal, height
 
@@ -246,7 +245,7 @@ class _Waits:
 
 
 class _Watcher:
-    """Carries what the application's thread hears over to the loop."""
+    """Forwards notifications from the application's thread to the event loop."""
 
     def __init__(self, waits: _Waits, replica: Replica) -> None:
         self._waits, self._replica = waits, replica

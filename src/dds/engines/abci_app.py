@@ -1,8 +1,8 @@
-"""What CometBFT asks of an application, answered by a Replica: ABCI 2.0 of v0.38.
+"""The ABCI 2.0 application for CometBFT v0.38, backed by a Replica.
 
-Decides which call may do what: only FinalizeBlock changes the state, only Commit makes it durable, everything else looks. A
-block that was finalized but not committed is forgotten when it is finalized again, so a restart of either side replays to the
-same root. Knows no socket; one thread at a time.
+Only FinalizeBlock changes the state, only Commit makes it durable, and all other calls only read. A block that was finalized
+but not committed is forgotten when it is finalized again, so a restart of either side replays to the same root. No network I/O;
+not thread-safe.
 Source: CometBFT v0.38, spec/abci; docs/spec/ledger.md, "Blocks".
 """
 
@@ -49,7 +49,7 @@ from dds.wire.codec import encode
 from dds.wire.ledger_api import KEY_BYTES_MAX
 
 APP_VERSION: Final = 1
-REFUSED: Final = 1  # the code of every refusal; which one it is stands in `codespace`
+REFUSED: Final = 1  # the code of every refusal; `codespace` has the reason
 ACCEPT: Final = 1
 REJECT_PROPOSAL: Final = 2
 ENTRY_PATH: Final = "/entry"
@@ -57,10 +57,10 @@ PROOF_TYPE: Final = "dds/bucket-tree/v1"
 
 
 class Watcher(Protocol):
-    """Who waits for transactions; called from the application's thread."""
+    """Receives the outcomes of transactions, on the application's thread."""
 
     def refused(self, raw: bytes, refusal: TxResult) -> None:
-        """It is not, or no longer, in the mempool."""
+        """The transaction was refused by, or dropped from, the mempool."""
 
     def committed(self, height: int, txs: Sequence[bytes], result: BlockResult) -> None:
         """The block is durable."""
@@ -74,7 +74,7 @@ class _Block:
 
 
 def chain_id(genesis: Genesis) -> str:
-    """What validators sign under: it follows from the genesis, so votes for one ledger say nothing about another."""
+    """Derive the chain id from the genesis, so that votes for one ledger are invalid for any other."""
     return f"dds-{hash_of(genesis).hex()[:32]}"
 
 
@@ -85,7 +85,7 @@ def app_state(genesis: Genesis) -> str:
 
 class Application:
     def __init__(self, replica: Replica, watcher: Watcher, shelf: CheckpointShelf | None = None) -> None:
-        """`shelf`: the checkpoints that others may begin with."""
+        """`shelf` holds the checkpoints offered to new validators."""
         self._replica = replica
         self._snapshots = Snapshots(replica, shelf)
         self._watcher = watcher
@@ -94,14 +94,14 @@ class Application:
     def answer(self, request: Request) -> Response:
         """
         Raises:
-            DDSError: it can't be answered truthfully; the caller ends the connection, and CometBFT stops.
+            DDSError: no correct answer is possible; the caller ends the connection, and CometBFT stops.
         """
         kind = request.WhichOneof("value")
         assert kind is not None, "frames without a known request are refused before"
         return _HANDLERS[kind](self, request)
 
     def close(self) -> None:
-        """No request comes any more: a snapshot that was under way is forgotten."""
+        """Abandon any unfinished snapshot, after the last request."""
         self._snapshots.abandon()
 
     # -- consensus ----------------------------------------------------------------------------------------------------------
@@ -120,12 +120,14 @@ class Application:
         return ResponseInitChain(app_hash=self._replica.root)
 
     def _prepare_proposal(self, request: RequestPrepareProposal) -> ResponsePrepareProposal:
-        """Without what would only stand in the block: bytes that are no transaction, nonces that do not fit."""
+        """Propose a block without the transactions that would have no effect: malformed ones, and those with a wrong nonce."""
         txs = _within(request.txs, request.max_tx_bytes)
         return ResponsePrepareProposal(txs=self._replica.fitting(milliseconds(request.time), txs))
 
     def _process_proposal(self, request: RequestProcessProposal) -> ResponseVerdict:
-        """Whether every transaction is one, signed and canonical. That depends on its bytes alone: all say the same."""
+        """Accept a block if every transaction is valid, signed and canonical. This depends only on bytes, so all nodes
+        agree.
+        """
         problems = self._replica.screen(list(request.txs))
         return ResponseVerdict(status=REJECT_PROPOSAL if any(problems) else ACCEPT)
 
@@ -144,7 +146,7 @@ class Application:
         )
 
     def _commit(self) -> ResponseCommit:
-        """CometBFT lets the blocks go that this ledger has let go."""
+        """Commit the block, and let CometBFT prune the blocks that this ledger has pruned."""
         if self._block is None:
             raise InputError("asked to commit, with no block finalized")
         block, self._block = self._block, None
@@ -156,11 +158,11 @@ class Application:
     # -- mempool ------------------------------------------------------------------------------------------------------------
 
     def begin_mempool(self) -> None:
-        """A mempool has connected. It is empty, so what was admitted into the one before must be admitted again."""
+        """Reset the admission state, because a newly connected mempool is empty."""
         self._replica.forget_admitted()
 
     def _check_tx(self, request: RequestCheckTx) -> ResponseCheckTx:
-        """Whatever will use its nonce up belongs into a block, also where its rule refuses it: as on every engine."""
+        """Admit any transaction that will consume its nonce, even if its rule refuses it, as every engine does."""
         refusal = self._replica.admit(request.tx)
         if refusal is None:
             return ResponseCheckTx()
@@ -179,7 +181,7 @@ class Application:
         )
 
     def _query(self, request: RequestQuery) -> ResponseQuery:
-        """An entry of the state by its key, with its proof under the present root; an absent one has no value."""
+        """Return a state entry by key, with its proof under the current root. An absent entry has no value."""
         height = self._replica.height
         if request.path != ENTRY_PATH:
             return ResponseQuery(code=REFUSED, codespace="no-such-path", log=f"the only path is {ENTRY_PATH}", height=height)
@@ -209,7 +211,7 @@ _HANDLERS: Final[dict[str, Handler]] = {
     "prepare_proposal": lambda app, request: Response(prepare_proposal=app._prepare_proposal(request.prepare_proposal)),
     "process_proposal": lambda app, request: Response(process_proposal=app._process_proposal(request.process_proposal)),
     "finalize_block": lambda app, request: Response(finalize_block=app._finalize_block(request.finalize_block)),
-    # Votes carry nothing of ours, and an honest node's vote is never refused.
+    # Vote extensions are unused, and an honest node's vote is never refused.
     "extend_vote": lambda _app, _request: Response(extend_vote=Empty()),
     "verify_vote_extension": lambda _app, _request: Response(verify_vote_extension=ResponseVerdict(status=ACCEPT)),
     "list_snapshots": lambda app, _request: Response(list_snapshots=app._snapshots.list()),
@@ -227,7 +229,7 @@ def _exec_result(result: TxResult) -> ExecTxResult:
 
 
 def _within(txs: Iterable[bytes], bytes_max: int) -> list[bytes]:
-    """As many of the first as fit, counted as CometBFT does: as a protobuf list."""
+    """Return the longest prefix that fits, measured as CometBFT does: as a protobuf list."""
     kept, used = [], 0
     for raw in txs:
         used += 1 + len(encode_varint(len(raw))) + len(raw)

@@ -1,8 +1,8 @@
 """The socket that CometBFT dials: four connections, each answered in the order of its requests.
 
-Decides where requests run (all on one thread, so that the application needs no locks) and when a connection ends: at the first
-bytes that are no request, and at the first request that has no truthful answer. CometBFT stops when a connection of its own
-ends, which is right: a validator that can't tell its state must not vote.
+All requests run on one thread, so the application needs no locks. A connection is closed at the first malformed request, or the
+first that cannot be answered correctly. CometBFT then stops, as it should: a validator that does not know its state must not
+vote.
 Source: CometBFT v0.38, spec/abci/abci++_client_server.md.
 """
 
@@ -41,7 +41,7 @@ class AbciServer:
         self._connections: set[asyncio.Task[None]] = set()
 
     async def start(self) -> str:
-        """Bind and begin to answer; the address as bound.
+        """Bind, start serving, and return the bound address.
 
         Raises:
             ConfigError: no such address, or it is taken.
@@ -61,7 +61,7 @@ class AbciServer:
         raise ConfigError(problem, hint="use unix:///path or tcp://127.0.0.1:port; anyone who can connect to it is trusted")
 
     async def stop(self) -> None:
-        """Let the answer under way be finished, then end every connection."""
+        """Finish the current response, then close every connection."""
         if self._server is not None:
             self._server.close()
         for task in self._connections:
@@ -73,7 +73,7 @@ class AbciServer:
     async def _listen_unix(self, path: Path) -> str:
         if len(str(path).encode()) > SOCKET_PATH_BYTES_MAX:
             raise ConfigError(f"{path} is too long for a socket path", hint="use tcp://127.0.0.1:port")
-        if path.is_socket():  # left by a process that was killed; two servers of one state are kept apart by the state's lock
+        if path.is_socket():  # left by a killed process; the ledger's lock excludes a second live server
             path.unlink()
         self._server = await asyncio.start_unix_server(self._serve, path)
         path.chmod(0o600)
@@ -90,15 +90,17 @@ class AbciServer:
         try:
             await self._converse(reader, writer)
         except (ConnectionError, asyncio.CancelledError):
-            pass  # CometBFT went away, or we stop
+            pass  # CometBFT disconnected, or we are stopping
         finally:
             self._connections.discard(task)
             writer.close()
 
     async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Until either side ends it. Whatever came in one read is answered in one write: a Flush needs nothing more."""
+        """Serve until either side closes. The requests of one read are answered in one write, so a Flush needs no extra
+        work.
+        """
         loop, frames = asyncio.get_running_loop(), Frames()
-        is_mempool = False  # CometBFT does not say which of its connections is which: the mempool's is the one with CheckTx
+        is_mempool = False  # CometBFT does not label its connections; the mempool's is the one with CheckTx
         while data := await reader.read(READ_BYTES):
             frames.feed(data)
             requests: list[Request] = []
@@ -115,12 +117,12 @@ class AbciServer:
                 return
 
     def _answer(self, requests: Sequence[Request]) -> tuple[bytes, bool]:
-        """The answers as frames, and whether the last of them is that there is none."""
+        """Return the response frames, and whether the last one reports an exception."""
         answers = bytearray()
         for request in requests:
             try:
                 answers += frame(self._application.answer(request))
-            except Exception as error:  # ours or not: unanswered, CometBFT would wait for ever; told so, it stops and says why
+            except Exception as error:  # without a reply CometBFT would wait forever; with this one it stops and says why
                 _log.error("cannot answer CometBFT's %s", request.WhichOneof("value"), exc_info=not isinstance(error, DDSError))
                 answers += frame(Response(exception=ResponseException(error=str(error))))
                 return bytes(answers), True
@@ -128,7 +130,7 @@ class AbciServer:
 
 
 def _gather(frames: Frames, requests: list[Request]) -> FormatError | None:
-    """Take the whole requests; what is wrong with the bytes behind them, if anything."""
+    """Take the complete requests, and return any error in the bytes after them."""
     try:
         requests.extend(frames.requests())
     except FormatError as error:

@@ -1,8 +1,8 @@
-"""CometBFT's state sync: checkpoints go to validators that begin, and a new ledger takes one instead of every block.
+"""CometBFT's state sync: a new validator restores a checkpoint instead of replaying every block.
 
-Decides what a snapshot is: a checkpoint's index as chunk 0, its parts of entries behind it, the head as its metadata. All of
-them follow from the state, so every validator offers the same ones and a new one fetches from many. A root is believed because
-CometBFT's light client has verified it. A chunk that does not hold is fetched again from another peer.
+A snapshot has a checkpoint's index as chunk 0, its entry parts as the following chunks, and its head as metadata. All are
+determined by the state, so every validator offers the same ones and a new one fetches from many. A root is trusted because
+CometBFT's light client has verified it. An invalid chunk is fetched again from another peer.
 Source: CometBFT v0.38, spec/abci/abci++_methods.md and spec/p2p/legacy-docs/messages/state-sync.md.
 """
 
@@ -31,27 +31,27 @@ from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import HEAD_BYTES_MAX, Head, open_head
 from dds.wire.ledger_checkpoint import HEAD_PART, INDEX_PART
 
-SNAPSHOT_FORMAT: Final = 1  # of a checkpoint's parts
+SNAPSHOT_FORMAT: Final = 1  # the format of a checkpoint's parts
 ACCEPT: Final = 1
-REJECT: Final = 3  # offer_snapshot: another one may do
+REJECT: Final = 3  # offer_snapshot: try another snapshot
 REJECT_FORMAT: Final = 4
-RETRY: Final = 3  # apply_snapshot_chunk: the chunk is wanted again
+RETRY: Final = 3  # apply_snapshot_chunk: fetch the chunk again
 REJECT_SNAPSHOT: Final = 5
 
 _log: Final = logging.getLogger("dds.ledger.abci")
 
 
 class Snapshots:
-    """Of one validator's ledger; for the application's thread."""
+    """Serves and restores one validator's snapshots, on the application's thread."""
 
     def __init__(self, replica: Replica, shelf: CheckpointShelf | None) -> None:
-        """`shelf`: where the host puts its checkpoints; None: it has none to offer."""
+        """`shelf` holds the host's checkpoints; None if it offers none."""
         self._replica, self._shelf = replica, shelf
-        self._offered: tuple[Head, bytes] | None = None  # a head, and the hash of the index that must come
+        self._offered: tuple[Head, bytes] | None = None  # a head, and the expected hash of its index
         self._loading: Loading | None = None
         self._next = 0  # the chunk that comes next
 
-    # -- for others ---------------------------------------------------------------------------------------------------------
+    # -- serving ------------------------------------------------------------------------------------------------------------
 
     def list(self) -> ResponseListSnapshots:
         found = []
@@ -71,7 +71,7 @@ class Snapshots:
             raw = self._shelf.part(request.height, INDEX_PART + request.chunk)
         return ResponseLoadSnapshotChunk(chunk=raw or b"")  # empty: the peer asks another
 
-    # -- for this ledger ----------------------------------------------------------------------------------------------------
+    # -- restoring ----------------------------------------------------------------------------------------------------------
 
     def offer(self, request: RequestOfferSnapshot) -> ResponseVerdict:
         """`app_hash` is what CometBFT has verified to be the root at that height."""
@@ -106,7 +106,7 @@ class Snapshots:
         return ResponseApplySnapshotChunk(result=ACCEPT)
 
     def abandon(self) -> None:
-        """CometBFT has turned to something else: the ledger is as it was."""
+        """Abandon the restore, leaving the ledger unchanged."""
         if self._loading is not None:
             self._loading.close()
         self._offered, self._loading, self._next = None, None, 0

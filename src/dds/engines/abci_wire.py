@@ -1,6 +1,6 @@
 """Frames of CometBFT's application socket: an unsigned varint with the length, then one protobuf message.
 
-Decides where a frame ends and how large it may be; the messages are abci.proto's. Knows no meaning and does no I/O.
+Splits frames and limits their size; abci.proto defines the messages. No I/O.
 Source: CometBFT v0.38, spec/abci/abci++_client_server.md ("Socket", "varint-length-prefixed") and libs/protoio.
 """
 
@@ -21,7 +21,7 @@ LENGTH_BYTES_MAX: Final = 4  # of the varint: 28 bits, more than FRAME_BYTES_MAX
 
 
 class Frames:
-    """Cuts a stream into requests. Holds at most one frame that is not whole yet, and what `feed` was given at once."""
+    """Splits a stream into requests. It buffers at most one incomplete frame, plus the input of one `feed`."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -30,10 +30,10 @@ class Frames:
         self._buffer += data
 
     def requests(self) -> Iterator[Request]:
-        """The requests that are whole by now.
+        """Parse the complete requests.
 
         Raises:
-            FormatError: a frame that is too long or no request. The stream has no meaning from there on.
+            FormatError: a frame is too long or malformed. The rest of the stream is unusable.
         """
         buffer, at = self._buffer, 0
         try:
@@ -53,12 +53,12 @@ def frame(response: Response) -> bytes:
 
 
 def milliseconds(time: Timestamp) -> int:
-    """Since 1970, rounded down; 0 for anything before."""
+    """Convert to milliseconds since 1970, rounded down; 0 for earlier times."""
     return max(0, time.seconds * 1000 + time.nanos // 1_000_000)
 
 
 def _length(buffer: bytearray, at: int) -> tuple[int, int] | None:
-    """A frame's length and where its message begins; None when the length itself is not whole yet."""
+    """Return a frame's length and the offset of its message, or None if the length is incomplete."""
     length = 0
     for used, byte in enumerate(buffer[at : at + LENGTH_BYTES_MAX]):
         length |= (byte & 0x7F) << 7 * used

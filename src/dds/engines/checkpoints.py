@@ -32,7 +32,7 @@ Row = tuple[int, bytes, bytes]  # bucket, key, value
 
 
 class Parts(Protocol):
-    """Where a checkpoint's parts come from, numbered as hosts serve them."""
+    """A source of a checkpoint's parts, numbered as hosts serve them."""
 
     def part(self, number: int) -> bytes: ...
 
@@ -46,10 +46,11 @@ def take(
     is_stopping: Callable[[], bool] = lambda: False,
     snapshot: sqlite3.Connection | None = None,
 ) -> int:
-    """Write the ledger as it is now, or as an open `snapshot` of it; its height. May run in any thread, beside blocks.
+    """Write a checkpoint of the ledger, or of an open `snapshot`, and return its height. May run in any thread, concurrently
+    with commits.
 
     Raises:
-        UnavailableError: `is_stopping` said so; the file is not finished.
+        UnavailableError: `is_stopping` returned True; the file is unfinished.
     """
     with store.snapshot() if snapshot is None else nullcontext(snapshot) as db:
         head = StoredHead(*db.execute("SELECT height, time_ms, root, genesis FROM head").fetchone())
@@ -69,11 +70,11 @@ def take(
 
 
 def begin_with(path: Path, genesis: Genesis, head: Head, parts: Parts) -> None:
-    """Make the ledger `path` out of a checkpoint whose `head` is believed. Nothing is there until all of it is.
+    """Atomically create the ledger `path` from a checkpoint whose `head` is trusted.
 
     Raises:
         ConfigError: there is a ledger already.
-        FormatError, IntegrityError: the parts are not what the head speaks of.
+        FormatError, IntegrityError: the parts do not match the head.
         StorageError, DiskFullError: the disk failed.
     """
     if path.exists():
@@ -98,7 +99,7 @@ def begin_with(path: Path, genesis: Genesis, head: Head, parts: Parts) -> None:
 
 
 def load(store: LedgerStore, genesis: Genesis, head: Head, parts: Parts) -> None:
-    """Put a checkpoint in the place of whatever the ledger holds, in one transaction.
+    """Replace the ledger's contents with a checkpoint, in one transaction.
 
     Raises:
         As `begin_with`.
@@ -111,13 +112,14 @@ def load(store: LedgerStore, genesis: Genesis, head: Head, parts: Parts) -> None
 
 
 class Loading:
-    """A checkpoint on its way into a ledger, part by part: the ledger is as it was until `finish`, and after a `close` without
-    it. Nobody else writes meanwhile."""
+    """Loads a checkpoint into a ledger, part by part. The ledger is unchanged until `finish`, and after a `close` without it.
+    Other writers are blocked meanwhile.
+    """
 
     def __init__(self, store: LedgerStore, genesis: Genesis, head: Head, checkpoint: Checkpoint) -> None:
         self._store, self._head, self.checkpoint = store, head, checkpoint
         self._granted = {entry.account: entry.balance for entry in genesis.accounts}
-        self._seq = 1  # of the last event
+        self._seq = 1  # the number of the last event
         with disk_errors(f"writing the ledger {store.path}"), ExitStack() as opening:
             self._db = opening.enter_context(store.transaction())
             for table in ("state", "leaves", "blocks", "txs", "events", "past"):
@@ -126,7 +128,7 @@ class Loading:
             self._open = opening.pop_all()
 
     def add(self, buckets: Buckets) -> None:
-        """The next part's, checked."""
+        """Add the next part's verified entries."""
         db = self._db
         rows = [(bucket, key, value) for bucket, entries in buckets.items() for key, value in entries]
         with disk_errors(f"writing the ledger {self._store.path}"):
@@ -137,7 +139,7 @@ class Loading:
         self._seq += len(ties)
 
     def finish(self) -> None:
-        """All parts were added: the ledger is another from now on."""
+        """Commit the new state, after all parts were added."""
         head, seq = self._head, max(self._seq, self.checkpoint.index.events)
         with disk_errors(f"writing the ledger {self._store.path}"):
             kept = (head.height + 1, head.time_ms, seq)
@@ -148,25 +150,25 @@ class Loading:
         self._store.read_again()
 
     def close(self) -> None:
-        """Where it is not finished: as if it had not begun."""
+        """Roll back, unless the load was finished."""
         with suppress(_Unfinished), self._open:
             raise _Unfinished
 
 
 class _Unfinished(Exception):
-    """Ends a transaction without its changes."""
+    """Raised to roll back the transaction."""
 
 
 def buckets_of(checkpoint: Checkpoint, parts: Parts) -> Iterator[Buckets]:
-    """All entries, part by part, each checked."""
+    """Iterate over all entries, verifying each part."""
     return (checkpoint.buckets(number, parts.part(FIRST_PART + number)) for number in range(checkpoint.parts))
 
 
 def believed(file: CheckpointFile, signers: Collection[bytes]) -> tuple[Genesis, Head]:
-    """A checkpoint's genesis and head, where one of `signers` vouches for it.
+    """Return a checkpoint's genesis and head, if one of `signers` has signed it.
 
     Raises:
-        FormatError, IntegrityError: it does not hold, or nobody of them does.
+        FormatError, IntegrityError: it is invalid, or none of them has.
     """
     raw = file.genesis()
     genesis = read_genesis(raw)
@@ -182,7 +184,7 @@ def believed(file: CheckpointFile, signers: Collection[bytes]) -> tuple[Genesis,
 
 
 def _past(rows: Iterable[Row], granted: dict[bytes, int]) -> Iterator[tuple[int, bytes, int, int]]:
-    """What accounts did before: their nonces, and what the genesis did not give them."""
+    """Summarize each account's earlier history: its nonce, and its balance change since the genesis."""
     for bucket, key, value in rows:
         if key[:1] == ACCOUNTS.prefix:
             account = decode(value, Account)
@@ -192,7 +194,7 @@ def _past(rows: Iterable[Row], granted: dict[bytes, int]) -> Iterator[tuple[int,
 
 
 def _ties(rows: Iterable[Row], head: Head, seq: int) -> Iterator[tuple[Any, ...]]:
-    """Events that tie accounts to their contracts and contracts to their segments, for whoever looks for what is his."""
+    """Generate events that link accounts to contracts and contracts to segments, so that owners can find them."""
     for _, key, value in rows:
         ties: list[tuple[bytes | None, bytes, bytes | None]] = []
         if key[:1] == CONTRACTS.prefix:

@@ -36,12 +36,12 @@ MEMPOOL_TXS_MAX: Final = 20_000
 MEMPOOL_BYTES_MAX: Final = 64 * MIB
 VOTING_POWER: Final = 10
 BLOCKS_PER_EPOCH_MIN: Final = 4  # empty ones, so that an epoch's end is late by a quarter of it at most
-EMPTY_BLOCK_MS: Final = (250, 60_000)  # the least and the most between empty blocks
+EMPTY_BLOCK_MS: Final = (250, 60_000)  # the shortest and longest interval between empty blocks
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Of consensus, in ms. The defaults are for one machine; over the internet CometBFT's own (3000, 1000, 1000) are right."""
+    """Consensus timeouts in ms. The defaults suit one machine; over the internet, use CometBFT's own (3000, 1000, 1000)."""
 
     propose_ms: int = 1000
     vote_ms: int = 300
@@ -85,7 +85,7 @@ def lay_out(nodes: Sequence[CometNode], genesis: Genesis, *, genesis_time_ms: in
     """Write every validator's keys, configuration and the one genesis document.
 
     Raises:
-        ConfigError: one of the homes is there already.
+        ConfigError: one of the homes already exists.
     """
     keys = [SigningKey(secrets.token_bytes(SEED_BYTES)) for _ in nodes]
     peer_keys = [SigningKey(secrets.token_bytes(SEED_BYTES)) for _ in nodes]
@@ -135,13 +135,13 @@ def start(node: CometNode, binary: Path) -> subprocess.Popen[bytes]:
 
 
 def empty_block_ms(epoch_ms: int) -> int:
-    """How long CometBFT waits for transactions before it makes a block without."""
+    """Return how long CometBFT waits for transactions before it makes an empty block."""
     least, most = EMPTY_BLOCK_MS
     return min(max(epoch_ms // BLOCKS_PER_EPOCH_MIN, least), most)
 
 
 def config_text(node: CometNode, peers: Sequence[str], epoch_ms: int, timing: Timing) -> str:
-    """What differs from CometBFT's defaults."""
+    """Render the settings that differ from CometBFT's defaults."""
     return f"""\
 proxy_app = "{node.proxy_app}"
 moniker = "{node.home.name}"

@@ -1,8 +1,7 @@
-"""Handing transactions to the local CometBFT: JSON-RPC over HTTP, in batches that its default limits allow.
+"""Submits transactions to the local CometBFT: JSON-RPC over HTTP, in batches that its default limits allow.
 
-Decides how transactions are put into requests. Not what becomes of them: `broadcast_tx_async` only takes them into the queue
-for CheckTx, in order; the verdict and the block come to the application, which is this very process. (`broadcast_tx_sync` would
-wait for CometBFT's flush timer, 20 ms for every transaction.)
+`broadcast_tx_async` only queues them for CheckTx, in order. The verdict and the block arrive at the application, which runs in
+this process. (`broadcast_tx_sync` would wait for CometBFT's flush timer, 20 ms for every transaction.)
 Source: CometBFT v0.38, docs/rpc; rpc/jsonrpc/server/http_json_handler.go.
 """
 
@@ -19,7 +18,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.units import KIB, MIB
 
 BATCH_MAX: Final = 10  # CometBFT's default of rpc.max_request_batch_size
-BATCH_BYTES_MAX: Final = 600 * KIB  # of transactions: in base64 below its default rpc.max_body_bytes of 1,000,000
+BATCH_BYTES_MAX: Final = 600 * KIB  # raw bytes; in base64 they stay below the default rpc.max_body_bytes of 1,000,000
 ANSWER_BYTES_MAX: Final = 4 * MIB
 REQUEST_TIMEOUT_S: Final = 10.0
 IN_CACHE: Final = "tx already exists in cache"  # mempool/errors.go: it waits for a block, or is in one
@@ -51,13 +50,13 @@ class CometRpc:
             await self._session.close()
 
     async def broadcast(self, raws: Sequence[bytes]) -> set[int]:
-        """Hand transactions over, in order.
+        """Submit transactions, in order.
 
         Returns:
-            the places of those that CometBFT has, or had, already: it will not ask about them again.
+            the positions of those already in CometBFT's cache, which it will not check again.
 
         Raises:
-            UnavailableError: CometBFT is not there, or takes no more; some may have been taken.
+            UnavailableError: CometBFT is unreachable or full; some may have been accepted.
         """
         known: set[int] = set()
         for batch in _batches(raws):
@@ -110,7 +109,7 @@ def _call(number: int, method: str, params: dict[str, object]) -> dict[str, obje
 
 
 def _batches(raws: Sequence[bytes]) -> Iterator[list[tuple[int, bytes]]]:
-    """Numbered, at most BATCH_MAX and BATCH_BYTES_MAX each; a larger transaction goes alone."""
+    """Split into numbered batches within BATCH_MAX and BATCH_BYTES_MAX. A larger transaction goes alone."""
     batch: list[tuple[int, bytes]] = []
     size = 0
     for number, raw in enumerate(raws):

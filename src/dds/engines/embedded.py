@@ -27,10 +27,10 @@ from dds.primitives.errors import DDSError, FormatError, LimitError, Unavailable
 from dds.primitives.units import MIB
 from dds.wire.ledger_api import BLOCK_BYTES_MAX, BLOCK_TXS_MAX, Head
 
-GATHER_S: Final = 0.001  # a block waits so long for more after its first transaction
-CLOCK_CHECK_S: Final = 1.0  # the longest wait without a look at the clock: it may be set, or the machine have slept
-LOOK_S_MIN: Final = 0.005  # the shortest: the ledger's time may stand still right before an epoch's end
-RETRY_S: Final = 1.0  # after the disk failed
+GATHER_S: Final = 0.001  # how long a block waits for more after its first transaction
+CLOCK_CHECK_S: Final = 1.0  # the longest wait between clock checks: the clock may be set, or the machine may sleep
+LOOK_S_MIN: Final = 0.005  # the shortest: the ledger's time may stand still just before an epoch ends
+RETRY_S: Final = 1.0  # after a disk failure
 QUEUE_TXS_MAX: Final = 20_000
 QUEUE_BYTES_MAX: Final = 64 * MIB
 
@@ -55,17 +55,18 @@ class _Submission:
             self.done.set_exception(error)
 
 
-_Item = tuple[_Submission, int]  # one transaction: whose, and which of theirs
+_Item = tuple[_Submission, int]  # one transaction: its submission, and its position in it
 
 
 class EmbeddedEngine:
-    """An `Engine`; all but the applying of blocks, which has a thread of its own, happens in the event loop."""
+    """An `Engine`. Blocks are applied in a worker thread; everything else runs in the event loop."""
 
     name = "embedded"
 
     def __init__(self, replica: Replica, *, now_ms: Callable[[], int] | None = None, today: date | None = None) -> None:
-        """`now_ms`: the time, believed as it is; by default this machine's as LedgerTime believes it. `today`: the day that the
-        operator says it is."""
+        """`now_ms` is a trusted clock; the default is this machine's, checked by LedgerTime. `today` is the date that the
+        operator has confirmed.
+        """
         self._replica, self._given_ms, self._today = replica, now_ms, today
         self._queue: deque[_Item] = deque()
         self._queue_bytes = 0
@@ -78,17 +79,17 @@ class EmbeddedEngine:
 
     @property
     def waiting(self) -> int:
-        """Transactions that are in no block yet."""
+        """The number of transactions that are not in a block yet."""
         return len(self._queue)
 
     def head(self) -> Head:
         return self._replica.head()
 
     async def start(self) -> None:
-        """As engines/port.py says.
+        """See engines/port.py.
 
         Raises:
-            ConfigError: this machine's clock is far ahead of the last block, and nobody said that it is right.
+            ConfigError: this machine's clock is far ahead of the last block, and the operator has not confirmed it.
         """
         home = self._replica.store.path.parent
         self._now_ms = self._given_ms or LedgerTime(self._replica.time_ms, today=self._today, home=home)
@@ -128,12 +129,12 @@ class EmbeddedEngine:
         return ""
 
     async def let_go(self, height: int) -> None:
-        """Nobody else has them."""
+        """Nothing to do: this engine keeps no blocks of its own."""
 
     # ---- the sequencer
 
     async def _sequence(self) -> None:
-        """Make blocks until all that came before the stop is answered."""
+        """Make blocks until stopped and every earlier submission is answered."""
         while True:
             await self._work_to_do()
             await self._gather()
@@ -150,7 +151,7 @@ class EmbeddedEngine:
                     await self._wake.wait()
 
     def _epoch_due_ms(self) -> int:
-        """Until the epoch of the last block is over; not positive where it is."""
+        """Return the time until the last block's epoch ends; zero or negative if it has ended."""
         params = self._replica.params
         return params.genesis_ms + (self._replica.epoch + 1) * params.epoch_ms - self._now_ms()
 
@@ -179,7 +180,7 @@ class EmbeddedEngine:
         raws = [submission.raws[index] for submission, index in batch]
         try:
             done = await self._loop.run_in_executor(self._worker, self._apply, self._now_ms(), raws)
-        except DDSError as error:  # the disk: nothing was done
+        except DDSError as error:  # a disk failure: nothing was committed
             _log.error("block %d could not be written: %s", self._replica.height + 1, error.message)
             for submission, _ in batch:
                 submission.fail(error)
@@ -192,14 +193,14 @@ class EmbeddedEngine:
     # ---- in the worker's thread
 
     def _apply(self, time_ms: int, raws: Sequence[bytes]) -> list[Outcome]:
-        """One block of what are transactions among `raws`, or, where that meets a bug of ours, one block for each of them."""
+        """Apply the well-formed `raws` as one block. If that hits a bug, apply each as its own block."""
         faults = self._replica.screen(raws)
         sound = [raw for raw, fault in zip(raws, faults, strict=True) if fault is None]
         try:
             done = iter(self._commit(time_ms, sound))
         except DDSError:
             raise
-        except Exception:  # a bug of ours in one transaction must not cost the others their block
+        except Exception:  # a bug triggered by one transaction must not fail the others
             _log.exception("unexpected error in block %d", self._replica.height + 1)
             done = iter([self._alone(time_ms, raw) for raw in sound])
         return [next(done) if fault is None else _malformed(fault) for fault in faults]
@@ -221,7 +222,7 @@ class EmbeddedEngine:
             return self._commit(time_ms, [raw])[0]
         except DDSError:
             raise
-        except Exception:  # nothing of it was committed; its sender is told, the sequencer goes on
+        except Exception:  # nothing was committed; tell its sender and continue
             _log.exception("unexpected error in a transaction")
             return Outcome(0, "internal", "unexpected error; see the ledger's log")
 

@@ -5,9 +5,9 @@ can be checked against the last block and against elapsed time, which the machin
 sleep.
 
     far ahead at the start      the host was off for long, or the clock is wrong: its operator is asked which day it is
-    set far ahead meanwhile     not followed: the ledger's time goes on as time really passes, until the next start
+    set far ahead meanwhile     ignored: the ledger's time follows elapsed time, until the next start
     a little behind the ledger  the ledger's time stands still until the clock has caught up
-    further behind              it was wrong when the last blocks were made, or is now: the ledger's time goes on at half speed
+    further behind              it was wrong when the last blocks were made, or is now: the ledger's time runs at half speed
 
 Existing blocks are not affected: replicas accept any time that does not go backwards (replica.py), also in a replay.
 Source: docs/manual/engines.md, "The clock".
@@ -27,21 +27,21 @@ from dds.primitives.errors import ConfigError
 from dds.storage.disk.clock import wall_clock_ms
 
 DAY_MS: Final = 24 * 3_600_000
-LEAP_MS_MAX: Final = 7 * DAY_MS  # that the clock is believed without a word: a host may be off over a holiday
-STILL_MS_MAX: Final = 60_000  # that the ledger's time waits for a clock behind it: what setting a clock moves it
-SLOWER: Final = 2  # how much slower the ledger's time goes while it is further ahead; pay and audits go on meanwhile
+LEAP_MS_MAX: Final = 7 * DAY_MS  # the largest jump accepted without confirmation: a host may be off over a holiday
+STILL_MS_MAX: Final = 60_000  # how long the ledger's time waits for a slow clock: a typical clock correction
+SLOWER: Final = 2  # slowdown of the ledger's time while it is further ahead; payments and audits continue
 SAME_DAY: Final = timedelta(hours=36)  # from a day's noon in UTC: it is that day somewhere on earth, or was an hour ago
 
 _log: Final = logging.getLogger("dds.ledger.time")
 
 
 def passed_ms() -> float:
-    """Time that passes whatever the clock is set to, asleep too where the system counts that."""
+    """Return elapsed time, independent of the clock, and including sleep if the system counts it."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) * 1000
 
 
 class LedgerTime:
-    """Call it for the time now, in ms since 1970; it never runs back. For one thread."""
+    """Call it for the current time in ms since 1970. It never goes backwards. Not thread-safe."""
 
     def __init__(
         self,
@@ -52,8 +52,8 @@ class LedgerTime:
         clock_ms: Callable[[], int] = wall_clock_ms,
         passed_ms: Callable[[], float] = passed_ms,
     ) -> None:
-        """`last_ms`: the last block's time, or the genesis' (0: it names none). `today`: the day that the operator says it is.
-        `home`: the host's directory, for the command that an error suggests.
+        """`last_ms` is the time of the last block or the genesis (0 if it has none), and `today` the date that the operator has
+        confirmed. `home` is the host's directory, for the command that an error suggests.
 
         Raises:
             ConfigError: the clock is far ahead of the last block, or not on the operator's day.
@@ -64,7 +64,7 @@ class LedgerTime:
             _check_day(last_ms, now_ms, today, home)
         self._at_ms: float = max(last_ms, now_ms)
         self._read_ms = passed_ms()
-        self._told = False  # that the clock is not followed
+        self._told = False  # whether the ignored clock has been logged
         if self._at_ms - now_ms > STILL_MS_MAX:
             self._tell("behind the ledger's last block; ledger time runs at half speed until the clock catches up")
 
@@ -83,7 +83,7 @@ class LedgerTime:
         return int(self._at_ms)
 
     def _tell(self, problem: str) -> None:
-        """Once, until the clock is followed again."""
+        """Log once, until the clock is followed again."""
         if not self._told:
             self._told = True
             _log.error(
@@ -94,7 +94,7 @@ class LedgerTime:
 def _check_day(last_ms: int, now_ms: int, today: date | None, home: Path | None) -> None:
     """
     Raises:
-        ConfigError: the operator has not said that it is the clock's day.
+        ConfigError: the operator has not confirmed the clock's date.
     """
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     if today is None:
@@ -109,7 +109,7 @@ def _check_day(last_ms: int, now_ms: int, today: date | None, home: Path | None)
 
 
 def _text(ms: float) -> str:
-    """As people read it; clocks say the strangest years."""
+    """Format a time for people, even if the clock gives an absurd year."""
     try:
         return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
     except (OverflowError, ValueError, OSError):

@@ -5,10 +5,10 @@ that it applied. A host whose append is rejected applies the intervening entries
 a host that was suspended can do no harm. Only the log shows whether a block was included; a lost acknowledgement decides
 nothing.
 
-    height = sequence     entry h of the log is block h. An entry that is no block of a known host (bad bytes, a key that is not
-                          configured, another height, a time far ahead of the log's own) is an empty block, for everyone alike
-    parent                a block names the root before it; a host that has another root stops, and so never goes on beside
-                          a log that was rewritten, or with rules of its own
+    height = sequence     entry h of the log is block h. An entry that is not a known host's block (bad bytes, a key that is not
+                          configured, another height, a time far ahead of the log's own) is an empty block, for all hosts
+    parent                a block names the root before it; a host that has another root stops, so it never continues with
+                          a log that was rewritten, or with different rules
 
 Source: docs/manual/engines.md; docs/spec/ledger.md, "Blocks"; docs/why/ledger.md. The log itself is in nats_log.py.
 """
@@ -36,19 +36,19 @@ from dds.wire.ledger_api import BLOCK_TXS_MAX, Head
 from dds.wire.ledger_block import Block, block_room, open_block, sign_block
 
 SUBMIT_S: Final = 30.0  # longer than a new leader's election takes
-APPLY_S: Final = 2.0  # for an answered append to come back as an entry; then it is asked again
+APPLY_S: Final = 2.0  # wait for an acknowledged append to come back as an entry, before retrying
 STOP_S: Final = 5.0
-WAKE_S: Final = 60.0  # look at the clock at least this often: it may have been set
+WAKE_S: Final = 60.0  # check the clock at least this often: it may have been set
 BEHIND_BLOCKS_MAX: Final = 16  # known but not applied; a busy host always has a few
 QUEUE_MAX: Final = 20_000  # transactions that wait for their block
-CLOCK_AHEAD_MS_MAX: Final = 60_000  # of a block's time before the log's: a wrong clock must not end everybody's epochs
+CLOCK_AHEAD_MS_MAX: Final = 60_000  # how far a block's time may lead the log's: a wrong clock must not end epochs
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class _Waiting:
-    """A transaction that somebody waits for."""
+    """A submitted transaction that awaits its outcome."""
 
     raw: bytes
     answer: asyncio.Future[Outcome]
@@ -56,7 +56,7 @@ class _Waiting:
 
 @dataclass(frozen=True, slots=True)
 class _Proposal:
-    """A block that this host wants to be the next. The digest is its entry's, empty before that is made."""
+    """This host's candidate for the next block. `digest` is its log entry's, and is empty until the entry is built."""
 
     digest: bytes
     txs: Sequence[_Waiting]
@@ -87,12 +87,12 @@ class NatsEngine:
         self._log, self._now_ms = log, now_ms
         self._queue: deque[_Waiting] = deque()
         self._proposal: _Proposal | None = None
-        self._work = asyncio.Event()  # something waits for a block
-        self._moved = asyncio.Event()  # replaced with every entry that was applied
-        # Up to here waiters have been told. The replica is ahead of it while a block is durable and its thread not back yet.
+        self._work = asyncio.Event()  # set while transactions await a block
+        self._moved = asyncio.Event()  # replaced after each applied entry
+        # Waiters have been answered up to here. The replica is ahead while a block is durable but its thread has not returned.
         self._settled = replica.height
         self._tasks: list[asyncio.Task[None]] = []
-        self._worker = ThreadPoolExecutor(1, thread_name_prefix="ledger")  # stop waits for it: no block is cut in two
+        self._worker = ThreadPoolExecutor(1, thread_name_prefix="ledger")  # stop waits for it, so no block is interrupted
         self._closing = False
         self.fault: DDSError | None = None  # why this host stopped following
 
@@ -109,14 +109,14 @@ class NatsEngine:
         behind = self._log.last - self._settled
         return self._log.trouble or (f"{behind} blocks are yet to be applied" if behind > BEHIND_BLOCKS_MAX else "")
 
-    # -- life ---------------------------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Returns when everything that was in the log at the start is applied.
+        """Start, and return once all existing log entries are applied.
 
         Raises:
-            ConfigError: the stream is not as the ledger needs it.
-            CorruptError: this host's ledger is not the log's.
+            ConfigError: the stream has the wrong settings.
+            CorruptError: this host's ledger does not match the log.
             UnavailableError: no majority of the servers answers.
         """
         try:
@@ -134,7 +134,7 @@ class NatsEngine:
                 raise self.fault
 
     async def stop(self) -> None:
-        """Have what waits ordered, for STOP_S at most; then leave. What is in the log is applied at the next start."""
+        """Wait up to STOP_S for pending transactions, then stop. Entries left in the log are applied at the next start."""
         self._closing = True
         if self.fault is None:
             with contextlib.suppress(TimeoutError):
@@ -154,8 +154,8 @@ class NatsEngine:
     async def submit(self, raws: Sequence[bytes]) -> list[Outcome]:
         """
         Raises:
-            LimitError: too many transactions wait already.
-            UnavailableError: what became of them is not known here; the same bytes may be submitted again, anywhere.
+            LimitError: too many transactions are waiting.
+            UnavailableError: the outcome is unknown; the same bytes may be submitted again, to any host.
         """
         self._ensure_running()
         if len(self._queue) + len(raws) > QUEUE_MAX:
@@ -174,7 +174,7 @@ class NatsEngine:
             raise UnavailableError(f"not in the ledger's log after {SUBMIT_S:.0f} s: {trouble}") from None
 
     def _enqueue(self, raw: bytes, refusal: FormatError | None) -> asyncio.Future[Outcome]:
-        """What is no transaction does not get into the log: it would stay there for good."""
+        """Refuse malformed transactions here, because they would stay in the log forever."""
         answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         if refusal is None:
             self._queue.append(_Waiting(raw, answer))
@@ -190,7 +190,7 @@ class NatsEngine:
     # -- proposing blocks ---------------------------------------------------------------------------------------------------
 
     async def _sequence(self) -> None:
-        """One block after another, for as long as something waits or an epoch is over."""
+        """Propose blocks whenever transactions are waiting or an epoch has ended."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._epoch_left_s()):
@@ -200,13 +200,13 @@ class NatsEngine:
                 await self._propose(txs)
 
     def _epoch_left_s(self) -> float:
-        """Until the epoch that the ledger is in has ended; WAKE_S at most."""
+        """Return the time until the ledger's current epoch ends, at most WAKE_S."""
         params = self._replica.params
         end_ms = params.genesis_ms + (self._replica.epoch + 1) * params.epoch_ms
         return min(max(0, end_ms - self._now_ms()) / 1000, WAKE_S)
 
     def _take(self) -> list[_Waiting]:
-        """The next block's transactions: the oldest, without those that nobody waits for any more."""
+        """Take the oldest transactions for the next block, skipping those whose callers have gone."""
         waiting = [each for each in self._queue if not each.answer.done()]
         room = block_room([each.raw for each in waiting[:BLOCK_TXS_MAX]])
         self._queue = deque(waiting[room:])
@@ -215,10 +215,10 @@ class NatsEngine:
         return waiting[:room]
 
     async def _propose(self, txs: list[_Waiting]) -> None:
-        """Try to make these the next block, until there is a next block, ours or another's; `_settle` tells which."""
-        self._proposal = proposal = _Proposal(b"", txs)  # whatever comes now is another's: then they go back into the queue
-        await self._beyond(self._log.last - 1, APPLY_S)  # behind what is known, an append would only be refused
-        # Our clock's time, also where the ledger is ahead of it (a clock was wrong once): replicas let no time run back, and a
+        """Propose these as the next block, until a next block exists. `_settle` finds out whether it is ours."""
+        self._proposal = proposal = _Proposal(b"", txs)  # any entry now is another host's, and requeues them
+        await self._beyond(self._log.last - 1, APPLY_S)  # catch up first, or the append would be refused
+        # Use our clock even if the ledger is ahead of it (a clock was wrong once): replicas never let time go backwards, and a
         # block that is ahead of the log would have no effect.
         base, time_ms = self._replica.height, self._now_ms()
         raws = [each.raw for each in txs]
@@ -245,22 +245,22 @@ class NatsEngine:
             await self._beyond(base, patience_s)
 
     def _bearable(self, time_ms: int, raws: list[bytes]) -> int:
-        """How many of these, from the first on, can be applied: all, else one at a time, else none.
+        """Return how many of the leading transactions can be applied: all, only the first, or none.
 
-        In a thread. What meets a bug of ours must not get into the log: it would stop every host there, at every replay. A
-        bug in an epoch's end is nobody's transaction: it is raised, and stops this host before the log has the block.
+        Runs in a thread. A transaction that triggers a bug must not enter the log, where it would stop every host at every
+        replay. A bug in an epoch change is raised instead, and stops this host before the block is appended.
         """
         for count in (len(raws), 1):
             try:
                 self._replica.simulate(time_ms, raws[:count])
                 return min(count, len(raws))
-            except Exception:  # a bug of ours: in the log it would stop every host
+            except Exception:  # our bug: in the log it would stop every host
                 logger.exception("unexpected error in %d transactions", count)
         self._replica.simulate(time_ms, [])
         return 0
 
     def _put_back(self, txs: Sequence[_Waiting]) -> None:
-        """In front of the queue: they were there first."""
+        """Requeue transactions at the front, to keep their order."""
         self._queue.extendleft(reversed(txs))
         if self._queue:
             self._work.set()
@@ -276,10 +276,10 @@ class NatsEngine:
                 self._settle(entry, block, results)
 
     def _block_of(self, entry: LogEntry) -> Block | None:
-        """The block in an entry; None where it holds none. The same for every host: nothing but the log and the ledger counts.
+        """Return the block in an entry, or None. This depends only on the log and the ledger, so all hosts agree.
 
         Raises:
-            CorruptError: it is a known host's block on another state than ours.
+            CorruptError: a known host built the block on a different state than ours.
         """
         try:
             key, block = open_block(entry.payload, self._replica.network)
@@ -298,7 +298,7 @@ class NatsEngine:
         return block
 
     def _problem(self, entry: LogEntry, key: bytes, block: Block) -> str:
-        """Why a signed block has no effect where it stands; empty where it has."""
+        """Explain why a signed block has no effect at its position; empty if it is valid."""
         if key not in self._sequencers:
             return f"key {key.hex()[:16]} does not belong to a sequencer"
         if block.height != entry.sequence:
@@ -307,23 +307,23 @@ class NatsEngine:
         return f"its time is {ahead_ms} ms ahead of the log's" if ahead_ms > CLOCK_AHEAD_MS_MAX else ""
 
     def _apply(self, height: int, block: Block | None) -> tuple[TxResult, ...]:
-        """In a thread: the disk is waited for."""
+        """Runs in a thread, because it waits for the disk."""
         time_ms, txs = (self._replica.time_ms, []) if block is None else (block.time_ms, block.txs)
         applied = self._replica.apply(height, time_ms, txs)
         self._replica.commit()
         return applied.results
 
     def _settle(self, entry: LogEntry, block: Block | None, results: tuple[TxResult, ...]) -> None:
-        """Answer for the own block, or put its transactions back in front of the queue: the entry that came was another's.
+        """Answer our proposal's transactions, or requeue them if the entry was another host's.
 
         Raises:
-            ConfigError: the own block had no effect, for its time.
+            ConfigError: our block had no effect because of its time.
         """
         proposal, self._proposal = self._proposal, None
         if proposal is not None and proposal.digest != sha256(entry.payload):
             self._put_back(proposal.txs)
         elif proposal is not None and block is None:
-            self._proposal = proposal  # given up with the rest: proposing it again would only fill the log
+            self._proposal = proposal  # it fails with the rest: proposing it again would only fill the log
             raise ConfigError("this ledger host's clock is far ahead of the log's", hint="set the clock, then start it again")
         elif proposal is not None:
             for waiting, outcome in zip(proposal.txs, outcomes(entry.sequence, results), strict=True):
@@ -333,25 +333,25 @@ class NatsEngine:
         moved.set()
 
     async def _beyond(self, height: int, patience_s: float) -> None:
-        """Wait until a block after `height` is applied and told of, `patience_s` at most; no longer when none will be."""
+        """Wait up to `patience_s` for a block after `height` to be applied and answered. Returns early if none can be."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(patience_s):
                 while self._settled <= height and self.fault is None:
                     await self._moved.wait()
 
     async def let_go(self, height: int) -> None:
-        """Entries that old are in no host's way: one that was away for longer begins with a checkpoint."""
+        """Trim the log. A host that was offline for longer than this must restore from a checkpoint."""
         await self._log.trim(min(height, self._settled - 1))
 
-    # -- coming to an end ---------------------------------------------------------------------------------------------------
+    # -- stopping -----------------------------------------------------------------------------------------------------------
 
     async def _guard(self, part: Coroutine[None, None, None]) -> None:
-        """Run one of the two loops; where it fails, this host stops taking part and says why."""
+        """Run one of the two loops. If it fails, this host stops taking part and reports why."""
         try:
             await part
         except DDSError as error:
             self._stop_for(error)
-        except Exception as error:  # unknown, so this host may differ from the others: it stops rather than go on
+        except Exception as error:  # this host's state may now differ from the others', so it stops
             logger.exception("the ledger host is stopping")
             self._stop_for(CorruptError(f"internal error in the ledger host: {error!r}"))
 
@@ -366,7 +366,7 @@ class NatsEngine:
         self._moved.set()
 
     def _give_up(self, reason: str) -> None:
-        """Tell everybody who waits that nobody here will know."""
+        """Fail all waiting transactions with an unknown outcome."""
         proposal, self._proposal = self._proposal, None
         for waiting in (*(() if proposal is None else proposal.txs), *self._queue):
             _fail(waiting, UnavailableError(reason))

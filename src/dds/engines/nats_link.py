@@ -1,9 +1,8 @@
-"""One host's connection to a NATS cluster: which server it speaks to, and when it leaves that one for another.
+"""One host's connection to a NATS cluster: server selection and failover.
 
-Decides in which order servers are dialled, how soon a silent one is given up, and what a refusal means. Knows no stream
-(nats_log.py). The client library's own reconnecting is off: it notices a server that hangs after six minutes, waits without end
-for that one to take what was not sent yet, tries a refused login hundreds of times a second, and never again once a server has
-turned out a client that was logged in.
+The stream is handled by nats_log.py. The client library's own reconnection is off: it takes six minutes to notice a hung
+server, waits forever to flush to it, retries a refused login hundreds of times a second, and never retries once a server has
+disconnected a logged-in client.
 
 Source: NATS client protocol (docs.nats.io/reference/reference-protocols/nats-protocol); docs/manual/engines.md.
 """
@@ -24,10 +23,10 @@ from nats.js import JetStreamContext
 
 from dds.primitives.errors import ConfigError, UnavailableError
 
-CONNECT_S: Final = 2  # for one server to take the connection, and again for it to say hello
-PING_S: Final = 1.0  # between signs of life that a server is asked for
-SILENCE_S: Final = 2.0  # without an answer or anything else: the server hangs, or its network is gone
-UNANSWERED_S: Final = 3600  # the library fails for good when an answer comes after its own limit: ours is always the first
+CONNECT_S: Final = 2  # for one server to accept the connection, and again for its greeting
+PING_S: Final = 1.0  # between pings
+SILENCE_S: Final = 2.0  # with nothing received for this long, the server counts as hung or unreachable
+UNANSWERED_S: Final = 3600  # a reply after the library's own timeout breaks it for good, so ours must expire first
 CLOSE_S: Final = 1.0
 LOGIN_HINT: Final = (
     "set nats_servers in ledger.toml to nats://user:password@host:port, matching the servers' authorization settings"
@@ -40,19 +39,19 @@ logger = logging.getLogger(__name__)
 
 
 class NatsLink:
-    """`open` as often as wanted: it does something only where no server is connected."""
+    """`open` is idempotent: it connects only if no server is connected."""
 
     def __init__(self, servers: Sequence[str], name: str, message_bytes: int, request_s: float) -> None:
-        """`servers`: one address each. `message_bytes`: what a message must be allowed to have."""
+        """`servers` has one address per server. `message_bytes` is the message size that they must allow."""
         self._servers, self._name = tuple(servers), name
         self._message_bytes, self._request_s = message_bytes, request_s
-        self._told: tuple[str, ...] = ()  # further servers of the cluster, as the last one named them
+        self._told: tuple[str, ...] = ()  # other servers of the cluster, as the last one listed them
         self._left = ""  # the server that was connected last: it is dialled after the others
         self._client: Client | None = None
         self._watch: asyncio.Task[None] | None = None
         self._context: JetStreamContext | None = None
         self._problem = "it is closed"
-        self.denied = ""  # what the servers do not let this login do, in their words
+        self.denied = ""  # the servers' message about a permission that this login lacks
 
     @property
     def jetstream(self) -> JetStreamContext:
@@ -65,10 +64,10 @@ class NatsLink:
         return self._context
 
     async def open(self) -> None:
-        """Have a connection: each server is dialled once, until one takes us.
+        """Ensure a connection, dialling each server once until one accepts.
 
         Raises:
-            ConfigError: a server refuses the login, and no other takes it; or they take no messages of the size needed.
+            ConfigError: a server refuses the login, and no other accepts it; or their message size limit is too low.
             UnavailableError: none can be reached.
         """
         if self._client is not None and self._client.is_connected:
@@ -105,7 +104,7 @@ class NatsLink:
     async def _dial(self, server: str) -> Client:
         """
         Raises:
-            ConfigError: the server takes no messages of the size needed.
+            ConfigError: the server's message size limit is too low.
         """
         client = Client()
         try:
@@ -116,7 +115,7 @@ class NatsLink:
                 connect_timeout=CONNECT_S,
                 allow_reconnect=False,
                 reconnect_time_wait=0,
-                max_reconnect_attempts=1,  # 0 would be "for ever"
+                max_reconnect_attempts=1,  # 0 would mean forever
             )
         except BaseException:
             _drop(client)
@@ -138,8 +137,9 @@ class NatsLink:
         self._watch = asyncio.create_task(self._stay(client, server))
 
     async def _stay(self, client: Client, server: str) -> None:
-        """Leave a server that says nothing any more, not even to a ping. What it still sends counts: an answer may stand behind
-        many blocks."""
+        """Disconnect from a server that sends nothing, even after a ping. Any data counts, since the pong may be queued behind
+        many blocks.
+        """
         while client.is_connected:
             answer = asyncio.create_task(client.rtt(UNANSWERED_S))
             try:
@@ -157,7 +157,7 @@ class NatsLink:
             await asyncio.sleep(PING_S)
 
     async def _on_error(self, error: Exception) -> None:
-        """The library tells of everything here that no call of ours gets as an error."""
+        """The library's callback for errors that no call of ours receives."""
         logger.debug("nats: %s", error)
         if _DENIAL in str(error).lower():
             self.denied = str(error)
@@ -170,12 +170,12 @@ def raise_if_cancelled() -> None:
 
 
 def _place(server: str) -> str:
-    """Without the password."""
+    """Return the address without its password."""
     return server.removeprefix("nats://").rpartition("@")[2]
 
 
 async def _leave(client: Client) -> None:
-    """Close, without waiting for a server that hangs to take what was not sent yet."""
+    """Close without waiting to flush to a hung server."""
     with contextlib.suppress(*FAILURES):
         async with asyncio.timeout(CLOSE_S):
             await client.close()
@@ -183,7 +183,7 @@ async def _leave(client: Client) -> None:
 
 
 def _drop(client: Client) -> None:
-    """The library has no way to do this: it keeps the socket of a server that does not answer."""
+    """Close the socket directly: the library would keep it open for an unresponsive server."""
     transport: Any = client._transport
     if transport is not None:
         transport.close()

@@ -1,12 +1,12 @@
 """A NATS JetStream stream as a log: entries numbered from 1, appended behind a fence, read in order, on a majority of servers.
 
-Decides how the stream is set up, what an append's answer means, and how reading goes on when servers vanish. Knows no ledger:
-entries are bytes. An append that nobody answered may still be in; only reading tells (nats.py does).
+Sets up the stream, appends to it, and keeps reading when servers fail. Entries are opaque bytes. An unacknowledged append may
+still have succeeded; nats.py finds out by reading.
 
     stream     dds-ledger-NETWORK, one subject, file storage, nothing expires, is purged or deleted
-    trimming   the oldest entries go when the hosts have let their blocks go: by a limit that is set for a moment
+    trimming   once the hosts have pruned their blocks, a temporary limit removes the oldest entries
     fence      Nats-Expected-Last-Sequence: an append after anything but the last entry is refused
-    retries    Nats-Msg-Id, the entry's hash: the same bytes again are not stored again
+    retries    Nats-Msg-Id, the entry's hash: duplicates are not stored
 
 Source: docs/manual/engines.md; NATS "JetStream wire API" (docs.nats.io), docs/why/ledger.md.
 """
@@ -44,18 +44,18 @@ from dds.wire.ledger_block import ENTRY_BYTES_MAX
 
 SCHEME: Final = "nats://"
 REPLICAS: Final = 3
-OPEN_S: Final = 30.0  # a cluster that has just been started elects its leaders meanwhile
+OPEN_S: Final = 30.0  # long enough for a new cluster to elect its leaders
 REQUEST_S: Final = 2.0
 RETRY_S: Final = 0.2  # between attempts while no server leads
 REFUSED_PAUSE_S: Final = 1.0  # before a running host tries a refused login again; doubled with each refusal
 REFUSED_PAUSE_S_MAX: Final = 60.0
-IDLE_S: Final = 1.0  # without an entry: ask whether the reader is still known to the servers
+IDLE_S: Final = 1.0  # after this long without an entry, check that the servers still know the reader
 BATCH_MAX: Final = 64  # entries in memory while catching up
-READER_IDLE_S: Final = 30.0  # then the servers forget a reader that does not come back
-TRIM_SHARE: Final = 16  # of the log: less than this part is not worth a change of its settings
+READER_IDLE_S: Final = 30.0  # the servers forget a reader that is idle for this long
+TRIM_SHARE: Final = 16  # trimming less than 1/16 of the log is not worth changing its settings
 DUPLICATES_S: Final = 120.0
-HEADER_BYTES: Final = 1024  # that an append's headers may take of what a server accepts
-WRONG_LAST_SEQUENCE: Final = frozenset((10071, 10164))  # the server's codes for a fence that does not hold
+HEADER_BYTES: Final = 1024  # reserved for an append's headers within the server's size limit
+WRONG_LAST_SEQUENCE: Final = frozenset((10071, 10164))  # the server's codes for a failed fence
 NO_MESSAGE: Final = 10037
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
@@ -68,18 +68,18 @@ logger = logging.getLogger(__name__)
 class LogEntry:
     sequence: int
     payload: bytes
-    stored_ms: int  # the log's own time of it, the same for every reader
+    stored_ms: int  # the log's timestamp, the same for every reader
 
 
 def parse_servers(address: str) -> tuple[str, ...]:
-    """`nats://host:port,host:port` -> the servers' own addresses; `user:password@` may stand before each host.
+    """Split `nats://host:port,host:port` into one address per server. `user:password@` may precede each host.
 
     Raises:
-        ConfigError: it has no such form.
+        ConfigError: the address is malformed.
     """
     hosts = address.removeprefix(SCHEME).split(",")
     if not address.startswith(SCHEME) or not all(_HOST.fullmatch(host) for host in hosts):
-        shown = re.sub("//.*@", "//...@", address)  # a password is nobody's to read in a log
+        shown = re.sub("//.*@", "//...@", address)  # keep the password out of logs
         raise ConfigError(f"{shown!r} is not a list of NATS servers", hint="nats://host:port,host:port,host:port")
     return tuple(SCHEME + host for host in hosts)
 
@@ -91,7 +91,7 @@ class NatsLog:
         """`servers` are addresses as `parse_servers` takes them.
 
         Raises:
-            ConfigError: an address of no such form, or a network that cannot name a stream.
+            ConfigError: a malformed address, or a network that cannot name a stream.
         """
         if _NAME.fullmatch(network) is None:
             raise ConfigError(
@@ -100,7 +100,7 @@ class NatsLog:
         self.stream = f"dds-ledger-{network}"
         self.subject = f"dds.ledger.{network}"
         self.last = 0
-        self.trouble = ""  # what keeps the log from going on, for people
+        self.trouble = ""  # why the log is stalled, for messages
         each = [server for address in servers for server in parse_servers(address)]
         self._link = NatsLink(each, self.stream, ENTRY_BYTES_MAX + HEADER_BYTES, REQUEST_S)
         self._replicas = replicas
@@ -108,11 +108,10 @@ class NatsLog:
     # -- the connection and the stream --------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connect and have the stream, made now if this is the first host.
+        """Connect, and create the stream if this is the first host.
 
         Raises:
-            ConfigError: the servers refuse the login or what it is used for, the stream is there with other settings, or they
-                take no entry of the size needed.
+            ConfigError: the login or a permission is refused, the stream has other settings, or the size limit is too low.
             UnavailableError: no server, or no majority, within OPEN_S.
         """
         try:
@@ -158,10 +157,10 @@ class NatsLog:
         return info
 
     async def trim(self, to: int) -> None:
-        """Let the entries up to `to` go, where they are a good part of the log.
+        """Remove the entries up to `to`, if they are a large enough part of the log.
 
         Raises:
-            UnavailableError: no answer; they may be gone, or go with the next call.
+            UnavailableError: no answer; they may have been removed, or will be by the next call.
         """
         try:
             info = await self._link.jetstream.stream_info(self.stream)
@@ -184,7 +183,7 @@ class NatsLog:
             storage=StorageType.FILE,
             num_replicas=self._replicas,
             retention=RetentionPolicy.LIMITS,
-            discard=DiscardPolicy.NEW,  # a full stream refuses: it forgets nothing
+            discard=DiscardPolicy.NEW,  # a full stream refuses appends instead of dropping entries
             max_age=0,
             max_msg_size=ENTRY_BYTES_MAX + HEADER_BYTES,
             duplicate_window=DUPLICATES_S,
@@ -195,10 +194,10 @@ class NatsLog:
     # -- appending ----------------------------------------------------------------------------------------------------------
 
     async def append(self, payload: bytes, *, after: int) -> bool:
-        """Whether `payload` is entry `after + 1` now, on a majority's disks; False: the fence refused it.
+        """Append `payload` as entry `after + 1`, durably on a majority. Returns False if the fence refused it.
 
         Raises:
-            UnavailableError: no answer. It may be in, or come in yet; the same call again is safe.
+            UnavailableError: no answer. The append may have succeeded, or still may; retrying is safe.
         """
         headers = {
             "Nats-Expected-Stream": self.stream,
@@ -222,10 +221,10 @@ class NatsLog:
     # -- reading ------------------------------------------------------------------------------------------------------------
 
     async def entries(self, after: int) -> AsyncGenerator[LogEntry, None]:
-        """Every entry after `after`, in order, without end, over any failure that leaves a majority.
+        """Yield every entry after `after`, in order and forever, through any failure that leaves a majority.
 
         Raises:
-            CorruptError: an entry is gone for good.
+            CorruptError: an entry is permanently lost.
         """
         at, refused_pause_s = after, REFUSED_PAUSE_S
         while True:
@@ -244,16 +243,16 @@ class NatsLog:
                 if self.trouble != _words(error):
                     logger.warning("the ledger's log after entry %d: %s", at, error)
                 self.trouble = _words(error)
-                if isinstance(error, ConfigError):  # a person has to do something: the servers need not be asked all the time
+                if isinstance(error, ConfigError):  # an operator must act, so back off
                     pause_s, refused_pause_s = refused_pause_s, min(2 * refused_pause_s, REFUSED_PAUSE_S_MAX)
             await asyncio.sleep(pause_s)
 
     @contextlib.asynccontextmanager
     async def _reader(self, after: int) -> AsyncIterator[JetStreamContext.PullSubscription]:
         info = await self._link.jetstream.stream_info(self.stream)
-        if info.state.last_seq < after:  # a leader that is catching up itself; or another stream of this name
+        if info.state.last_seq < after:  # a leader that is still catching up, or another stream of this name
             raise UnavailableError(f"the log ends at {info.state.last_seq}, but this ledger has applied {after}")
-        self.last = info.state.last_seq  # what a leader named that died before its majority agreed is forgotten
+        self.last = info.state.last_seq  # discard a sequence that a dead leader never committed
         config = ConsumerConfig(
             deliver_policy=DeliverPolicy.BY_START_SEQUENCE,
             opt_start_seq=after + 1,
@@ -270,7 +269,7 @@ class NatsLog:
                 await reader.unsubscribe()
 
     async def _read(self, reader: JetStreamContext.PullSubscription, at: int) -> AsyncIterator[LogEntry]:
-        """What the reader gives, as long as nothing is missing; returns when another reader is needed."""
+        """Yield the reader's entries while there is no gap. Returns when a new reader is needed."""
         while True:
             raise_if_cancelled()
             try:
@@ -290,7 +289,7 @@ class NatsLog:
                     yield entry
 
     async def _ask_leader(self) -> None:
-        """A server that has lost its majority still serves its readers, who would take the silence for an idle ledger."""
+        """Check for a leader: a server without a majority still serves readers, which would look like an idle ledger."""
         info = await self._link.jetstream.stream_info(self.stream)
         if self._replicas > 1 and not (info.cluster and info.cluster.leader):
             raise UnavailableError("the NATS servers have no majority")
@@ -298,7 +297,7 @@ class NatsLog:
 
     @staticmethod
     async def _is_known(reader: JetStreamContext.PullSubscription) -> bool:
-        """Whether the servers still know this reader: it dies with the one server that kept it."""
+        """Return whether the servers still know this reader. It is lost with the one server that kept it."""
         with contextlib.suppress(*FAILURES):
             await reader.consumer_info()
             return True
@@ -307,7 +306,7 @@ class NatsLog:
     async def _confirm(self, sequence: int) -> None:
         """
         Raises:
-            CorruptError: the log itself lacks the entry, not only what the reader was sent.
+            CorruptError: the log itself lacks the entry, rather than the reader having missed it.
         """
         try:
             await self._link.jetstream.get_msg(self.stream, sequence)
@@ -336,6 +335,6 @@ def _entry(message: Msg) -> LogEntry:
 
 
 def _named_sequence(error: APIError) -> int:
-    """The last sequence as the refusal names it ("wrong last sequence: 17"); 0 where it does not."""
+    """Extract the last sequence from a refusal ("wrong last sequence: 17"); 0 if it has none."""
     found = re.search(r"\d+\s*$", error.description or "")
     return int(found.group()) if found else 0

@@ -1,8 +1,8 @@
-"""A local cluster of NATS servers with JetStream: where their program is, their files, and how each is started.
+"""A local cluster of NATS servers with JetStream: their binary, files and command lines.
 
-Decides the configuration that the ledger wants of them (every acknowledged entry is synced, blocks fit, nothing bound but
-loopback). Starts nothing. For tests and the devnet; an operator of real ones takes the same settings
-(docs/manual/engines.md). Source: NATS server 2.15, docs.nats.io/running-a-nats-service/configuration.
+The configuration syncs every acknowledged entry, fits the largest block, and binds only loopback. This module starts no
+process. It is for tests and the devnet; production servers need the same settings (docs/manual/engines.md). Source: NATS server
+2.15, docs.nats.io/running-a-nats-service/configuration.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def lay_out(servers: Sequence[NatsServer]) -> None:
     """Write every server's directory and configuration.
 
     Raises:
-        ConfigError: one of the homes is there already.
+        ConfigError: one of the homes already exists.
     """
     routes = ", ".join(f'"nats://127.0.0.1:{server.route_port}"' for server in servers)
     for server in servers:
@@ -77,7 +77,7 @@ def lay_out(servers: Sequence[NatsServer]) -> None:
 
 
 def url(servers: Sequence[NatsServer]) -> str:
-    """All of them, as ledger.toml names them."""
+    """Return the address of all servers, in the form of ledger.toml."""
     return "nats://" + ",".join(f"127.0.0.1:{server.client_port}" for server in servers)
 
 

@@ -21,19 +21,19 @@ from dds.wire.signed import Networks
 
 THREADS: Final = 2
 SHARE_MIN: Final = 16  # transactions; fewer are not worth a thread
-REMEMBERED_BYTES_MAX: Final = 32 * MIB  # of transactions that were opened and are in no block yet
+REMEMBERED_BYTES_MAX: Final = 32 * MIB  # cached transactions that are verified but not in a block yet
 
 Opened = Tx | FormatError
 
 
 class SignedOtherwise(IntegrityError):
-    """Genuine, but signed for the name that this ledger had under other rules: to be signed anew."""
+    """A valid signature, but for this ledger's name under other rules. The transaction must be signed again."""
 
     code = OTHER_RULES
 
 
 class Opener:
-    """Safe for threads. `network` is everywhere the name, or the names, that a transaction may be signed for."""
+    """Thread-safe. `network` is always the name, or names, that a transaction may be signed for."""
 
     def __init__(self) -> None:
         self._pool = ThreadPoolExecutor(THREADS, thread_name_prefix="verify")
@@ -42,7 +42,7 @@ class Opener:
         self._lock = threading.Lock()
 
     def open(self, raw: bytes, network: Networks, *, remember: bool = False) -> Opened:
-        """The transaction, or why it is none. `remember`: it is likely to come again."""
+        """Return the verified transaction, or the error. `remember` caches it, because it is likely to come again."""
         known = self._known.get(sha256(raw))
         if known is not None and known[2] == network:
             return known[0]
@@ -55,7 +55,7 @@ class Opener:
         return tx
 
     def open_many(self, raws: Sequence[bytes], network: Networks, *, remember: bool = False) -> list[Opened]:
-        """All of them, in order."""
+        """Open all transactions, keeping their order."""
 
         def opened(part: Sequence[bytes]) -> list[Opened]:
             return [self.open(raw, network, remember=remember) for raw in part]
@@ -67,7 +67,7 @@ class Opener:
         return [each for part in self._pool.map(opened, parts) for each in part]
 
     def told_apart(self, opened: Sequence[Opened], raws: Sequence[bytes], others: Sequence[str]) -> list[Opened]:
-        """The same, with SignedOtherwise in the place of those whose signature holds for one of the names `others`."""
+        """Replace the signature errors in `opened` with SignedOtherwise where the signature is valid for one of `others`."""
         return [
             SignedOtherwise("the transaction is signed for different rules than this ledger's", hint="upgrade dds")
             if isinstance(tx, IntegrityError) and isinstance(self.open(raw, others), Tx)
@@ -76,7 +76,7 @@ class Opener:
         ]
 
     def forget(self, raws: Sequence[bytes]) -> None:
-        """They are in a block."""
+        """Drop transactions from the cache once they are in a block."""
         with self._lock:
             if self._known:
                 for raw in raws:

@@ -13,14 +13,14 @@ BAD_NONCE: Final = "bad-nonce"  # the rules' code (ledger/machine.py)
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of a transaction. `height` is that of its block; 0 where it was refused before it came into one.
+    """A transaction's outcome. `height` is its block's, or 0 if it was refused before reaching a block.
 
-    BAD_NONCE is final only where the account's committed nonce has passed the transaction's (`Replica.fate_of`). Until then the
-    same bytes may still be done, and whoever signs their body anew may have it done twice.
+    BAD_NONCE is final only once the account's committed nonce has passed the transaction's (`Replica.fate_of`). Until then the
+    same bytes may still be applied, so signing the body again could apply it twice.
     """
 
     height: int
-    code: str  # empty where it did what it says, else why it was refused
+    code: str  # empty on success, otherwise the reason for the refusal
     message: str = ""
     events: tuple[Event, ...] = ()
 

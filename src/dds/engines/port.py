@@ -32,23 +32,23 @@ class Engine(Protocol):
 
     @property
     def replica(self) -> Replica:
-        """For reads; nobody but the engine applies to it."""
+        """The replica, for reads. Only the engine applies blocks to it."""
         ...
 
     async def start(self) -> None:
-        """Take part.
+        """Join the ledger.
 
         Raises:
-            ConfigError, StorageError, UnavailableError: it cannot.
+            ConfigError, StorageError, UnavailableError
         """
         ...
 
     async def submit(self, raws: Sequence[bytes]) -> list[Outcome]:
-        """Have transactions ordered and applied; returns when each is final and durable, in the order given.
+        """Order and apply transactions. Returns their outcomes in the given order, once all are final and durable.
 
         Raises:
-            UnavailableError: nobody can say what became of them; submitting the same bytes again is safe, for a nonce counts
-                once.
+            UnavailableError: the outcome is unknown. Submitting the same bytes again is safe, because a nonce is used only
+            once.
             StorageError: the disk failed, and nothing was done.
         """
         ...
@@ -62,13 +62,13 @@ class Engine(Protocol):
         ...
 
     async def let_go(self, height: int) -> None:
-        """The host has pruned its blocks up to `height`: what keeps their order need not keep them for it either.
+        """Tell the engine that the host has pruned its blocks up to `height`, so that it may prune its own copy.
 
         Raises:
-            UnavailableError: it cannot be told now.
+            UnavailableError: the engine cannot be reached now.
         """
         ...
 
     async def stop(self) -> None:
-        """Finish what is under way, refuse what comes. The replica is closed after this, if not by it."""
+        """Finish pending work and refuse new work. The engine or its caller then closes the replica."""
         ...

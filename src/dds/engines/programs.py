@@ -10,7 +10,7 @@ from dds.primitives.errors import ConfigError
 
 
 def require_program(engine: str) -> Path | None:
-    """The program of others that `engine` needs; None where it needs none.
+    """Find the external program that `engine` needs; None if it needs none.
 
     Raises:
         ConfigError: it is not on this machine.

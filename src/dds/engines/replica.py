@@ -1,11 +1,11 @@
 """One copy of the ledger: applies blocks that an engine has ordered, and answers from what is committed.
 
-Decides what of a block becomes durable and when it becomes visible: `apply` computes, `commit` makes durable and visible,
-`abandon` forgets. Does not decide the order of transactions nor a block's time. Equal blocks give equal roots wherever they are
-applied; the state depends on transactions and their times, not on where one block ends.
+`apply` computes a block, `commit` makes it durable and visible, and `abandon` discards it. The engine chooses the order of
+transactions and the block's time. Equal blocks give equal roots wherever they are applied; the state depends on transactions
+and their times, not on where one block ends.
 
-Reads (`find`, `prove`, `events`, `block`, `outcome_of`) are safe from any thread and never see a block before its commit.
-Everything that applies is for one thread at a time.
+Reads (`find`, `prove`, `events`, `block`, `outcome_of`) are safe from any thread and never see a block before its commit. Only
+one thread at a time may apply blocks.
 Source: docs/spec/ledger.md, "Blocks".
 """
 
@@ -37,9 +37,9 @@ from dds.wire.ledger import AnyBody, Tx, tx_name
 from dds.wire.ledger_api import HEAD_VERSION, MESSAGE_CHARS_MAX, OUTCOME_PRUNED, Head, Proof
 from dds.wire.seal import seal
 
-EPOCH_CHANGE: Final = "epoch"  # the name under which an epoch's events stand
+EPOCH_CHANGE: Final = "epoch"  # the name under which an epoch change's events are listed
 PASSED: Final = Outcome(0, BAD_NONCE, "another transaction has already used this nonce")
-EARLIER: Final = "earlier"  # the name of an event that stands for pruned ones
+EARLIER: Final = "earlier"  # the name of an event that summarizes pruned ones
 FORGOTTEN: Final = Outcome(
     0,
     OUTCOME_PRUNED,
@@ -57,7 +57,7 @@ class _Pending:
     staged: Staged
     record: BlockRecord | None
     txs: Sequence[TxEntry]
-    raws: Sequence[bytes] = ()  # as they came; the record has those that used their nonces up
+    raws: Sequence[bytes] = ()  # as received; the record has only those that consumed their nonces
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +69,18 @@ class Proven:
 
 
 class Replica:
-    """Use `open`. `height`, `time_ms` and `root` are of the last committed block; genesis is height 0."""
+    """Use `open`. `height`, `time_ms` and `root` refer to the last committed block; genesis is height 0."""
 
     def __init__(self, store: LedgerStore, genesis: Genesis, engine: str) -> None:
         self.genesis, self.network, self.engine = genesis, genesis.network, engine
         self.genesis_hash = hash_of(genesis)
-        self._names = genesis.network, seal(genesis.network, self.genesis_hash)  # what transactions may ever be signed for
+        self._names = (
+            genesis.network,
+            seal(genesis.network, self.genesis_hash),
+        )  # every name that a transaction may be signed for
         self._store = store
         self._opener = Opener()
-        self._lock = threading.Lock()  # of the committed tree, against its change
+        self._lock = threading.Lock()  # guards the committed tree
         self._head = store.head()
         self._tree = BucketTree(store.bucket, store.leaves())
         self._state, self._scratch = State(self._tree), State(self._tree)
@@ -91,8 +94,8 @@ class Replica:
         """Open the ledger at `path`; an empty one becomes `genesis`.
 
         Raises:
-            ConfigError: it is another network's ledger, in use, or not one.
-            CorruptError: its entries and its root do not belong together.
+            ConfigError: the file belongs to another network, is in use, or is not a ledger.
+            CorruptError: its entries and its root do not match.
             StorageError: the disk failed.
         """
         store = LedgerStore(path, factory=factory)
@@ -170,11 +173,11 @@ class Replica:
 
     @property
     def store(self) -> LedgerStore:
-        """For whoever prunes it and takes checkpoints of it; blocks are this replica's."""
+        """The store, for pruning and checkpoints. Only this replica commits blocks to it."""
         return self._store
 
     def start_over(self) -> None:
-        """The store was given another state: it counts from now on."""
+        """Reload after the store's state was replaced."""
         self.abandon()
         with self._lock:
             self._head = self._store.head()
@@ -184,7 +187,7 @@ class Replica:
     # ---- applying
 
     def apply(self, height: int, time_ms: int, txs: Sequence[bytes]) -> BlockResult:
-        """Compute the next block; nothing is durable or visible. A `time_ms` before the last block's counts as the last's.
+        """Compute the next block; nothing is durable or visible. A `time_ms` before the last block's is raised to it.
 
         An applied block that was not committed is forgotten first: it was only proposed.
         """
@@ -201,7 +204,7 @@ class Replica:
                 used = isinstance(tx, Tx) and is_used(self._state, tx)
                 result = _apply(self._state, tx)
                 results.append(result)
-                if isinstance(tx, Tx) and used:  # else it changed nothing: nobody shall fill the disk with what costs nothing
+                if isinstance(tx, Tx) and used:  # otherwise it changed nothing, and free transactions must not fill the disk
                     entries.append(_tx_entry(len(kept), tx, result))
                     kept.append((raw, result))
             staged = self._tree.stage(self._state.changes())
@@ -228,7 +231,7 @@ class Replica:
         """Make the applied block durable, then visible.
 
         Raises:
-            StorageError, DiskFullError: it is neither; the block is still applied, and may be committed again or abandoned.
+            StorageError, DiskFullError: the commit failed; the block is still applied, and may be committed again or abandoned.
         """
         pending = self._pending
         assert pending is not None, "no block is applied"
@@ -248,7 +251,7 @@ class Replica:
             self._state.abandon()
             self._pending = None
 
-    # ---- what would be
+    # ---- dry runs
 
     def simulate(self, time_ms: int, txs: Sequence[bytes]) -> list[TxResult]:
         """What these transactions would do as the next block. Changes nothing."""
@@ -256,21 +259,24 @@ class Replica:
         return [_apply(state, tx) for tx in self._open(state, txs)]
 
     def screen(self, raws: Sequence[bytes]) -> list[FormatError | None]:
-        """Of each, why it is no transaction of this network; None where it is one, which `apply` then verifies no more."""
+        """Return an error for each transaction that is invalid on this network, else None. `apply` skips the valid ones'
+        check.
+        """
         opened = self._opener.open_many(raws, self._signed_for, remember=True)
         told = self._opener.told_apart(opened, raws, self._names)
         return [each if isinstance(each, FormatError) and not isinstance(each, SignedOtherwise) else None for each in told]
 
     def admit(self, raw: bytes) -> TxResult | None:
-        """None where the transaction will use its nonce up after all those admitted since the last commit, also where its rule
-        will refuse it: it belongs into a block. Else why not."""
+        """Return None if the transaction will consume its nonce after those admitted since the last commit, even if its rule
+        refuses it. Otherwise return the refusal.
+        """
         (tx,) = self._open(self._scratch, [raw], remember=True)
         will_be = isinstance(tx, Tx) and is_used(self._scratch, tx)
         result = _apply(self._scratch, tx)
         return None if will_be else result
 
     def _begun(self, time_ms: int) -> State:
-        """The state as the first transaction of a block of that time finds it; it is thrown away."""
+        """Return a throwaway state, as the first transaction of a block at this time would see it."""
         state = State(self._tree)
         begin_block(state, Context(self.height + 1, max(time_ms, self.time_ms), genesis=self.genesis_hash))
         return state
@@ -285,11 +291,11 @@ class Replica:
         return (self.find(CHAIN) or Chain()).network
 
     def forget_admitted(self) -> None:
-        """The mempool that was admitted into is gone with all that it held: `admit` judges after the last commit again."""
+        """Reset `admit` to the last commit, because the mempool was lost."""
         self._scratch = State(self._tree)
 
     def fitting(self, time_ms: int, txs: Sequence[bytes]) -> list[bytes]:
-        """Those of the transactions that would use their nonces up as the next block. Changes nothing."""
+        """Return the transactions that would consume their nonces in the next block. Changes nothing."""
         state = self._begun(time_ms)
         kept = []
         for raw, tx in zip(txs, self._open(state, txs), strict=True):
@@ -329,9 +335,9 @@ class Replica:
         after: int = 0,
         limit: int,
     ) -> list[StoredEvent]:
-        """Events that fit every filter which is not None, behind the cursor `after`, oldest first.
+        """List the events after the cursor `after` that match every given filter, oldest first.
 
-        Of an account, one stands for those that are pruned, so that all of them sum to its balance.
+        For an account, one event summarizes the pruned ones, so that its events add up to its balance.
         """
         given = {"account": account, "node": node, "contract": contract, "segment": segment, "tx_id": tx_id}
         filters = {name: value for name, value in given.items() if value is not None}
@@ -348,7 +354,7 @@ class Replica:
         return [StoredEvent(kept.gap_seq, height, b"", EARLIER, encode(event))]
 
     def block(self, height: int) -> BlockRecord | None:
-        """A committed block; the genesis (0) is none."""
+        """Return a committed block. The genesis (0) has none."""
         return self._store.block(height)
 
     def blocks(self, first_height: int = 1) -> Iterator[tuple[int, BlockRecord]]:
@@ -359,7 +365,7 @@ class Replica:
             yield height, record
 
     def outcome_of(self, raw: bytes) -> Outcome | None:
-        """What became of a transaction that used its nonce up; None: it is in no block."""
+        """Return the outcome of a transaction that consumed its nonce, or None if it is in no block."""
         tx_id = sha256(raw)
         place = self._store.place_of(tx_id)
         record = None if place is None else self.block(place.height)
@@ -370,29 +376,29 @@ class Replica:
         return Outcome(place.height, record.codes[place.position], record.messages[place.position], events)
 
     def nonces_before(self, raw: bytes) -> int | None:
-        """How many nonces the sender has yet to use up before this transaction's; negative: it is passed.
+        """Return how many of the sender's nonces are unused before this transaction's; negative if it has been passed.
 
-        None: there is no such account, or this is no transaction.
+        Returns None if the account does not exist or the transaction is invalid.
         """
         tx = self._opener.open(raw, self._names)
         account = self.find(ACCOUNTS, tx.sender) if isinstance(tx, Tx) else None
         return None if account is None or not isinstance(tx, Tx) else tx.nonce - account.nonce
 
     def fate_of(self, raw: bytes) -> Outcome | None:
-        """What became of a transaction for good: its outcome, PASSED or FORGOTTEN. None: it may still come into a block.
+        """Return a transaction's final outcome, PASSED or FORGOTTEN, or None if it may still enter a block.
 
-        Only what a block says is final. That one mempool forgot or refused a transaction is not: another may still have it.
+        Only blocks are final. A transaction that one mempool lost or refused may still be in another.
         """
-        before = self.nonces_before(raw)  # first: whatever passed the nonce is then on the disk, where it is looked for
+        before = self.nonces_before(raw)  # read first: whatever passed the nonce is then already on disk
         return self.outcome_of(raw) or (self._passed(raw) if before is not None and before < 0 else None)
 
     def _passed(self, raw: bytes) -> Outcome:
-        """Of a transaction that is in no block which is kept, and whose nonce is used up."""
+        """Classify a transaction whose nonce is used, but that is in no retained block."""
         tx = self._opener.open(raw, self._names)
         return FORGOTTEN if isinstance(tx, Tx) and tx.nonce < self._store.past(tx.sender).nonce else PASSED
 
     def recompute_root(self) -> bytes:
-        """The root of the entries on disk, from nothing else."""
+        """Recompute the root from the entries on disk alone."""
         listings: dict[int, list[tuple[bytes, bytes]]] = {}
         for key, value in self._store.entries():
             listings.setdefault(bucket_of(key), []).append((key, sha256(value)))
@@ -404,7 +410,7 @@ def _apply(state: State, tx: Opened) -> TxResult:
 
 
 def _name_of(body: AnyBody) -> str:
-    """`tx_name` by type: spelling it out takes a tenth of what a transfer does."""
+    """`tx_name` cached by type: computing it takes a tenth of a transfer's time."""
     kind = type(body)
     return _names.get(kind) or _names.setdefault(kind, tx_name(body))
 
@@ -428,5 +434,5 @@ def _event_entry(event: Event) -> EventEntry:
 
 
 def outcomes(height: int, results: Sequence[TxResult]) -> list[Outcome]:
-    """A committed block's results as an engine answers them."""
+    """Convert a committed block's results into outcomes."""
     return [Outcome(height, result.code, result.message, result.events) for result in results]

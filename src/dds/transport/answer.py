@@ -17,20 +17,20 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from dds.primitives.units import KIB
 from dds.transport.limits import ERROR_BODY_BYTES_MAX, HEAD_END, HEADER_LINE_BYTES_MAX, HEADERS_MAX
 
-HEAD_BYTES_MAX: Final = 16 * KIB  # with the interim answers before it
-CHUNKED_FACTOR_MAX: Final = 6  # bytes that come for each of a body, where every one is a chunk
-IN_PLACE_BYTES_MIN: Final = 128 * KIB  # of a declared body
+HEAD_BYTES_MAX: Final = 16 * KIB  # including any interim responses
+CHUNKED_FACTOR_MAX: Final = 6  # wire bytes per body byte, if every byte is its own chunk
+IN_PLACE_BYTES_MIN: Final = 128 * KIB  # for a body with a declared length
 NOT_HTTP: Final = "malformed HTTP response"
 
 
 class Answer:
-    """`feed` it until it `is_over`. Then it `is_whole`, or has a `fault` of the peer, or neither: the peer went away."""
+    """Call `feed` until `is_over`. The response then `is_whole`, has a `fault` of the peer, or neither if the peer left."""
 
     def __init__(self, max_bytes: int, cuts: Sequence[int] = ()) -> None:
-        """`max_bytes`: of the body of a success. `cuts`: the offsets, ascending, at which `parts` divides the body."""
-        self.status = 0  # until its head has come
+        """`max_bytes` limits the body of a success. `cuts` are the ascending offsets at which `parts` divides the body."""
+        self.status = 0  # 0 until the head has arrived
         self.headers: dict[bytes, bytes] = {}  # names in lower case
-        self.size = 0  # of the body so far
+        self.size = 0  # body bytes so far
         self.is_whole = self.may_go_on = self.has_begun = False
         self.fault = ""
         self._parser: HttpResponseParser | None = HttpResponseParser(self)
@@ -39,8 +39,8 @@ class Answer:
         self._declared: int | None = None
         self._cuts = cuts
         self._pieces: list[bytes] = []
-        self._buffers: list[BytesIO] = []  # instead of the pieces, one for each part; a value is taken without a copy
-        self._buffer_span = range(0)  # of the last one, within the body
+        self._buffers: list[BytesIO] = []  # one per part, replacing the pieces; read out without a copy
+        self._buffer_span = range(0)  # the last buffer's position in the body
 
     @property
     def is_over(self) -> bool:
@@ -61,7 +61,9 @@ class Answer:
         return [*whole, *(last[lo:hi] for lo, hi in pairwise([0, *ends]))]
 
     def room(self) -> memoryview | None:
-        """Where the next bytes of a large body belong. Write them there and call `filled`, not `feed`; then drop the view."""
+        """Return the buffer for the next bytes of a large body. Write into it, call `filled` (not `feed`), and drop the
+        view.
+        """
         if self.is_over or self._declared is None or self._declared < IN_PLACE_BYTES_MIN:
             return None
         while self._buffer_span.stop <= self.size:
@@ -88,10 +90,10 @@ class Answer:
         if not data:
             return
         if self.is_over:
-            self.may_go_on = False  # nobody asked for that
+            self.may_go_on = False  # the peer sent more than was requested
         elif self._declared is None:
             self._parse(data)
-        else:  # past the parser, which would copy it
+        else:  # bypass the parser, which would copy it
             left = self._declared - self.size
             self.may_go_on &= len(data) <= left
             self.on_body(data[:left])
@@ -99,7 +101,7 @@ class Answer:
                 self.on_message_complete()
 
     def end(self) -> None:
-        """No more comes."""
+        """Signal the end of the stream."""
         if self.status and self._declared is None and not self.is_over:
             if b"transfer-encoding" in self.headers:
                 self._fail(f"{NOT_HTTP}: its chunked body is incomplete")
@@ -107,7 +109,7 @@ class Answer:
         self._parser, self.may_go_on = None, False
 
     def _take_head(self, data: bytes) -> bytes:
-        """What lies behind it."""
+        """Parse the head, and return the bytes after it."""
         data, seen = self._head + data, len(self._head)
         head, end, rest = data.partition(HEAD_END)
         self._head = b"" if end else data
@@ -134,7 +136,7 @@ class Answer:
         if size > self._max_bytes:
             self._fail(f"the response is larger than {self._max_bytes} bytes")
 
-    # -- called by the parser, also for what follows an answer that is over ---------------------------------------------------
+    # -- parser callbacks, also called for bytes after the end of the response ------------------------------------------------
 
     def on_message_begin(self) -> None:
         self.may_go_on = False

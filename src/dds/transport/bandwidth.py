@@ -1,10 +1,9 @@
-"""Caps on bytes per second: a token bucket without a clock, and its asyncio host.
+"""Rate limits in bytes per second: a token bucket without a clock, and its asyncio host.
 
-Decides: when the next bytes may pass. Does not decide what they are; callers take tokens for the bodies they move. A cap of
-zero means uncapped and costs one comparison.
+Callers take tokens for the bodies that they move. A cap of zero means unlimited, and costs one comparison.
 
-Source: the token bucket of RFC 2697, with debt instead of a queue: whoever takes n bytes waits until the bucket would be out of
-debt again, so takers are served in order and the long-run rate is exact.
+Source: the token bucket of RFC 2697, with debt instead of a queue. A caller that takes n bytes waits until the bucket would be
+out of debt, so callers are served in order and the long-run rate is exact.
 """
 
 from __future__ import annotations
@@ -19,8 +18,8 @@ from dds.primitives.units import KIB
 
 PIECE_BYTES: Final = 64 * KIB  # a capped body passes in pieces of at most this size
 PIECES_PER_S_MIN: Final = 16  # under a low cap, so that concurrent bodies all keep moving
-BURST_S: Final = 0.25  # a bucket holds what the rate gives in this time
-LOOK_AGAIN_S: Final = 0.1  # so soon work that waits for others notices that they are gone
+BURST_S: Final = 0.25  # a bucket holds this many seconds of its rate
+LOOK_AGAIN_S: Final = 0.1  # how often background work checks whether it still has to yield
 
 
 @dataclass(slots=True)
@@ -29,7 +28,7 @@ class TokenBucket:
 
     rate: int
     burst: int
-    wait_s_max: float = inf  # who would wait longer passes then, and the debt beyond is forgiven
+    wait_s_max: float = inf  # the longest wait; any further debt is forgiven
     _level: float = field(init=False)
     _at_s: float = field(init=False, default=0.0)
 
@@ -39,7 +38,7 @@ class TokenBucket:
         self._level = self.burst
 
     def take(self, count: int, now_s: float) -> float:
-        """Take `count` bytes and return for how many seconds the taker has to wait before it moves them."""
+        """Take `count` bytes, and return how many seconds the caller must wait before moving them."""
         self._level = min(self.burst, self._level + (now_s - self._at_s) * self.rate)
         self._at_s = now_s
         self._level = max(self._level - count, -self.rate * self.wait_s_max)
@@ -60,7 +59,7 @@ class Gate:
         return self._bucket is None
 
     async def take(self, count: int) -> None:
-        """Return when `count` bytes may pass. A cancelled taker's tokens stay spent."""
+        """Wait until `count` bytes may pass. If the caller is cancelled, its tokens stay spent."""
         if wait_s := self._wait_s(count):
             await asyncio.sleep(wait_s)
 
@@ -69,7 +68,7 @@ class Gate:
 
 
 class GateBehind(Gate):
-    """One direction of work that can wait: so much a second while others need the node, else whatever `shared` lets pass."""
+    """One direction of background traffic: limited to `bytes_per_s` while the node is busy, and always by `shared`."""
 
     def __init__(self, shared: Gate, is_needed: Callable[[], bool], bytes_per_s: int, wait_s_max: float = inf) -> None:
         super().__init__(bytes_per_s, wait_s_max)
@@ -97,5 +96,5 @@ class Bandwidth:
         return cls(Gate(up_bytes_per_s), Gate(down_bytes_per_s))
 
     def behind(self, is_needed: Callable[[], bool], bytes_per_s: int) -> Bandwidth:
-        """For work of the same node that can wait: within these caps, and slower while others need the node."""
+        """Return gates for the node's background work: within these caps, and slower while the node is busy."""
         return Bandwidth(GateBehind(self.up, is_needed, bytes_per_s), GateBehind(self.down, is_needed, bytes_per_s))

@@ -13,7 +13,7 @@ from dds.primitives.errors import LimitError
 
 
 class BodyRoom:
-    """`capacity` bytes of room with at most `waiting_max` requests waiting for it."""
+    """A budget of `capacity` bytes, with at most `waiting_max` requests waiting."""
 
     def __init__(self, capacity: int, waiting_max: int, waiting_timeout_s: float) -> None:
         self.used = 0
@@ -28,14 +28,14 @@ class BodyRoom:
         return bool(self._waiting)
 
     def try_take(self, size: int) -> bool:
-        """Take `size` bytes of room now, unless others came first or there is none. Pair with `give_back`."""
+        """Take `size` bytes now, unless they are not free or others are waiting. Pair with `give_back`."""
         if self._waiting or self.used + size > self._capacity:
             return False
         self.used += size
         return True
 
     async def take(self, size: int) -> None:
-        """Take `size` bytes of room, waiting for it if need be. Pair with `give_back`.
+        """Take `size` bytes, waiting if necessary. Pair with `give_back`.
 
         Raises:
             LimitError: too many are waiting, or it took too long.
@@ -61,11 +61,11 @@ class BodyRoom:
         self._admit_waiting()
 
     def adjust(self, taken: int, needed: int) -> None:
-        """Correct what was taken once the true size is known; more than planned is not refused, the bytes exist already."""
+        """Correct a reservation once the true size is known. An excess is never refused, because the bytes already exist."""
         self.give_back(taken - needed)
 
     def _withdraw(self, size: int, granted: asyncio.Future[None]) -> None:
-        if granted.done() and not granted.cancelled():  # granted in the same turn of the loop in which the taker gave up
+        if granted.done() and not granted.cancelled():  # granted in the same loop iteration in which the caller gave up
             self.give_back(size)
         else:
             granted.cancel()

@@ -60,10 +60,10 @@ class BorrowingClient(PeerClient):
     """An ordinary PeerClient until `borrow` succeeds."""
 
     _socket_name = ""
-    daemon_records: Sequence[bytes] = ()  # signed, of the nodes that it knows
+    daemon_records: Sequence[bytes] = ()  # signed records of the nodes that the daemon knows
 
     async def borrow(self, name: str) -> bool:
-        """Use the connections of the daemon at this socket; whether one answers."""
+        """Use the connections of the daemon at this socket. Returns whether it answered."""
         with suppress(*BROKEN):
             async with self._call_daemon(name):
                 self._socket_name = name

@@ -1,13 +1,12 @@
 """The one X.509 certificate of a NodeID: a pure function of the identifier.
 
-Decides: the exact DER bytes of the leaf certificate that a node presents in TLS, of the public issuer that signs every leaf,
-and the host name by which a node is dialled. Does not decide who may do what, nor prove possession of a key: the TLS 1.3
-handshake does that (CertificateVerify, RFC 8446 section 4.4.3).
+Defines the exact DER bytes of a node's leaf certificate and of the public issuer that signs every leaf, and the host name by
+which a node is dialled. Possession of the key is proven by the TLS 1.3 handshake (CertificateVerify, RFC 8446 section 4.4.3).
 
 TLS libraries want a chain to an issuer before they ask a client for a certificate at all. The issuer here is deliberately
 public: its seed is the constant below, so anybody can sign a leaf for anybody, and the signature proves nothing. What is
 checked is that the peer's certificate *equals* `leaf_certificate(node_id)`, byte for byte. Ed25519 is deterministic (RFC 8032
-section 5.1.6) and every other field is fixed or derived, so there is exactly one such certificate, and to use it takes the
+section 5.1.6) and every other field is fixed or derived, so there is exactly one such certificate, and using it requires the
 NodeID's own private key.
 
 Source: docs/spec/identity.md, docs/why/identity.md; RFC 5280 (certificates), RFC 8410 (Ed25519 in X.509), X.690 (DER).
@@ -82,7 +81,7 @@ _LEAF_EXTENSIONS: Final = (
 
 
 def _certificate(serial: bytes, subject: bytes, public: bytes, extensions: bytes) -> bytes:
-    """A whole v3 certificate of the public issuer (RFC 5280 section 4.1)."""
+    """Build a v3 certificate signed by the public issuer (RFC 5280 section 4.1)."""
     to_be_signed = _tlv(
         _SEQUENCE,
         _VERSION_3,
@@ -135,8 +134,9 @@ _KEY_OFFSET: Final = leaf_certificate(_PROBE).index(_PROBE)
 
 
 def certified_node(der: bytes) -> NodeID | None:
-    """The NodeID whose one certificate `der` is, or None. Nothing is parsed: the key is taken at its fixed place, the
-    certificate is made again from it and compared."""
+    """Return the NodeID whose certificate `der` is, or None. Nothing is parsed: the key is read at its fixed offset, and the
+    certificate is rebuilt from it and compared.
+    """
     if len(der) != LEAF_BYTES:
         return None
     node_id = NodeID(der[_KEY_OFFSET : _KEY_OFFSET + ID_BYTES])

@@ -1,10 +1,10 @@
-"""The client of a node: dials peers by NodeID, bounds what they may send and how long they may take.
+"""The HTTP client for nodes: dials peers by NodeID, and limits what they may send and how long they may take.
 
-Decides: what is accepted as an answer, which error a failure becomes. Does not decide whom to ask, which address of a peer is
-dialled (dialling.py), nor whether bytes are the right bytes (content hashes do).
+It validates responses and translates failures into errors. Callers choose the peer and verify content hashes; dialling.py
+chooses the address.
 
 Every connection is to a NodeID, proven by key (tls.py), whatever address it goes through; the pool is keyed by NodeID. A peer
-that is slow, floods, lies about lengths, compresses or speaks nonsense costs at most the bytes that the caller named.
+that is slow, floods, lies about lengths, compresses or sends garbage costs at most the bytes that the caller allowed.
 `timeout_s` is time without progress (flow.py). Stored data moves through `link`, which also schedules and retries.
 
 Source: docs/spec/identity.md; RFC 9110, RFC 9112.
@@ -61,18 +61,18 @@ _PATH: Final = re.compile(r"/[!-~]*")
 
 
 class Payer(Protocol):
-    """Pays nodes that serve no more without it."""
+    """Pays nodes that demand payment for further reads."""
 
     def took(self, node: NodeID, path: str, byte_count: int) -> None:
-        """So much came from a node. Must be quick."""
+        """Record bytes received from a node. Must be quick."""
         ...
 
     def gave_up(self, node: NodeID, path: str, byte_count: int) -> None:
-        """So much was asked of a node and given up by us; nobody knows how much of it was sent. Must be quick."""
+        """Record an abandoned request for this many bytes; how many the node sent is unknown. Must be quick."""
         ...
 
     async def pay(self, node: NodeID, path: str) -> bool:
-        """A request was refused until the node is paid; whether it was, so that it can be repeated."""
+        """Pay a node that refused a request for lack of payment. Returns whether the request can be retried."""
         ...
 
 
@@ -88,8 +88,8 @@ class Received(NamedTuple):
 
 
 class PeerClient:
-    """`async with PeerClient(key, network=...) as client`. Methods may be cancelled at any moment; a request cut off takes its
-    connection with it. All raise PeerUnreachable, PeerTimeout, PeerRefused or PeerProtocolError, which name the peer.
+    """Use as `async with PeerClient(key, network=...) as client`. Methods may be cancelled at any time, which closes the
+    request's connection. All raise PeerUnreachable, PeerTimeout, PeerRefused or PeerProtocolError, which name the peer.
     """
 
     def __init__(
@@ -102,10 +102,11 @@ class PeerClient:
         distance: Distance | None = None,
         payer: Payer | None = None,
     ) -> None:
-        """`distance` makes a network in one machine as slow as a wide one: each exchange waits for one round trip more, a new
-        connection for two. Bytes flow as fast as ever."""
+        """`distance` simulates a wide-area network on one machine: it adds one round trip to each exchange, and two to each new
+        connection. Throughput is unchanged.
+        """
         self._peers: dict[NodeID, _Peer] = {}
-        self._forgotten = Traffic()  # of peers that were dropped, so that totals stay true
+        self._forgotten = Traffic()  # traffic of dropped peers, so that totals stay correct
         self._limits = limits or ClientLimits()
         self._bandwidth = bandwidth or Bandwidth()
         self._distance, self._payer = distance, payer
@@ -113,7 +114,7 @@ class PeerClient:
         self._network = network
         self._key = key
         self.bytes_per_s_max = 0  # see `limit_rate`
-        self._on_wire = 0  # requests
+        self._on_wire = 0  # requests in flight
         self._presence = Presence(self._book.nodes, self._probe)
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
 
@@ -129,10 +130,10 @@ class PeerClient:
         await self._lines.close()
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
-        """Where to dial a node: (IPv4, IPv6 or host name, port), in order of preference; replaces what was known.
+        """Replace a node's addresses: (IPv4, IPv6 or host name, port), in order of preference.
 
         Raises:
-            InputError: a port or host name that can't be.
+            InputError: a port or host name is invalid.
         """
         self._book.learn(node_id, addresses)
 
@@ -144,7 +145,7 @@ class PeerClient:
         self._book.on_unreachable = callback
 
     def add_way(self, way_to: WayTo) -> None:
-        """A second transport: for connections that no address of a node gives, and to nodes without any."""
+        """Add a fallback transport, for nodes whose addresses all fail or that have none."""
         self._book.way_to = way_to
 
     @property
@@ -153,14 +154,14 @@ class PeerClient:
         return {node_id: peer.traffic for node_id, peer in self._peers.items()}
 
     def total(self) -> Traffic:
-        """Traffic with all peers together, a copy."""
+        """Return a copy of the total traffic with all peers."""
         total = Traffic()
         for traffic in (self._forgotten, *(peer.traffic for peer in self._peers.values())):
             total.add(traffic)
         return total
 
     def received_bytes(self) -> int:
-        """That of `total`, cheaply."""
+        """The received bytes of `total`, computed cheaply."""
         return self._forgotten.received_bytes + sum([peer.traffic.received_bytes for peer in self._peers.values()])
 
     def download(self, node_id: NodeID, size_bytes: int, operation: Operation | None = None) -> Transfer:
@@ -182,7 +183,7 @@ class PeerClient:
         self._bandwidth = Bandwidth.capped(up_bytes_per_s=bytes_per_s, down_bytes_per_s=bytes_per_s)
 
     def share_limits(self, bandwidth: Bandwidth) -> None:
-        """From now on its traffic counts against caps that others have too."""
+        """Count this client's traffic against shared caps from now on."""
         self._bandwidth = bandwidth
 
     # ---- requests
@@ -197,7 +198,7 @@ class PeerClient:
         timeout_s: float,
         flow: Flow | None = None,
     ) -> bytes:
-        """The body under `path`, of at most `max_bytes`; with `range` = (start, stop) exactly those bytes of it."""
+        """GET a body of at most `max_bytes`. With `range` = (start, stop), get exactly those bytes."""
         peer = self._peer(node_id)
         if range is None:
             return (await self._exchange(peer, "GET", path, None, None, max_bytes, timeout_s, flow)).body
@@ -233,8 +234,7 @@ class PeerClient:
         timeout_s: float,
         flow: Flow | None = None,
     ) -> bytes:
-        """POST raw bytes, get raw bytes: for what has a format of its own. Not repeated on a lost connection: the peer may
-        have acted."""
+        """POST raw bytes and return the raw reply. Not retried on a lost connection, because the peer may have acted."""
         return (await self._exchange(self._peer(node_id), "POST", path, None, body, max_bytes, timeout_s, flow)).body
 
     async def post_for_parts(
@@ -258,7 +258,7 @@ class PeerClient:
         timeout_s: float,
         flow: Flow | None = None,
     ) -> Reply:
-        """POST a wire message, get one back. Not repeated on a lost connection."""
+        """POST a wire message and return the reply. Not retried on a lost connection."""
         body = await self.post(node_id, path, encode(message), max_bytes=max_bytes, timeout_s=timeout_s, flow=flow)
         try:
             return decode(body, reply_type, max_bytes=max_bytes)
@@ -279,7 +279,7 @@ class PeerClient:
         flow: Flow | None,
         cuts: Sequence[int] = (),
     ) -> Received:
-        """As `_attempt`; once more when the node wanted to be paid, and was."""
+        """Call `_attempt`, and retry once after paying if the node demands payment."""
         payer = self._payer
         if payer is None:
             return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
@@ -313,7 +313,7 @@ class PeerClient:
         flow: Flow | None,
         cuts: Sequence[int] = (),
     ) -> Received:
-        """Every failure is translated."""
+        """Send the request, and translate every failure into a peer error."""
         head = _head(peer, method, path, headers, body)
         peer.traffic.requests += 1
         flow, done, has_turn, waited_bytes = flow or Flow(), False, False, 0
@@ -331,7 +331,7 @@ class PeerClient:
                 async with peer.turns, self._turns:
                     has_turn = True
                     answer = await self._ask(peer, head, body, Answer(max_bytes, cuts), flow, fresh=False)
-                    if not answer.has_begun and method != "POST":  # the peer may have closed an idle line just then
+                    if not answer.has_begun and method != "POST":  # the peer may just have closed an idle connection
                         answer = await self._ask(peer, head, body, Answer(max_bytes, cuts), flow, fresh=True)
             self._check(peer, answer)
             done = True
@@ -401,11 +401,11 @@ class PeerClient:
 
 @dataclass(slots=True)
 class _Peer:
-    """What is worth keeping about a peer; base32 in Python costs more than the rest of a request's preparation."""
+    """Cached values for a peer; base32 in Python costs more than the rest of a request's preparation."""
 
     node_id: NodeID
     text: str
-    headers: str  # of every request
+    headers: str  # sent with every request
     turns: asyncio.Semaphore
     traffic: Traffic = field(default_factory=Traffic)
     flows: set[Flow] = field(default_factory=set)  # on the wire
@@ -439,7 +439,7 @@ def _refusal(peer: _Peer, answer: Answer) -> PeerRefused:
 
 
 def _unreachable(peer: _Peer, error: Exception) -> PeerUnreachable:
-    """Why no connection was made. Somebody else answering at a node's address is not the node's fault."""
+    """Explain why no connection was made. Another key answering at a node's address is not the node's fault."""
     if isinstance(error, TimeoutError) and error.errno is None:
         return PeerUnreachable("no connection in time", peer=peer.text, silent=True)
     if isinstance(error, ssl.SSLError):
@@ -450,7 +450,7 @@ def _unreachable(peer: _Peer, error: Exception) -> PeerUnreachable:
         return PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, silent=True)
     if isinstance(error, ConnectionResetError | BrokenPipeError):
         return PeerUnreachable("cannot be reached: it closed the connection", peer=peer.text, reset=True)
-    if is_out_of_files(error):  # ours, whoever was asked
+    if is_out_of_files(error):  # our own fault, not the peer's
         found = PeerUnreachable(f"cannot be reached: {error}"[:200], peer=peer.text, hint=OPEN_FILES_HINT)
         found.fields[OUT_OF_FILES] = True
         return found

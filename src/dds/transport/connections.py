@@ -1,11 +1,11 @@
-"""Which connections a server keeps: admission, phases, and when a phase has lasted too long.
+"""A server's connection table: admission, phases and their deadlines.
 
-Decides: who is let in when there are too many, who makes room, and which transfers are too slow. Owns no socket and no clock:
-time is an argument, and a connection is ended through the `abort` it came with.
+It decides which connections are admitted or evicted at a limit, and which transfers are too slow. It does no I/O: time is an
+argument, and a connection is ended through its `abort` callback.
 
-A connection is always in one phase. HANDSHAKE and FRESH (no request yet) and IDLE (between requests) are *quiet*: at a limit,
-the one that has been quiet longest makes room for a newcomer, so holding connections open locks nobody out. RECEIVING and
-SENDING move a body without stalling, at no less than a minimum rate; while other requests wait for memory, a stricter one.
+A connection is always in one phase. HANDSHAKE, FRESH (no request yet) and IDLE (between requests) are *quiet*. At a limit, the
+longest-quiet connection is evicted for a new one, so holding connections open locks nobody out. RECEIVING and SENDING must move
+a body without stalling and at a minimum rate, which is stricter while other requests wait for memory.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Phase(Enum):
     HANDSHAKE = auto()
     FRESH = auto()
     IDLE = auto()
-    WAITING = auto()  # for room in memory
+    WAITING = auto()  # for memory
     RECEIVING = auto()
     HANDLING = auto()
     SENDING = auto()
@@ -40,10 +40,10 @@ class Connection:
     since_s: float  # start of the phase
     phase: Phase = Phase.HANDSHAKE
     moving_bytes: int = 0  # size of the body in RECEIVING and SENDING
-    peer: NodeID | None = None  # known from the end of the handshake on
+    peer: NodeID | None = None  # known after the handshake
     give_up: Callable[[], None] | None = None  # ends the handler in HANDLING; a timer for every request would cost more
     wire_bytes: Callable[[], int] = lambda: 0  # received and acknowledged so far
-    _progress: tuple[int, float] = (0, 0.0)  # the latest value of that, and since when
+    _progress: tuple[int, float] = (0, 0.0)  # the latest value of `wire_bytes`, and when it changed
 
     def enter(self, phase: Phase, now_s: float, moving_bytes: int = 0) -> None:
         self.phase, self.since_s, self.moving_bytes = phase, now_s, moving_bytes
@@ -59,7 +59,7 @@ class Connection:
 
 
 def transfer_deadline_s(size_bytes: int, limits: ServerLimits, *, pressed: bool) -> float:
-    """How long a body of `size_bytes` may take, seconds."""
+    """Return how many seconds a body of `size_bytes` may take."""
     if pressed:
         return limits.pressed_grace_s + size_bytes / limits.pressed_bytes_per_s_min
     return limits.transfer_grace_s + size_bytes / limits.transfer_bytes_per_s_min
@@ -81,7 +81,7 @@ class ConnectionTable:
         return iter(list(self._all))
 
     def admit(self, connection: Connection, now_s: float) -> bool:
-        """Take a connection in, at a limit by ending the quietest one; False when nobody can make room."""
+        """Admit a connection, evicting the longest-quiet one at a limit. Returns False if none can be evicted."""
         full_here = self._per_address[connection.address] >= self._limits.connections_per_address_max
         if full_here or len(self._all) >= self._limits.connections_max:
             quietest = self._quietest(connection.address if full_here else None, now_s)
@@ -98,7 +98,7 @@ class ConnectionTable:
         return True
 
     def remove(self, connection: Connection) -> None:
-        """Forget a connection; a second time does nothing."""
+        """Forget a connection. Idempotent."""
         if connection not in self._all:
             return
         self._all.remove(connection)
@@ -108,7 +108,7 @@ class ConnectionTable:
         self._counters.connections_now = len(self._all)
 
     def cut_overdue(self, now_s: float, *, pressed: bool) -> None:
-        """End what has lasted too long. `pressed`: requests are waiting for memory that slow transfers hold."""
+        """Abort overdue connections. `pressed` means that requests are waiting for memory that slow transfers hold."""
         for connection in self:
             lasted_s = now_s - connection.since_s
             if connection.phase in _MOVING:

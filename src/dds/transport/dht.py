@@ -1,8 +1,7 @@
-"""The distributed hash table: OpenDHT 4.4 behind an asyncio face.
+"""The distributed hash table: OpenDHT 4.4 behind an asyncio interface.
 
-Decides: how OpenDHT is bound, shut down and kept from blocking the event loop, and the limits on keys, values, counts and
-time. Does not decide what a value means: values are opaque bytes, and nothing that comes back is trusted here (sealing,
-signatures and expiry are wire/discovery.py's, the choice among records protocol/discovery.py's).
+Starts and stops OpenDHT without blocking the event loop, and limits keys, values, counts and time. Values are opaque, untrusted
+bytes here: wire/discovery.py handles sealing, signatures and expiry, and protocol/discovery.py chooses among records.
 
 Source: OpenDHT's own sources, release 4.4 (python/opendht.pyx, src/dhtrunner.cpp). What they do not document, and what this
 module therefore guarantees:
@@ -44,14 +43,14 @@ from dds.primitives.hashing import tagged_hash
 
 KEY_BYTES = 20
 VALUE_BYTES_MAX = 4096  # OpenDHT's own bound is 64 KiB; our records have 250 to 900
-VALUES_SEEN_MAX = 8192  # values looked at in one get; a stranger can put thousands under a key
-BYTES_SEEN_MAX = 16 << 20  # the same in bytes: a stranger's value may have 64 KiB
-LISTEN_BACKLOG_MAX = 4096  # values of one listener that wait for the event loop
+VALUES_SEEN_MAX = 8192  # values examined per get; an attacker can put thousands under a key
+BYTES_SEEN_MAX = 16 << 20  # the same in bytes: an attacker's value may have 64 KiB
+LISTEN_BACKLOG_MAX = 4096  # per listener: values waiting for the event loop
 CONCURRENT_GETS_MAX = 32
 CONCURRENT_PUTS_MAX = 32
 LISTENERS_MAX = 64
 GET_TIMEOUT_S = 10.0
-QUIET_STEPS = 4  # in which silence is waited out: a pause of our own process then uses up only one
+QUIET_STEPS = 4  # the quiet period is split, so that a pause of our own process uses up only one step
 PUT_TIMEOUT_S = 10.0
 PING_TIMEOUT_S = 5.0
 STOP_TIMEOUT_S = 5.0
@@ -64,8 +63,8 @@ class ValueType(IntEnum):
     PROVIDER = 0x0DD1
     NODE = 0x0DD2
     HOOK = 0x0DD3
-    LASTING = 0x0DD4  # providers whose records are good for longer than a day
-    ORIGIN = 0x0DD2  # as short-lived as node records, and so of their type: renewals must not pile up for a day
+    LASTING = 0x0DD4  # provider records that are valid for more than a day
+    ORIGIN = 0x0DD2  # shares the short-lived type of node records: renewals must not pile up for a day
 
 
 VALUE_LIFETIME = {
@@ -97,7 +96,7 @@ class Listener:
         self._waiting.clear()
 
     def on_value(self, value: Any, expired: bool) -> bool:
-        """On OpenDHT's thread."""
+        """Runs on OpenDHT's thread."""
         if self.closed or expired:
             return not self.closed
         data: bytes = value.data
@@ -119,7 +118,7 @@ class Listener:
 
 
 class _Pending:
-    """An operation whose answer OpenDHT's thread gives, at most once and perhaps never."""
+    """An operation that OpenDHT's thread completes at most once, and perhaps never."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -127,7 +126,7 @@ class _Pending:
         self.closed = False
 
     def on_done(self, ok: bool, _nodes: object = None) -> None:
-        """On OpenDHT's thread."""
+        """Runs on OpenDHT's thread."""
         if not self.closed:
             _call_soon(self._loop, self.resolve, bool(ok))
 
@@ -156,7 +155,7 @@ class _Get(_Pending):
         self._values: dict[bytes, None] = {}
 
     def on_value(self, value: Any) -> bool:
-        """On OpenDHT's thread. True: go on."""
+        """Runs on OpenDHT's thread. Returns True to continue."""
         if self.closed:
             return False
         data: bytes = value.data
@@ -167,7 +166,7 @@ class _Get(_Pending):
         return len(self._values) < self._limit and self._seen_left > 0 and self._bytes_left > 0
 
     async def wait_while_coming(self, timeout_s: float, quiet_s: float) -> None:
-        """Until it is done, the time is over, or no value has come for `quiet_s`."""
+        """Wait until the get is done, times out, or receives no value for `quiet_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 seen = -1
@@ -186,7 +185,7 @@ class DHTNode:
 
     Args:
         network: the network's name; nodes of different names never talk to each other.
-        is_guest: it leaves soon, so others are to keep it out of their routing tables.
+        is_guest: the node is short-lived, so others should keep it out of their routing tables.
     """
 
     def __init__(self, network: str, *, is_guest: bool = False) -> None:
@@ -240,11 +239,12 @@ class DHTNode:
             self.bootstrap(peer_host, peer_port)
 
     def bootstrap(self, host: str, port: int) -> None:
-        """Tell OpenDHT of one more node to join through; it keeps trying by itself."""
+        """Add a bootstrap node. OpenDHT keeps retrying it."""
         self._require().bootstrap(host, str(port))
 
     async def ping(self, ip: str, port: int) -> None:
-        """Contact a node, which joins us to its DHT. `ip` is no name: resolving one would block the event loop.
+        """Contact a node, which joins us to its DHT. `ip` must not be a host name, since resolving one would block the event
+        loop.
 
         Raises:
             UnavailableError: no answer, or this node is not running.
@@ -258,12 +258,12 @@ class DHTNode:
         raise UnavailableError(f"no DHT node answers at {ip} port {port}")
 
     async def put(self, key: bytes, value: bytes, value_type: ValueType, *, timeout_s: float = PUT_TIMEOUT_S) -> bool:
-        """Store `value` on the nodes next to `key` until the type's lifetime is over.
+        """Store `value` on the nodes closest to `key`, for the type's lifetime.
 
-        A second put adds a value, it never replaces one: records carry a sequence number and the newest wins.
+        A second put adds a value and never replaces one: records carry a sequence number and the newest wins.
 
         Returns:
-            Whether another node took it in time. False is no proof that none did.
+            Whether another node took it in time. False does not prove that none did.
 
         Raises:
             LimitError: the value is larger than VALUE_BYTES_MAX.
@@ -288,9 +288,9 @@ class DHTNode:
         seen_max: int = VALUES_SEEN_MAX,
         quiet_s: float | None = None,
     ) -> list[bytes]:
-        """Distinct values under `key`, in order of arrival, the oldest first; ends early when `limit` of them are there.
+        """Return up to `limit` distinct values under `key`, in order of arrival.
 
-        What has come when the time is over (or nothing for `quiet_s`), or the node stops, is the answer. `accept` sees each
+        The get returns what it has on a timeout, after `quiet_s` without a value, or when the node stops. `accept` sees each
         value first; those it refuses count towards `seen_max` but not `limit`. It runs on OpenDHT's thread, so it must be
         quick, touch no state that another thread changes, and not raise.
 
@@ -324,7 +324,7 @@ class DHTNode:
         return listener
 
     async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> bool:
-        """Leave the network. Gets under way end with what they have, puts with False.
+        """Leave the network. Running gets return what they have, and running puts return False.
 
         Returns:
             Whether OpenDHT's threads ended in time.
@@ -366,7 +366,7 @@ class DHTNode:
 
 
 def _opendht() -> ModuleType:
-    """Loaded on first use: a process without a DHT node does not pay for it."""
+    """Import OpenDHT on first use, so that a process without a DHT node does not pay for it."""
     import opendht
 
     module: ModuleType = opendht
@@ -379,7 +379,7 @@ def _info_hash(dht: ModuleType, key: bytes) -> Any:
 
 
 def _try_bind(host: str, port: int) -> bool:
-    """Whether `host` is IPv6; ConfigError where it cannot be bound."""
+    """Test the bind, and return whether `host` is IPv6. Raises ConfigError if it cannot be bound."""
     try:
         is_v6 = ipaddress.ip_address(host).version == 6
         with socket.socket(socket.AF_INET6 if is_v6 else socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -392,7 +392,7 @@ def _try_bind(host: str, port: int) -> bool:
 
 
 def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
-    """From another thread; a loop that has closed has nobody left to tell."""
+    """Schedule a call from another thread. Does nothing if the loop has closed."""
     with suppress(RuntimeError):
         loop.call_soon_threadsafe(callback, *args)
 
@@ -402,7 +402,7 @@ _RATE_LIMITS_AT, _CLIENT_MODE_AT = 80, 129  # bytes from the object's start (inc
 
 
 def _as_client(dht: ModuleType, config: Any) -> None:
-    """Set `client_mode`. In a build that looks different nothing is set, which costs time only."""
+    """Set `client_mode`. In a build with a different layout it stays unset, which only costs time."""
     if not dht.version().startswith(_KNOWN_RELEASE) or type(config).__basicsize__ != _CONFIG_BYTES:
         return
     config.setRateLimit(1, 2)
@@ -420,8 +420,8 @@ _unjoined: list[object] = []
 def _join(runner: Any, on_end: Callable[[], None]) -> None:
     """End OpenDHT's threads: the C++ `join`, with the GIL released, so that a callback under way can finish.
 
-    A runner object is the binding's base object followed by one shared pointer. Should another build look different, the
-    runner is kept alive and unjoined until the process ends: its destructor would hang just as the binding's `join`.
+    A runner object is the binding's base object followed by one shared pointer. In a build with a different layout, the runner
+    is kept alive and unjoined until the process ends: its destructor would hang just like the binding's `join`.
     """
     kind = type(runner)
     offset = kind.__mro__[1].__basicsize__

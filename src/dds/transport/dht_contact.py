@@ -26,7 +26,7 @@ RESOLVE_TIMEOUT_S: Final = 2.0
 
 
 class DhtContact:
-    """`addresses`: of other DHT nodes, best first. `on_contact` is called when contact is made or regained."""
+    """`addresses` lists other DHT nodes, best first. `on_contact` is called when contact is made or regained."""
 
     def __init__(
         self, dht: DHTNode, addresses: Callable[[], Sequence[Address]], on_contact: Callable[[], None] = lambda: None
@@ -39,7 +39,7 @@ class DhtContact:
         self._due.set()
 
     async def run(self) -> None:
-        """Until cancelled. Keeps `connected` and the DHT node's `is_isolated` current."""
+        """Keep `connected` and the DHT node's `is_isolated` current, until cancelled."""
         retry_s = RETRY_S_MIN
         while True:
             self._due.clear()

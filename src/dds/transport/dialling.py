@@ -1,8 +1,8 @@
-"""Connecting to a node: which of its addresses are dialled, and when the next one is tried.
+"""Connects to a node: chooses which of its addresses to dial, and when to try the next.
 
-Decides that several are tried side by side (RFC 8305, "happy eyeballs"), that one limit holds for all of them, and that only an
-address behind which the dialled NodeID proves its key counts as an answer: whoever takes a connection and says nothing, or has
-another key, holds nobody up. Does not decide what is asked (client.py). Source: docs/spec/identity.md.
+Addresses are tried in parallel (RFC 8305, "happy eyeballs"), under one timeout. An attempt succeeds only when the dialled
+NodeID proves its key, so a host that accepts and stalls, or has another key, does not block the others.
+Source: docs/spec/identity.md.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from dds.transport.race import first_of
 from dds.transport.tls_socket import connect, start_tls
 
 Address = tuple[str, int]
-WayTo = Callable[[NodeID], Awaitable["Address | None"]]  # another address for a node, behind which a tunnel lies
-Distance = Callable[[NodeID], float]  # seconds of a round trip to a node, added to what the wire takes
+WayTo = Callable[[NodeID], Awaitable["Address | None"]]  # returns the local address of a tunnel to a node
+Distance = Callable[[NodeID], float]  # extra round-trip time to a node, in seconds
 
-NEXT_ADDRESS_S: Final = 0.25  # without an answer: the next is tried as well (RFC 8305, section 5)
-TUNNEL_S: Final = 1.0  # the same before a tunnel: it costs more than an address that is only slow
+NEXT_ADDRESS_S: Final = 0.25  # delay before the next address is tried as well (RFC 8305, section 5)
+TUNNEL_S: Final = 1.0  # the same before a tunnel, which costs more than a slow address
 OVERDUE_S: Final = 2.0  # without a connection: the node may have moved, and callers often give up before the timeout
 CONNECTING_ROUND_TRIPS: Final = 2  # TCP's and TLS 1.3's handshakes
-BACKOFF_FACTOR_MAX: Final = 4  # of the connect timeout, for a host that accepts connections and is slow to complete TLS
+BACKOFF_FACTOR_MAX: Final = 4  # times the connect timeout, for a host that accepts connections but is slow to complete TLS
 _HOST_CHARS_MAX: Final = 253
 
 
 class AddressBook:
-    """Where nodes were last heard of."""
+    """The last known addresses of nodes."""
 
     def __init__(self, limits: ClientLimits) -> None:
         self._limits = limits
@@ -44,7 +44,7 @@ class AddressBook:
         self._addresses: dict[NodeID, tuple[Address, ...]] = {}
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
-        """Replace what is known of a node. Addresses are tried in order."""
+        """Replace a node's addresses. They are tried in order."""
         for host, port in addresses:
             if not 0 < port < 0x10000 or not 0 < len(host) <= _HOST_CHARS_MAX:
                 raise InputError(f"invalid address: {host[:64]!r} port {port}")
@@ -71,7 +71,7 @@ class Dialler:
     async def dial(self, node: NodeID) -> Line:
         """
         Raises:
-            OSError: a TimeoutError without a number where the node is silent; an SSLError where another answers.
+            OSError: a TimeoutError without errno if the node does not respond; an SSLError if another key answers.
         """
         name = host_name(node)
         if self._distance is not None:
@@ -105,7 +105,7 @@ class Dialler:
         return line
 
     async def _reach(self, name: str, address: Address, accepted: asyncio.Event) -> Line:
-        """The node itself at an address: an IP address, or a host name that may stand for several."""
+        """Connect to the node at an IP address, or at a host name that may resolve to several."""
         host, port = address
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         targets = dict.fromkeys((each[0], each[4]) for each in found)

@@ -20,7 +20,7 @@ def install_hint(package: str) -> str:
 
 
 def _wanted(package: str) -> str:
-    """`iroh` -> `iroh>=1.2`; the bare name where DDS runs without having been installed."""
+    """Turn `iroh` into `iroh>=1.2`. Returns the bare name if DDS is not installed as a package."""
     try:
         asked = metadata.requires(DISTRIBUTION) or []
     except metadata.PackageNotFoundError:

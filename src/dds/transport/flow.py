@@ -12,7 +12,7 @@ from dds.transport.answer import Answer
 from dds.transport.limits import TLS_RECORD_BYTES
 from dds.transport.lines import Line
 
-LINK_BYTES_PER_S_MIN: Final = 4 * KIB  # of all concurrent requests together; a peer that trickles less makes no progress
+LINK_BYTES_PER_S_MIN: Final = 4 * KIB  # over all concurrent requests; a slower trickle does not count as progress
 PROGRESS_BYTES_MIN: Final = 2 * KIB  # within one timeout
 CHECKS_PER_TIMEOUT: Final = 4
 
@@ -23,7 +23,7 @@ class Flow:
     def __init__(self) -> None:
         self.sent_bytes = self.received_bytes = 0
         self.round_trip_s = self.base_round_trip_s = 0.0
-        self.partial_body = b""  # of a range whose latest attempt broke off
+        self.partial_body = b""  # what the last interrupted attempt received of a range
         self._line: Line | None = None
 
     @property

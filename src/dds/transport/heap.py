@@ -2,8 +2,9 @@
 
 glibc gives memory back to the kernel as soon as 128 KiB at the top of the heap are free, and takes allocations above 128 KiB
 from the kernel directly. A process that allocates and frees a body per request then pays page faults for every one of them, or
-not, by the luck of what lies on top of its heap: measured on 64 KiB bodies, 140 or 240 us of CPU per PUT in the server, stable
-for the life of the process. Fixed thresholds take the luck out, and on 1 MiB bodies a quarter of the CPU.
+not, depending on what happens to be at the top of its heap: measured on 64 KiB bodies, 140 or 240 us of CPU per PUT in the
+server, stable for the life of the process. Fixed thresholds remove this variation, and on 1 MiB bodies save a quarter of the
+CPU.
 
 Source: mallopt(3), M_TRIM_THRESHOLD and M_MMAP_THRESHOLD; benchmarks/transport.py.
 """
@@ -27,13 +28,13 @@ ARENAS: Final = 1  # heaps; by default every thread may get one, and cannot use 
 CLIENT_KEPT_BYTES: Final = 48 * MIB  # a client holds whole stripes: the same, at their size
 CLIENT_MAPPED_BYTES_MIN: Final = 32 * MIB
 
-_wanted_bytes: list[int] = []  # to be kept: the setting of the process, then what blocks that run now have asked for
+_wanted_bytes: list[int] = []  # bytes to keep: the process's setting, then each active `keeping_freed` block's
 
 
 def keep_freed_memory(kept_bytes: int = KEPT_BYTES, mapped_bytes_min: int = MAPPED_BYTES_MIN) -> bool:
     """Let this process keep up to `kept_bytes` of freed memory. Call once, at the start of a daemon or a bulk transfer.
 
-    False where the C library is not glibc; nothing is changed then.
+    Returns False, and changes nothing, if the C library is not glibc.
     """
     settings = ((_M_MMAP_THRESHOLD, mapped_bytes_min), (_M_ARENA_MAX, ARENAS))
     if not all(_set(name, value) for name, value in settings):
@@ -44,8 +45,9 @@ def keep_freed_memory(kept_bytes: int = KEPT_BYTES, mapped_bytes_min: int = MAPP
 
 @contextmanager
 def keeping_freed(kept_bytes: int) -> Iterator[None]:
-    """Keep at least so much within the block, which allocates and frees that much again and again. The peak stays the same.
-    Does nothing unless `keep_freed_memory` was called."""
+    """Keep at least `kept_bytes` during a block that repeatedly allocates and frees that much. Peak memory is unchanged. Does
+    nothing unless `keep_freed_memory` was called.
+    """
     if not _wanted_bytes:
         yield
         return

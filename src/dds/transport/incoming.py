@@ -22,8 +22,8 @@ from dds.transport.tcp_info import tcp_info
 from dds.transport.tls import peer_of
 from dds.transport.tls_socket import TlsSocket
 
-READ_AHEAD_BYTES: Final = 64 * KIB  # of a body that has no room yet; also the longest head
-WAKE_BYTES: Final = 512 * KIB  # of a large body, gathered by the kernel before it wakes the process
+READ_AHEAD_BYTES: Final = 64 * KIB  # of a body that has no buffer yet; also the longest head
+WAKE_BYTES: Final = 512 * KIB  # how much of a large body the kernel gathers before it wakes the process
 
 
 class Incoming:
@@ -42,7 +42,7 @@ class Incoming:
         self.connection = connection
         self._scratch, self._idle_timeout_s = scratch, idle_timeout_s
         self._on_request, self._on_open, self._on_close = on_request, on_open, on_close
-        self._ahead = b""  # received, and not asked for yet
+        self._ahead = b""  # received, but not read yet
         self._targets: deque[memoryview] = deque()
         self._missing_bytes, self._wake_bytes = 0, 1
         self._is_serving = False
@@ -67,13 +67,13 @@ class Incoming:
         self._look_for_request()
 
     async def read(self, bytes_max: int) -> bytes:
-        """At least one byte."""
+        """Read at least one byte."""
         while not self._ahead:
             await self._wait()
         return self._take(bytes_max)
 
     async def read_into(self, views: Iterable[memoryview]) -> None:
-        """Fill all of them. Nothing is written to them after this returns or raises."""
+        """Fill all the buffers. Nothing is written to them after this returns or raises."""
         for view in views:
             early = self._take(len(view))
             view[: len(early)] = early
@@ -89,7 +89,7 @@ class Incoming:
             self._set_wake_bytes()
 
     async def write(self, data: Buffer) -> None:
-        """Returns when the kernel has taken it."""
+        """Write, and return once the kernel has taken the data."""
         self._check_open()
         self._tls.write(data)
         while self._tls.is_full:
@@ -120,7 +120,7 @@ class Incoming:
             self._on_request(self)
 
     def _set_wake_bytes(self) -> None:
-        """Never more than is still to come through the socket: TLS may hold one incomplete record."""
+        """Set the wake threshold, never above what the socket will still deliver: TLS may hold one incomplete record."""
         wanted = WAKE_BYTES if self._missing_bytes >= WAKE_BYTES + TLS_RECORD_BYTES else 1
         if wanted != self._wake_bytes and self.is_open:
             self._wake_bytes = wanted

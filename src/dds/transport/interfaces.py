@@ -12,7 +12,7 @@ _SHORT_LIVED: Final = 0x01 | 0x20 | 0x40  # IFA_F_TEMPORARY, IFA_F_DEPRECATED, I
 
 
 def interface_addresses(wildcard: str) -> list[str]:
-    """Where other machines may reach a socket bound to "0.0.0.0" or, dual stack, "::". Best first; empty while offline."""
+    """List the addresses at which a socket bound to "0.0.0.0" or "::" can be reached, best first; none while offline."""
     import psutil
 
     routed = {row[0] for row in _kernel_table("route") if row[1] == "00000000"}
@@ -28,7 +28,7 @@ def interface_addresses(wildcard: str) -> list[str]:
 
 
 def best_addresses(hosts: list[str], *, ipv6: bool) -> list[str]:
-    """Public addresses first; private ones only of a family that has no public one."""
+    """Put public addresses first. Private ones are kept only for a family without a public one."""
     usable = [each for each in map(ipaddress.ip_address, hosts) if not (each.is_loopback or each.is_link_local)]
     chosen = []
     for version in (4, 6) if ipv6 else (4,):

@@ -1,13 +1,12 @@
-"""A second way to nodes that cannot be dialled: TCP connections carried over iroh (QUIC, hole punching, relays).
+"""A fallback transport for nodes that cannot be dialled: TCP connections carried over iroh (QUIC, hole punching, relays).
 
-Decides how a connection of the peer protocol travels between two iroh endpoints. What travels is the same TLS 1.3 stream as
-ever, so identity, limits and messages are those of the first transport (docs/spec/identity.md), and nothing that iroh or a
-relay says is believed: whoever answers must still prove the NodeID that was dialled. A node's iroh id is its NodeID: both are
-the Ed25519 key.
+The tunnel carries the usual TLS 1.3 stream, so identity, limits and messages are unchanged (docs/spec/identity.md). Neither
+iroh nor a relay is trusted: the peer must still prove the NodeID that was dialled. A node's iroh id is its NodeID: both are the
+Ed25519 key.
 
     client -> 127.0.0.1 (a port for each node) -> QUIC stream -> the node's endpoint -> the node's own server port
 
-One QUIC connection a node, one stream for each TCP connection. Source: docs/spec/nat.md; docs/why/identity.md; iroh 1.x.
+One QUIC connection per node, and one stream per TCP connection. Source: docs/spec/nat.md; docs/why/identity.md; iroh 1.x.
 """
 
 from __future__ import annotations
@@ -35,34 +34,34 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 ALPN: Final = b"dds/tcp/1"
-CONNECT_S: Final = 15.0  # hole punching and a relay's detour included
-CONNECT_AGAIN_S: Final = 1.5  # another attempt beside the first, which does not notice that the node is back
-LOOK_S: Final = 0.5  # between looks at a connection: each takes 40 us, and there may be NODES_MAX
-SILENCE_S: Final = 1.5  # since something was sent, and nothing came: not even QUIC's acknowledgement
-UNANSWERED_MIN: Final = 3  # datagrams sent meanwhile: acknowledgements have no answer, and QUIC repeats what wants one
+CONNECT_S: Final = 15.0  # including hole punching and relaying
+CONNECT_AGAIN_S: Final = 1.5  # delay before a parallel attempt: the first does not notice that the node is back
+LOOK_S: Final = 0.5  # polling interval per connection: a poll takes 40 us, and there may be NODES_MAX
+SILENCE_S: Final = 1.5  # timeout after sending with no reply, not even a QUIC acknowledgement
+UNANSWERED_MIN: Final = 3  # datagrams sent meanwhile: acknowledgements get no reply, and QUIC resends the rest
 CLOSE_S: Final = 3.0
 PIECE_BYTES: Final = 64 * KIB
-NODES_MAX: Final = 256  # that a client keeps a way to
+NODES_MAX: Final = 256  # tunnels that a client keeps
 STREAMS_PER_CONNECTION_MAX: Final = 32
-CONNECTIONS_MAX: Final = 256  # that an endpoint accepts at the same time
-CONNECTIONS_PER_KEY_MAX: Final = 8  # of those
+CONNECTIONS_MAX: Final = 256  # concurrent incoming connections
+CONNECTIONS_PER_KEY_MAX: Final = 8  # the same, per key
 
 Address = tuple[str, int]
-Hints = Callable[[NodeID], Sequence[str]]  # what a node's record says: "https://..." relays, "host:port" of its UDP socket
+Hints = Callable[[NodeID], Sequence[str]]  # from a node's record: "https://..." relays, and "host:port" of its UDP socket
 
 
 @dataclass(slots=True, eq=False)
 class _Caller:
-    """One connection that came in."""
+    """An incoming connection."""
 
-    connection: iroh.Connection | None = None  # None until it is made
+    connection: iroh.Connection | None = None  # None until it is established
     key: bytes = b""
     streams: int = 0
     idle_since_s: float = 0.0
 
 
 class IrohLink:
-    """One iroh endpoint with our own key. `start`, then `serve` and `way_to` as needed, `stop` at the end."""
+    """An iroh endpoint with our own key. Call `start`, then `serve` and `way_to` as needed, and finally `stop`."""
 
     def __init__(self, key: SigningKey, hints: Hints, *, relays: Sequence[str] = ()) -> None:
         """
@@ -98,7 +97,7 @@ class IrohLink:
 
     @property
     def addresses(self) -> list[str]:
-        """What the own node record says: the relays, then where the UDP socket is bound."""
+        """The addresses for our node record: the relays, then the bound UDP socket."""
         assert self._endpoint is not None
         return [*self._relays, *self._endpoint.addr().direct_addresses()]
 
@@ -116,17 +115,17 @@ class IrohLink:
                 async with asyncio.timeout(CLOSE_S):
                     await self._endpoint.close()
 
-    # -- being reached --------------------------------------------------------------------------------------------------------
+    # -- incoming -------------------------------------------------------------------------------------------------------------
 
     def serve(self, target: Address) -> None:
-        """Carry every stream that comes to `target`: the node's own server."""
+        """Forward every incoming stream to `target`, the node's own server."""
         self._spawn(self._accept(target))
 
     async def _accept(self, target: Address) -> None:
         assert self._endpoint is not None
         while (incoming := await self._endpoint.accept_next()) is not None:
             if len(self._callers) >= CONNECTIONS_MAX and not self._drop_idlest(self._callers):
-                with contextlib.suppress(self._iroh.IrohError):  # it may have gone by itself: others are still to be let in
+                with contextlib.suppress(self._iroh.IrohError):  # it may have closed already; keep accepting others
                     await incoming.refuse()
                 continue
             caller = _Caller()
@@ -134,8 +133,9 @@ class IrohLink:
             self._spawn(self._carry_all(caller, incoming, target))
 
     def _drop_idlest(self, among: Iterable[_Caller]) -> bool:
-        """Close a connection that carries nothing: of the key that has the most of them, the one that is idle for longest.
-        Whoever has but one is the last to lose it, and a client whose connection died makes another."""
+        """Close the longest-idle connection of the key with the most idle ones. A key with only one loses it last, and a client
+        whose connection was closed reconnects.
+        """
         idle = [caller for caller in among if caller.connection is not None and not caller.streams]
         if not idle:
             return False
@@ -183,10 +183,10 @@ class IrohLink:
             return
         await _splice(stream, reader, writer)
 
-    # -- reaching -------------------------------------------------------------------------------------------------------------
+    # -- outgoing -------------------------------------------------------------------------------------------------------------
 
     async def way_to(self, node: NodeID) -> Address | None:
-        """A local address behind which the node's server answers; None where the node has no endpoint that we know of."""
+        """Return a local address that tunnels to the node's server, or None if the node has no known endpoint."""
         if not self._hints(node) or self._endpoint is None:
             return None
         door = self._doors.get(node)
@@ -194,7 +194,7 @@ class IrohLink:
             if len(self._doors) >= NODES_MAX:
                 self._shut(next(iter(self._doors)))
             door = self._doors[node] = asyncio.create_task(self._open_door(node))
-        await asyncio.wait((door,))  # cancelled with another, or failed: this node has no door now, and may have one later
+        await asyncio.wait((door,))  # it may be cancelled or fail: no tunnel now, but a later call may succeed
         if door.cancelled() or door.exception() is not None:
             if self._doors.get(node) is door:
                 del self._doors[node]
@@ -221,8 +221,8 @@ class IrohLink:
         _close(door)
 
     async def _greet(self, node: NodeID, local: _Heard) -> tuple[iroh.BiStream, bytes]:
-        """A stream on which the node has begun to answer, and how. A connection may have died without a word, when the node was
-        restarted: then what was said on it so far, which is TLS's greeting, is said again on a new one.
+        """Open a stream, and return it with the node's first bytes. If the connection has died unnoticed because the node
+        restarted, the TLS ClientHello is replayed on a new one.
 
         Raises:
             PeerUnreachable
@@ -235,7 +235,7 @@ class IrohLink:
                 await asyncio.wait((speaking, answer), return_when=asyncio.FIRST_COMPLETED)
                 if not answer.done():
                     speaking.result()
-                    break  # nobody waits for an answer any more
+                    break  # the local client has gone
                 return stream, await answer
             except self._iroh.IrohError as error:
                 log.debug("a connection over iroh ended before any answer: %s", error)
@@ -246,7 +246,7 @@ class IrohLink:
         raise PeerUnreachable("not reached over iroh: no answer", peer=id_text(node))
 
     async def _stream_to(self, node: NodeID) -> iroh.BiStream:
-        """On the connection that is there; on a new one where that has died.
+        """Open a stream on the existing connection, or on a new one if that has died.
 
         Raises:
             PeerUnreachable
@@ -282,8 +282,9 @@ class IrohLink:
         return await self._endpoint.connect(target, ALPN)
 
     async def _watch(self, node: NodeID, connection: iroh.Connection) -> None:
-        """Replace a connection that has fallen silent. QUIC gives it up after half a minute, and a node that was restarted says
-        nothing about the connections that it had."""
+        """Replace an unresponsive connection. QUIC needs half a minute to give up, and a restarted node does not reset its old
+        connections.
+        """
         if not await self._falls_silent(node, connection):
             return
         log.info("%s stopped responding over iroh; reconnecting", id_text(node))
@@ -291,10 +292,10 @@ class IrohLink:
         renewed = self._connections[node] = asyncio.create_task(self._connect(node))
         await asyncio.wait((renewed,))
         if _result(renewed) is not None and connection.stats().udp_rx_datagrams == heard:
-            connection.close(0, b"silent")  # what still waits for an answer there fails now, and may be asked again
+            connection.close(0, b"silent")  # pending requests fail now, and can be retried
 
     async def _falls_silent(self, node: NodeID, connection: iroh.Connection) -> bool:
-        """Waits for it. False: the connection is closed, or not the one to the node any more; then nothing here may hold it."""
+        """Wait until the connection stops responding. Returns False if it is closed or replaced first; drop it then."""
         loop = asyncio.get_running_loop()
         sent = heard = 0
         since_s = loop.time()
@@ -318,7 +319,7 @@ class IrohLink:
 
 
 class _Heard:
-    """A local client's words up to the first answer, kept to be said again."""
+    """The bytes that a local client sent before the first reply, kept for replay."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader, self._said = reader, b""
@@ -342,9 +343,9 @@ def _close(door: asyncio.Task[asyncio.Server]) -> None:
 
 
 async def _splice(stream: iroh.BiStream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Both directions until the local one has ended; what one side breaks off is broken off for the other. TLS knows no half of
-    a connection: when the local server or client has closed, nothing that still comes has a taker, and a stranger that never
-    ends its stream must not keep a socket here."""
+    """Copy in both directions until the local side ends; an abort on one side aborts the other. TLS has no half-close, so
+    nothing is read after the local side has closed, and a peer that never ends its stream must not keep a socket open here.
+    """
     inward = asyncio.create_task(_from_stream(stream.recv(), writer))
     outward = asyncio.create_task(_to_stream(reader, stream.send()))
     try:
@@ -391,7 +392,7 @@ def _import_iroh() -> Any:
 
 
 def _write_bytes(self: Any, value: bytes) -> None:
-    """In place of the binding's own, which copies byte by byte in Python: 1 MiB took 0.3 s and takes 0.1 ms."""
+    """Replaces the binding's function, which copies byte by byte in Python: 0.1 ms per MiB instead of 0.3 s."""
     with self._reserve(len(value)):
         start = ctypes.addressof(self.rbuf.data.contents) + self.rbuf.len
         ctypes.memmove(start, bytes(value), len(value))

@@ -1,11 +1,10 @@
-"""Nodes of the same network on the local network: multicast DNS and DNS-SD (RFC 6762, RFC 6763) by `zeroconf`.
+"""Discovers nodes on the local network with multicast DNS and DNS-SD (RFC 6762, RFC 6763), using `zeroconf`.
 
-Decides the service's name and fields, on which interface it is spoken and when that begins anew (an interface may come up after
-us, or get another address), what of an answer is well-formed, and how much a stranger on the LAN can make us keep. Does not
-believe or dial anybody: a find says "ask there", and whoever answers must prove its NodeID (client/discovery/lan.py). Source:
-docs/spec/discovery.md, "On the LAN"; docs/why/discovery.md.
+Defines the service's name and fields, restarts when an interface comes up or changes its address, validates answers, and bounds
+the memory that other hosts can make us use. Results are only hints: a node must still prove its NodeID when it is dialled
+(client/discovery/lan.py). Source: docs/spec/discovery.md, "On the LAN"; docs/why/discovery.md.
 
-IPv4 only. Only addresses of private ranges are taken from an answer: nobody on the LAN can have us dial the internet.
+IPv4 only. Only private addresses are accepted from an answer, so a host on the LAN cannot make us dial the internet.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ log = logging.getLogger("dds.lan")
 
 SERVICE: Final = "_dds._tcp.local."
 FIELDS_VERSION: Final = "1"
-FINDS_MAX: Final = 64  # nodes remembered of a LAN; the oldest goes first
-RESOLVING_MAX: Final = 8  # names whose address and fields are asked for at the same time
-NAMES_WAITING_MAX: Final = 256  # names that wait for that; more are not looked at until they are said again
+FINDS_MAX: Final = 64  # discovered nodes that are remembered; the oldest is dropped first
+RESOLVING_MAX: Final = 8  # names resolved concurrently
+NAMES_WAITING_MAX: Final = 256  # names queued for resolving; others are ignored until they are announced again
 RESOLVE_MS: Final = 3000
-CACHED_NAMES_MAX: Final = 4096  # zeroconf keeps whatever is said on the LAN: beyond it we stop listening for a while
+CACHED_NAMES_MAX: Final = 4096  # zeroconf caches everything on the LAN; beyond this we stop listening for a while
 WATCH_S: Final = 5.0
 DEAF_S: Final = 300.0
 
@@ -43,7 +42,7 @@ Found = Callable[["LanNode"], None]
 
 @dataclass(frozen=True, slots=True)
 class LanNode:
-    """Who says on the LAN that it is there; nothing of it is proven."""
+    """A node announced on the LAN. Nothing in it is verified."""
 
     node_id: NodeID
     addresses: tuple[tuple[str, int], ...]
@@ -51,20 +50,20 @@ class LanNode:
 
 @dataclass(frozen=True, slots=True)
 class LanService:
-    """What a node says of itself."""
+    """The service record that a node announces."""
 
     node_id: NodeID
     port: int
 
 
 class Lan:
-    """Says on one interface, or all, that we are there, and hears who else is.
+    """Announces this node and discovers others, on one interface or all.
 
     Args:
-        network: nodes of other networks are not told of.
+        network: nodes of other networks are ignored.
         interface: an IPv4 address of this machine; empty or unspecified: all interfaces.
         on_found: called in the event loop, once for each node and change of its addresses.
-        service: what to say of ourselves; None: only listen.
+        service: the record to announce; None: only listen.
     """
 
     def __init__(self, network: str, interface: str, on_found: Found, service: LanService | None = None) -> None:
@@ -73,7 +72,7 @@ class Lan:
         self._found: dict[NodeID, LanNode] = {}
         self._turns = asyncio.Semaphore(RESOLVING_MAX)
         self._resolving: dict[str, asyncio.Task[None]] = {}
-        self._hosts: list[str] = []  # of this machine, that it was spoken on when it began
+        self._hosts: list[str] = []  # this machine's addresses when discovery last started
         self._parts: tuple[AsyncZeroconf, AsyncServiceBrowser] | None = None
         self._watch: asyncio.Task[None] | None = None
 
@@ -84,13 +83,13 @@ class Lan:
     async def start(self) -> None:
         """
         Raises:
-            ConfigError: multicast cannot be spoken on the interface now. It is tried again until `stop`.
+            ConfigError: multicast is unavailable on the interface now. It is retried until `stop`.
         """
         self._watch = asyncio.create_task(self._stay())
         await self._open()
 
     async def stop(self) -> None:
-        """Say that we are gone, and listen no more."""
+        """Withdraw the announcement, and stop listening."""
         if self._watch is not None:
             self._watch.cancel()
             await asyncio.gather(self._watch, return_exceptions=True)
@@ -143,8 +142,9 @@ class Lan:
             await speaker.async_close()
 
     async def _stay(self) -> None:
-        """Begin anew where this machine's addresses have changed, or where it could not begin so far. Whoever floods the LAN
-        with names silences us for a while, and fills nothing."""
+        """Restart discovery when this machine's addresses change or the last start failed. A flood of names pauses discovery
+        for a while, instead of filling memory.
+        """
         said = ""
         while True:
             await asyncio.sleep(WATCH_S)
@@ -158,7 +158,7 @@ class Lan:
                 continue
             else:
                 await self._close()
-                self._found.clear()  # on another network everybody is new
+                self._found.clear()  # the network may have changed, so report every node again
             try:
                 await self._open()
                 log.info("LAN discovery is using %s", ", ".join(self._hosts) or "no reachable address")
@@ -169,7 +169,7 @@ class Lan:
                 said = error.message
 
     def _own_hosts(self) -> list[str]:
-        """Where others can dial this machine now."""
+        """Return the addresses at which this machine can be dialled now."""
         own = [each for each in _own_addresses() if _may_dial(each, self._interface)]
         return [each for each in own if each == self._interface] if self._interface else own
 
@@ -213,7 +213,7 @@ class Lan:
             self._on_found(find)
 
     def _read(self, info: Any, node: NodeID) -> LanNode | None:
-        """A stranger's answer, if it is well-formed and of our network."""
+        """Parse an untrusted answer; None unless it is well-formed and for our network."""
         fields, port = info.properties, info.port
         if fields.get(b"v") != FIELDS_VERSION.encode() or fields.get(b"network") != self._network.encode():
             return None
@@ -238,7 +238,7 @@ def _is_unspecified(host: str) -> bool:
 
 
 def _may_dial(host: str, interface: str) -> bool:
-    """Private IPv4 addresses; this machine itself only for who speaks on its loopback."""
+    """Allow private IPv4 addresses, and loopback only if discovery runs on the loopback interface."""
     try:
         address = ipaddress.IPv4Address(host)
     except ValueError:

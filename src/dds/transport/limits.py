@@ -1,7 +1,7 @@
-"""What one end of the transport will spend on the other, and what it has spent.
+"""The resource limits and traffic counters of servers and clients.
 
-Decides: the limits of a server and a client, with defaults fit for a home connection and bodies of about 1 MiB, and the shape
-of their counters. Limits hold against hostile peers; none of them is a quality-of-service promise.
+The defaults suit a home connection and bodies of about 1 MiB. The limits protect against hostile peers; none of them is a
+quality-of-service promise.
 
 Memory of a server is bounded by `bodies_bytes_max` (request and reply bodies together) plus `connections_max` times what TLS
 and HTTP buffers of one connection hold: 40 KiB idle, up to half a MiB while a peer floods it or does not read. Without the
@@ -15,7 +15,7 @@ from typing import Final
 
 from dds.primitives.units import KIB, MIB
 
-ERROR_BODY_BYTES_MAX: Final = 4 * KIB  # of a peer's error that a client looks at
+ERROR_BODY_BYTES_MAX: Final = 4 * KIB  # how much of a peer's error a client reads
 HEADER_LINE_BYTES_MAX: Final = 4 * KIB
 HEADERS_MAX: Final = 64
 HEAD_END: Final = b"\r\n\r\n"
@@ -31,15 +31,15 @@ class ServerLimits:
     handshake_timeout_s: float = 20.0  # the longest that a client waits; at the connection limit, newcomers displace it
     headers_timeout_s: float = 10.0  # from the end of the handshake to the end of the first request's headers
     idle_timeout_s: float = 75.0  # between requests; longer than any client of ours keeps a connection
-    newcomer_patience_s: float = 2.0  # at the connection limit, a connection quiet for this long makes room for a new one
+    newcomer_patience_s: float = 2.0  # at the connection limit, a connection quiet for this long may be evicted
 
     bodies_bytes_max: int = 64 * MIB  # request and reply bodies in memory, over all connections
-    waiting_max: int = 256  # requests that wait for room among the bodies; the next one is told to come back later
+    waiting_max: int = 256  # requests waiting for body memory; further ones are told to retry later
     waiting_timeout_s: float = 5.0
     stall_timeout_s: float = 30.0  # a body that does not move for this long is cut
     transfer_grace_s: float = 10.0  # a body may take this long ...
     transfer_bytes_per_s_min: int = KIB  # ... and its size at this rate
-    pressed_grace_s: float = 2.0  # the same two while others wait for room
+    pressed_grace_s: float = 2.0  # the same two while others wait for memory
     pressed_bytes_per_s_min: int = 256 * KIB
     handler_timeout_s: float = 60.0
 
@@ -56,7 +56,7 @@ class ClientLimits:
 
 @dataclass(slots=True)
 class Traffic:
-    """Bodies exchanged with one peer. What a cancelled or failed transfer moved counts too; headers and TLS do not."""
+    """Body bytes exchanged with one peer, including cancelled and failed transfers. Headers and TLS are not counted."""
 
     requests: int = 0
     failures: int = 0
@@ -76,7 +76,7 @@ class ServerCounters:
 
     connections_accepted: int = 0
     connections_refused: int = 0  # over a limit, before any TLS
-    connections_displaced: int = 0  # quiet ones that made room for a newcomer
+    connections_displaced: int = 0  # quiet connections evicted for new ones
     connections_timed_out: int = 0  # no request within `headers_timeout_s`
     handshakes_failed: int = 0
     transfers_cut: int = 0  # bodies slower than allowed
@@ -84,7 +84,7 @@ class ServerCounters:
     sent_bytes: int = 0
     connections_now: int = 0
     requests_now: int = 0
-    can_wait_now: int = 0  # of those: their answer is being sent, and nobody needs it soon
+    can_wait_now: int = 0  # of those, background responses that are being sent
     bodies_bytes_now: int = 0
     requests: dict[tuple[str, int], int] = field(default_factory=dict)  # by ("GET /path/{name}", status)
 

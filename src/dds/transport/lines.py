@@ -32,11 +32,11 @@ def _scratch() -> memoryview:
 
 
 class Line:
-    """One connection. It is closed unless an exchange ends so that another can follow."""
+    """One connection. It is closed after an exchange unless it can be reused."""
 
     def __init__(self) -> None:
         self.idle_since_s = 0.0
-        self.paced_bytes: int | None = None  # of the reply, that have passed our own rate limit; None without a limit
+        self.paced_bytes: int | None = None  # reply bytes that have passed our rate limit; None without a limit
         self._answer: Answer | None = None
         self._news = asyncio.Event()
         self._is_paced = self._is_in_place = False
@@ -67,7 +67,7 @@ class Line:
         return tcp_info(self._tls.socket if self.is_open else None)
 
     async def _send(self, head: bytes, body: Payload, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
-        """Whether all of it went out before the answer came."""
+        """Return whether the full request was sent before the response arrived."""
         if gate.is_open and len(body) <= JOIN_BYTES_MAX and not isinstance(body, Parts):
             traffic.sent_bytes += len(body)
             return await self._write(head + body, answer)
@@ -82,7 +82,7 @@ class Line:
         return True
 
     async def _write(self, data: Buffer, answer: Answer) -> bool:
-        """Whether the kernel took it before the answer came."""
+        """Return whether the kernel took the data before the response arrived."""
         self._tls.write(data)
         while self._tls.is_full and not answer.is_over:
             await self._wait()
@@ -106,7 +106,7 @@ class Line:
         await self._news.wait()
 
     def close(self, *, at_once: bool = False) -> None:
-        """`at_once`: without TLS's closure alert, for which the loop would have to go on."""
+        """`at_once` skips TLS's closure alert, which needs a running loop."""
         (self._tls.abort if at_once or self._tls.is_full else self._tls.close)()
         if self._answer is not None:
             self._answer.end()
@@ -124,7 +124,7 @@ class Line:
 
     def buffer_updated(self, count: int) -> None:
         answer = self._answer
-        if answer is None:  # nobody asked
+        if answer is None:  # unsolicited bytes
             self.close()
             return
         before = answer.size
@@ -147,7 +147,7 @@ class Line:
 
 
 class Lines:
-    """Those of one client. Pair `take` with `give_back`."""
+    """One client's connections. Pair `take` with `give_back`."""
 
     def __init__(self, dial: Callable[[NodeID], Awaitable[Line]], limits: ClientLimits) -> None:
         self._dial, self._limits = dial, limits
@@ -157,7 +157,7 @@ class Lines:
         self._is_closed = False
 
     async def take(self, node: NodeID, *, fresh: bool = False) -> Line:
-        """Raises what dialling does, and ConnectionError after `close`."""
+        """Return an idle or new connection. Raises dialling's errors, and ConnectionError after `close`."""
         idle, line = self._idle.get(node, []), None
         while idle and not fresh and (line is None or not line.is_open):
             line = idle.pop()
@@ -185,7 +185,7 @@ class Lines:
         self._idle.clear()
 
     def _sweep(self) -> None:
-        """A line is closed between one and two idle times after its last use."""
+        """Close connections between one and two idle timeouts after their last use."""
         loop = asyncio.get_running_loop()
         for lines in self._idle.values():
             for line in lines:

@@ -1,4 +1,4 @@
-"""A client's own link: runs every transfer of stored data when the scheduler admits it, and again after an interruption.
+"""A client's own link: runs every transfer of stored data when the scheduler admits it, and retries it after an interruption.
 
 Decides which failures are retried. Does not decide how many transfers run or which are lagging (protocol/scheduling.py), nor
 whether the link works (presence.py). Source: docs/spec/transfers.md.
@@ -24,14 +24,14 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 TICK_S: Final = 0.05
-PROBE_AFTER_TICKS: Final = 3  # of unexplained silence; then one more host is asked at each tick
+PROBE_AFTER_TICKS: Final = 3  # ticks without a response; then one more host is probed at each tick
 PROGRESS_INTERVAL_S: Final = 0.5
-RETRIES_MAX: Final = 2  # of one transfer whose connection failed while the link worked
+RETRIES_MAX: Final = 2  # per transfer, for connections that failed while the link worked
 ADVANCE_BYTES_MIN: Final = 64 * KIB  # an attempt that brought a download this much further is not counted
-OUTAGES_MAX: Final = 16  # that one transfer waits for
+OUTAGES_MAX: Final = 16  # outages that one transfer waits out
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
 LOCAL_S: Final = 0.001  # a first peer this near, such as the home's daemon, says nothing about the link
-ROUND_TRIP_S_MAX: Final = 3.0  # of one sample: a peer can delay its acknowledgements
+ROUND_TRIP_S_MAX: Final = 3.0  # per sample: a peer can delay its acknowledgements
 
 
 @dataclass(eq=False, slots=True)
@@ -39,8 +39,8 @@ class Operation:
     """A put, get or repair. Operations share the link equally."""
 
     progress: Callable[[int], None] = lambda moved_bytes: None
-    waiting: Callable[[str], None] = lambda text: None  # told what it waits for, then ""
-    moved_bytes: int = 0  # that have crossed the link, or that an interrupted run had moved
+    waiting: Callable[[str], None] = lambda text: None  # receives the reason for a wait, then ""
+    moved_bytes: int = 0  # including the bytes that an interrupted run had moved
     _reported_s: float = field(default_factory=time.monotonic)
 
     def moved(self, count: int) -> None:
@@ -60,7 +60,7 @@ class Transfer:
         self.admitted = asyncio.Event()
         self.first_byte_s: float | None = None  # after it was admitted
         self.reported_bytes = 0
-        self.failure: Exception | None = None  # of the operation's progress callback
+        self.failure: Exception | None = None  # raised by the operation's progress callback
         self.tails: list[Transfer] = []  # split off this download
         self.start_tail: Callable[[Transfer], None] | None = None  # required where `request.unrequested_bytes` is set
 
@@ -86,7 +86,7 @@ class Link:
         self._silent_ticks = 0
 
     async def run(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
-        """The result of `attempt`, which makes the request with the flow that it is given.
+        """Run `attempt`, which makes the request with the given flow, and return its result.
 
         Raises:
             RemoteError: the node's fault. LinkDown: ours.

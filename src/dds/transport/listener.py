@@ -1,7 +1,7 @@
 """Accepts connections, finishes their TLS handshakes within limits and sweeps out those that last too long.
 
-Decides: nothing by itself; it applies connections.py to real sockets. HTTP is behind `protocol_factory`. Connections
-are counted from accept() on, so half-open ones and those that never finish a handshake are limited too.
+It applies connections.py to real sockets. HTTP is behind `protocol_factory`. Connections are counted from accept() on, so
+half-open ones and those that never finish a handshake are limited too.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class Listener:
             task.add_done_callback(self._handshakes.discard)
 
     async def _handshake(self, accepted: socket.socket, connection: Connection) -> None:
-        """Up to the end of the handshake; from then on the connection's life is its protocol's, which ends it in the table."""
+        """Run the handshake. After that the protocol owns the connection, and removes it from the table."""
         try:
             async with asyncio.timeout(self._limits.handshake_timeout_s):
                 await start_tls(accepted, self._context, self._protocol_factory(connection), server_name=None)

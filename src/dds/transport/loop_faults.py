@@ -1,8 +1,8 @@
 """Suppresses harmless event-loop reports about connections that are already closed.
 
 uvloop's TLS layer reports "Fatal error on SSL protocol" with a RuntimeError "the handler is closed" when bytes that arrive
-after a request was cancelled find their connection closed. Nothing is lost: whoever waited was told, and the connection is
-gone, as it should be. Every other report goes where it went before.
+after a request was cancelled find their connection closed. Nothing is lost: the caller has been told, and the connection is
+closed. All other reports go to the previous handler.
 
 A released name, for programs that use the loop's TLS. DDS's own connections do not (tls_socket.py).
 """
@@ -25,7 +25,7 @@ def ignore_closed_connections(loop: asyncio.AbstractEventLoop) -> None:
 
 
 class _Chained:
-    """An exception handler that passes on what is not its business."""
+    """An exception handler that passes other reports on to the previous one."""
 
     def __init__(self, before: Any) -> None:
         self._before = before
@@ -40,6 +40,6 @@ class _Chained:
 
 
 def is_closed_connection(context: dict[str, Any]) -> bool:
-    """Whether a loop's report is only of a connection that is gone."""
+    """Return whether a loop's report only concerns a closed connection."""
     error = context.get("exception")
     return isinstance(error, RuntimeError) and "the handler is closed" in str(error) and "SSL" in str(context.get("message"))

@@ -1,8 +1,8 @@
-"""NAT-PMP: asking the default gateway to pass a port on (RFC 6886). Two kinds of packet, over UDP.
+"""NAT-PMP: asks the default gateway to forward a port (RFC 6886). Two kinds of packet, over UDP.
 
-Decides the packets, how often they are sent again, and by what a gateway shows that it has begun anew and forgotten everything.
-Does not decide what is mapped, nor for how long it is kept (node/peers/port_keeper.py). No library on PyPI does this and is
-maintained; PCP gateways answer version 0 as well (RFC 6887, section 9).
+Defines the packets and their retransmission, and detects that a gateway has restarted and lost its mappings.
+node/peers/port_keeper.py decides what is mapped, and for how long. PyPI has no maintained library for this. PCP gateways also
+answer version 0 (RFC 6887, section 9).
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from dds.primitives.errors import FormatError, UnavailableError
 PORT: Final = 5351
 TRIES_MAX: Final = 4
 FIRST_WAIT_S: Final = 0.25  # doubled with each try: RFC 6886, section 3.1
-ANNOUNCED_AT: Final = ("224.0.0.1", 5350)  # where a gateway that has begun anew says so: section 3.2.1
-ANNOUNCEMENTS: Final = (b"\x00\x80", b"\x02\x80")  # how one begins; a PCP gateway's: RFC 6887, section 14.1
-EPOCH_SLACK_S: Final = 2  # of a gateway's clock, beside an eighth of the time: section 3.6
+ANNOUNCED_AT: Final = ("224.0.0.1", 5350)  # where a restarted gateway announces itself: section 3.2.1
+ANNOUNCEMENTS: Final = (b"\x00\x80", b"\x02\x80")  # their prefixes; PCP's is in RFC 6887, section 14.1
+EPOCH_SLACK_S: Final = 2  # tolerance for a gateway's clock, plus an eighth of the elapsed time: section 3.6
 UDP, TCP = 1, 2  # opcodes of a mapping request
 _ADDRESS_REPLY: Final = struct.Struct(">BBHI4s")
 _MAP_REQUEST: Final = struct.Struct(">BBHHHI")
@@ -38,7 +38,7 @@ _REFUSALS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """What the gateway granted; it may be another port and a shorter time than was asked for."""
+    """A granted mapping. Its port may differ from the request, and its lifetime may be shorter."""
 
     external_port: int
     lifetime_s: int
@@ -53,7 +53,7 @@ def map_request(opcode: int, internal_port: int, external_port: int, lifetime_s:
 
 
 def parse_address_reply(raw: bytes) -> str:
-    """The gateway's outer address.
+    """Return the gateway's external address.
 
     Raises:
         FormatError: not such a reply. UnavailableError: a refusal.
@@ -101,8 +101,8 @@ class NatPmp:
 
     def __init__(self, gateway: str, *, port: int = PORT) -> None:
         self.gateway, self._port = gateway, port
-        self._epoch: tuple[int, float] | None = None  # the gateway's last count of its seconds, and when it came
-        self.restarts = 0  # of the gateway, that were noticed: each has cost all mappings
+        self._epoch: tuple[int, float] | None = None  # the gateway's last uptime in seconds, and when it arrived
+        self.restarts = 0  # gateway restarts noticed; each drops all mappings
 
     async def external_address(self) -> str:
         """
@@ -112,7 +112,7 @@ class NatPmp:
         return parse_address_reply(await self._ask(address_request(), 128))
 
     async def map(self, opcode: int, internal_port: int, external_port: int, lifetime_s: int) -> Granted:
-        """Map `internal_port`, or with a lifetime of 0 no longer.
+        """Map `internal_port`. A lifetime of 0 removes the mapping.
 
         Raises:
             UnavailableError: no answer, or a refusal.
@@ -123,7 +123,7 @@ class NatPmp:
         return parse_map_reply(raw, opcode, internal_port)
 
     def note(self, reply: bytes, now_s: float) -> None:
-        """Compare the seconds that the gateway counts with ours (section 3.6)."""
+        """Detect a restart by comparing the gateway's uptime with our clock (section 3.6)."""
         if len(reply) < 8:
             return
         seconds = int.from_bytes(reply[4:8], "big")
@@ -134,8 +134,7 @@ class NatPmp:
         self._epoch = seconds, now_s
 
     async def announced(self) -> None:
-        """Returns when the gateway says to everybody that it has begun anew, or has another address. That may be never: what is
-        heard is only a reason to ask.
+        """Wait, possibly forever, until the gateway announces a restart or a new address. This is only a hint to query it.
 
         Raises:
             OSError: this machine does not let us listen.
@@ -143,7 +142,7 @@ class NatPmp:
         heard = asyncio.Event()
         listening = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # others here listen too
+            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # other local processes listen too
             listening.bind(ANNOUNCED_AT)
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_datagram_endpoint(lambda: _Announcements(self.gateway, heard), sock=listening)
@@ -178,7 +177,7 @@ class NatPmp:
 
 
 class _Replies(asyncio.DatagramProtocol):
-    """Keeps the first datagram with the opcode that is waited for; the socket takes only the gateway's."""
+    """Keeps the first datagram with the expected opcode. The socket receives only from the gateway."""
 
     def __init__(self, opcode: int) -> None:
         self._opcode = opcode
@@ -194,7 +193,7 @@ class _Replies(asyncio.DatagramProtocol):
 
 
 class _Announcements(asyncio.DatagramProtocol):
-    """Tells of the first that is the gateway's."""
+    """Reports the first announcement that comes from the gateway."""
 
     def __init__(self, gateway: str, heard: asyncio.Event) -> None:
         self._gateway, self._heard = gateway, heard

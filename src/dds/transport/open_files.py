@@ -1,9 +1,9 @@
 """Ensures a sufficient open-file limit before a session starts.
 
-Without enough of them a session would end in the midst of its work, as if nodes did not answer; the DHT's library even ends the
-process. Decides what a client's session needs at least, and how far a limit that is lower by default is raised.
+Without enough descriptors a session fails midway, as if nodes were unreachable, and the DHT library even aborts the process.
+This module defines a session's minimum, and raises a low default limit.
 
-Source: getrlimit(2), RLIMIT_NOFILE: whoever has a soft limit may raise it up to the hard one.
+Source: getrlimit(2), RLIMIT_NOFILE: a process may raise its soft limit up to the hard one.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from typing import Final
 
 from dds.primitives.errors import LimitError
 
-CLIENT_OPEN_FILES_MIN: Final = 18  # what a small get takes; with many nodes at once it is about one more for each
+CLIENT_OPEN_FILES_MIN: Final = 18  # enough for a small get; each further concurrent node takes about one more
 CLIENT_OPEN_FILES_WANTED: Final = 1024
 OPEN_FILES_HINT: Final = f"raise this process's open-file limit, for example: ulimit -n {CLIENT_OPEN_FILES_WANTED}"
-OUT_OF_FILES: Final = "out_of_files"  # field of an error that would be another with a higher limit
+OUT_OF_FILES: Final = "out_of_files"  # error field: the failure was caused by this limit
 
 
 def is_out_of_files(error: BaseException) -> bool:
@@ -27,10 +27,10 @@ def is_out_of_files(error: BaseException) -> bool:
 
 
 def need_open_files(at_least: int, wanted: int) -> None:
-    """Make room for `wanted` more, as far as the system lets us.
+    """Raise the limit to allow `wanted` more files, as far as the system permits.
 
     Raises:
-        LimitError: not even for `at_least`.
+        LimitError: fewer than `at_least` are available.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     used = _open_files()

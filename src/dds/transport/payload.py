@@ -1,4 +1,4 @@
-"""Bodies on their way out, and the pieces in which they are encrypted."""
+"""Outgoing bodies, and the pieces in which they are encrypted."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Whether a client's own link works: when each host was last heard, and probes when none is.
+"""Detects whether a client's own link works, by tracking when each host last responded and probing when none does.
 
-A silent node and a dead link look the same from one connection. They are told apart by asking other hosts.
+An unresponsive node and a dead link look the same from one connection. They are told apart by asking other hosts.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ Probe = Callable[[NodeID, float], Coroutine[Any, Any, object]]
 
 class Presence:
     def __init__(self, known: Callable[[], Collection[NodeID]], probe: Probe) -> None:
-        self.heard_s = 0.0  # from any host, in the loop's time
+        self.heard_s = 0.0  # the last response from any host, in loop time
         self._known, self._probe = known, probe
         self._heard: dict[NodeID, float] = {}  # the latest last
         self._probes: dict[NodeID, asyncio.Task[None]] = {}
         self._news = asyncio.Event()
 
     def heard(self, node: NodeID) -> None:
-        """Something came from the node's address: data, an acknowledgement or a refusal."""
+        """Record that something arrived from the node's address: data, an acknowledgement or a refusal."""
         self._heard.pop(node, None)
         self._heard[node] = self.heard_s = asyncio.get_running_loop().time()
         if len(self._heard) > HOSTS_REMEMBERED_MAX:
@@ -44,7 +44,7 @@ class Presence:
         return self._heard.get(node, 0.0)
 
     def probe(self, count: int = PROBED_MAX) -> None:
-        """Ask up to `count` more hosts for a sign of life, in the background."""
+        """Probe up to `count` more hosts in the background."""
         if (room := min(count, PROBED_MAX - len(self._probes))) <= 0:
             return
         recent = [node for node in list(self._heard)[-PROBED_MAX // 2 :] if node not in self._probes]

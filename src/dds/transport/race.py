@@ -1,6 +1,6 @@
-"""Several attempts at the same thing, side by side: the first that succeeds wins, what others still bring is given back.
+"""Runs staggered attempts in parallel. The first success wins, and the results of later ones are released.
 
-Decides nothing about what is attempted. Source: RFC 8305, section 5, whose pauses between attempts this has.
+Source: RFC 8305, section 5.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ T = TypeVar("T")
 async def first_of(
     attempts: Sequence[Callable[[], Awaitable[T]]], pauses_s: Sequence[float], give_back: Callable[[T], object]
 ) -> T:
-    """Each attempt begins when those before it have failed, or after its pause. There is at least one; the first has no pause.
+    """Start each attempt when those before it have failed, or after its pause. There is at least one; the first has no pause.
 
     Raises:
-        what the last one raised, where all have failed.
+        the last attempt's error, if all have failed.
     """
     if len(attempts) == 1:
         return await attempts[0]()
@@ -41,7 +41,7 @@ async def first_of(
 
 
 async def _winner(tasks: Sequence[asyncio.Future[T]], patience_s: float | None) -> asyncio.Future[T] | None:
-    """None: all have failed, or none has succeeded so far."""
+    """Return the first task that succeeds; None if all fail or the timeout expires."""
     loop = asyncio.get_running_loop()
     until_s = None if patience_s is None else loop.time() + patience_s
     while True:
@@ -56,6 +56,6 @@ async def _winner(tasks: Sequence[asyncio.Future[T]], patience_s: float | None) 
 
 
 def _settle(task: asyncio.Future[T], give_back: Callable[[T], object]) -> None:
-    """It may have succeeded all the same."""
+    """Release the result of a losing attempt that succeeded anyway."""
     if not task.cancelled() and task.exception() is None:
         give_back(task.result())

@@ -20,7 +20,7 @@ LINGER_S: Final = 1.0  # how long the rest of a refused body is read and dropped
 
 
 class BodyTooLarge(Exception):
-    """Of a body without a declared length."""
+    """A body without a declared length has exceeded its limit."""
 
 
 class RequestBody:
@@ -33,10 +33,10 @@ class RequestBody:
         self._awaits_continue = head.fields.get("expect", "").lower() == "100-continue"
 
     async def read(self, size_max: int) -> bytes:
-        """All of it.
+        """Read the full body.
 
         Raises:
-            BodyTooLarge, FormatError: only of a chunked one.
+            BodyTooLarge, FormatError: only for a chunked body.
         """
         if self._head.is_chunked:
             return await self._read_chunked(size_max)
@@ -61,7 +61,7 @@ class RequestBody:
         self._incoming.connection.enter(Phase.HANDLING, asyncio.get_running_loop().time())
 
     async def drop_rest(self) -> bool:
-        """Whether the body's end was reached."""
+        """Discard the rest of the body, and return whether its end was reached."""
         is_open_ended = self._head.is_chunked and not self._head.is_complete
         self._head.close()
         if self.left_bytes or is_open_ended:

@@ -1,4 +1,4 @@
-"""Parses the head of one HTTP request, and a chunked body behind it, using llhttp through httptools. No I/O.
+"""Parses the head of one HTTP request, and a chunked body after it, using llhttp through httptools. No I/O.
 
 Decides what is well-formed and where the body ends. server.py interprets methods and headers. Source: RFC 9112.
 """
@@ -15,7 +15,7 @@ from dds.transport.limits import HEADER_LINE_BYTES_MAX, HEADERS_MAX
 
 
 class Headers(Mapping[str, str]):
-    """Names in any letter case. Of a repeated header the first counts."""
+    """Names are case-insensitive. If a header is repeated, the first value counts."""
 
     def __init__(self, by_lower_name: dict[str, str]) -> None:
         self._values = by_lower_name
@@ -38,7 +38,7 @@ class RequestHead:
             FormatError
         """
         self.method = self.target = ""
-        self.keep_alive = self.is_complete = False  # the latter: of a chunked body
+        self.keep_alive = self.is_complete = False  # is_complete is for a chunked body
         self._fields: list[tuple[bytes, bytes]] = []
         self._pieces: list[bytes] = []
         self._parser: HttpRequestParser | None = HttpRequestParser(self)
@@ -56,7 +56,7 @@ class RequestHead:
             self.close()
 
     def unchunk(self, data: bytes) -> bytes:
-        """The body's bytes among these. What follows the body is dropped, so the connection cannot be used again.
+        """Decode the next part of a chunked body. Bytes after the body are dropped, so the connection cannot be reused.
 
         Raises:
             FormatError
@@ -72,7 +72,7 @@ class RequestHead:
     def _feed(self, data: bytes) -> None:
         assert self._parser is not None
         try:
-            with suppress(HttpParserUpgrade):  # the head is whole, and no upgrade is granted
+            with suppress(HttpParserUpgrade):  # the head is complete, and no upgrade is granted
                 self._parser.feed_data(data)
         except HttpParserError as error:
             if not self.is_complete:

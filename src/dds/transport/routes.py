@@ -1,7 +1,6 @@
 """What a handler sees of HTTP: requests, responses, routes, single ranges, errors as statuses.
 
-Decides: the small vocabulary between PeerServer and those who serve something with it, which status an error becomes, and how a
-`Range` header is read. Does not touch a socket.
+Defines the types shared by PeerServer and its handlers, maps errors to statuses, and parses `Range` headers. No I/O.
 
 Source: docs/spec/wire.md, "Errors" and "Ranges"; RFC 9110 sections 14 (range requests) and 15 (status codes).
 """
@@ -39,7 +38,7 @@ from dds.wire.codec import Message, decode, encode
 
 MSGPACK: Final = "application/msgpack"
 OCTETS: Final = "application/octet-stream"
-NETWORK_HEADER: Final = "DDS-Network"  # a request for another network is refused, an answer from another is no answer
+NETWORK_HEADER: Final = "DDS-Network"  # requests and responses for another network are rejected
 QUERY_FIELDS_MAX: Final = 16
 
 Body = Payload
@@ -52,7 +51,7 @@ class BodyStream(Protocol):
     left_bytes: int
 
     async def read_into(self, *views: memoryview) -> None:
-        """Fill all of them; together they have at most `left_bytes`.
+        """Fill all the buffers, which together hold at most `left_bytes`.
 
         Raises:
             ConnectionError: the client has left. The server expects it from the handler.
@@ -62,13 +61,13 @@ class BodyStream(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request, its body read whole and within the route's limit."""
+    """One request, with its body fully read and within the route's limit."""
 
-    params: Mapping[str, str]  # what the `{names}` of the route's path stood for, percent-decoded
+    params: Mapping[str, str]  # the values of the `{names}` in the route's path, percent-decoded
     query_string: str
     headers: Mapping[str, str]  # case does not matter
     peer: NodeID | None  # the client's proven identity; None for an anonymous reader
-    address: str  # of the connection, for logs and limits; proves nothing
+    address: str  # the remote address, for logs and limits; it proves nothing
     body: bytes
     stream: BodyStream | None = None  # instead of `body`, if the route `streams` and the length is declared
 
@@ -92,7 +91,7 @@ class Response:
     body: Body = b""
     content_type: str = OCTETS
     headers: Mapping[str, str] = field(default_factory=dict)
-    can_wait: bool = False  # nobody needs it soon: `ServerCounters.can_wait_now` counts it while it is sent
+    can_wait: bool = False  # background traffic: `ServerCounters.can_wait_now` counts it while it is sent
 
 
 Handler = Callable[[Request], Awaitable[Response]]
@@ -102,8 +101,8 @@ Handler = Callable[[Request], Awaitable[Response]]
 class Route:
     """`path` is literal segments and `{names}`: `/v1/fragments/{root}`. A name matches one non-empty segment.
 
-    `max_body_bytes` bounds the request's body. `max_reply_bytes` is room set aside for the answer's body while the request is
-    served; a larger answer is sent all the same, but counts too late to hold anybody back. `peer_required` refuses anonymous
+    `max_body_bytes` bounds the request's body. `max_reply_bytes` is the memory reserved for the response while the request is
+    served; a larger response is still sent, but is counted too late to delay other requests. `peer_required` refuses anonymous
     clients with 401 before their body is read. A handler that `streams` finds the body in `Request.stream`.
     """
 
@@ -125,7 +124,7 @@ def rpc_route(
     max_reply_bytes: int = 64 * KIB,
     peer_required: bool = False,
 ) -> Route:
-    """A POST route that takes and gives wire messages; what does not decode is answered with 400."""
+    """A POST route for wire messages. A request that does not decode is answered with 400."""
 
     async def handle(request: Request) -> Response:
         message = decode(request.body, message_type, max_bytes=max_body_bytes)
@@ -167,7 +166,7 @@ def error_response(error: DDSError) -> Response:
 def refusal(
     status: int, code: str, message: str, *, hint: str | None = None, headers: Mapping[str, str] | None = None
 ) -> Response:
-    """An error answer that is no DDSError: 401, 403, 409 and the like."""
+    """Build an error response without a DDSError: 401, 403, 409 and the like."""
     return Response(status, encode(ErrorReply(code, message, hint)), MSGPACK, headers or {})
 
 
@@ -175,7 +174,7 @@ def refusal(
 
 
 class Span(NamedTuple):
-    """Bytes [start, stop) of a body; `partial` says whether that was asked for."""
+    """Bytes [start, stop) of a body. `partial` is set if a range was requested."""
 
     start: int
     stop: int
@@ -186,7 +185,7 @@ _RANGE: Final = re.compile(r"bytes=\s*(\d{1,19})?-(\d{1,19})?\s*", re.ASCII | re
 
 
 def requested_span(headers: Mapping[str, str], size: int) -> Span | None:
-    """What a request wants of a body of `size` bytes; None when no byte of it is there (416).
+    """Return the requested part of a body of `size` bytes, or None if the range is unsatisfiable (416).
 
     As RFC 9110 section 14.2 allows, a range that is malformed, in another unit, one of several or conditional is ignored: the
     whole body is the answer.

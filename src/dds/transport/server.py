@@ -1,11 +1,9 @@
-"""The server of a node: HTTP/1.1 over TLS 1.3, handlers injected, everything bounded.
+"""A node's server: HTTP/1.1 over TLS 1.3, with injected handlers and bounded resources.
 
-Decides: when a request's body is read, how much memory it may take, what becomes of errors, how answers are written. Does not
-decide what is served (routes.py holds the vocabulary; the runtime brings handlers), who is let in (connections.py) nor who the
-peer is (tls.py).
+routes.py defines what handlers see, connections.py admits connections, and tls.py identifies the peer.
 
-Life of a request: the head is parsed within limits; the route is found; room for the bodies is taken, or the
-client is told 503; the body is read whole, unless the route streams; the handler runs; head and body go out in one go.
+For each request, the server parses the head within limits, finds the route, and reserves memory for the bodies or answers 503.
+It then reads the full body, unless the route streams, runs the handler, and writes the response's head and body together.
 
 Source: docs/spec/identity.md; RFC 9110, RFC 9112; benchmarks/transport.py for the choices that look odd.
 """
@@ -36,7 +34,7 @@ from dds.transport.routes import NETWORK_HEADER, Body, Request, Response, Route,
 from dds.transport.tls import server_context
 
 RETRY_AFTER_S: Final = 1
-CLOSE_TIMEOUT_S: Final = 0.1  # at a stop, for connections whose requests are over already
+CLOSE_TIMEOUT_S: Final = 0.1  # on stop, for connections whose requests have finished
 _NETWORK_FIELD: Final = NETWORK_HEADER.lower()
 _NO_ROUTE: Final = "(none)"
 
@@ -79,7 +77,7 @@ class PeerServer:
         self._date = (0, "")
 
     async def start(self, host: str = "127.0.0.1", port: int = 0) -> int:
-        """Bind `host` and serve; returns the port. Other hosts must be asked for by name.
+        """Bind `host`, start serving, and return the port. Any address other than loopback must be given explicitly.
 
         Raises:
             ConfigError: the address cannot be bound.
@@ -147,9 +145,9 @@ class PeerServer:
         keep = False
         try:
             keep = incoming.is_open and await self._exchange(incoming)
-        except ConnectionError:  # while a body was read or written; there is nobody to tell
+        except ConnectionError:  # the client left during a body transfer
             pass
-        except Exception:  # a bug of ours: nobody awaits this task, so it is logged here and the connection is closed
+        except Exception:  # our bug: nobody awaits this task, so log it here and close the connection
             _log.exception("unexpected error while answering %s", incoming.connection.address)
         finally:
             incoming.connection.enter(Phase.IDLE, self._now())
@@ -159,7 +157,7 @@ class PeerServer:
                 incoming.close()
 
     async def _exchange(self, incoming: Incoming) -> bool:
-        """Whether another request may follow."""
+        """Serve one request, and return whether another may follow."""
         try:
             head = incoming.head()
         except FormatError as error:
@@ -210,7 +208,7 @@ class PeerServer:
         raise _Refusal(refusal(404, "not-found", "nothing is served under this path"))
 
     def _check(self, head: RequestHead, route: Route, peer: NodeID | None) -> int:
-        """What can be refused on the headers alone; returns the most bytes the body can have."""
+        """Validate the request's headers, and return the maximum size of its body."""
         if head.fields.get(_NETWORK_FIELD, self._network) != self._network:
             raise _Refusal(refusal(421, "network", f"this node belongs to the network {self._network!r}"))
         if route.peer_required and peer is None:
@@ -252,7 +250,7 @@ class PeerServer:
             task.uncancel()
             _log.error("%s %s took longer than %s s", route.method, route.path, self._limits.handler_timeout_s)
             return refusal(504, "timeout", "the request timed out")
-        except Exception as error:  # a bug of ours in one handler must not cost the others their connection
+        except Exception as error:  # a bug in one handler must not close the connection
             if isinstance(error, ConnectionError) and request.stream is not None:
                 raise
             _log.exception("unexpected error in %s %s", route.method, route.path)
@@ -260,7 +258,7 @@ class PeerServer:
         finally:
             connection.give_up = None
 
-    # ---- the answer
+    # ---- the response
 
     async def _write(self, incoming: Incoming, response: Response, *, keep: bool, with_body: bool = True) -> None:
         head, gate = self._head(response, keep), self._bandwidth.up
@@ -289,7 +287,7 @@ class PeerServer:
         return ("\r\n".join(lines) + "\r\n\r\n").encode("ascii")
 
     def _http_date(self) -> str:
-        """RFC 9110 section 6.6.1, made once a second."""
+        """Format the Date header (RFC 9110 section 6.6.1), cached for a second."""
         second = int(self._now())
         if self._date[0] != second:
             self._date = (second, formatdate(usegmt=True))

@@ -1,14 +1,15 @@
 """TLS 1.3 contexts in which both ends are known by their Ed25519 key.
 
-Decides: protocol version, what a server asks of a client, what either side accepts of the other. Does not decide what the
-certificate looks like (certificate.py) nor what an authenticated or anonymous peer may do (the handlers).
+Sets the protocol version and what each side accepts from the other. certificate.py defines the certificate, and the handlers
+decide what a peer may do.
 
-The check hangs on `SSLContext.sslobject_class`, the documented way to have every connection use a subclass of
-`ssl.SSLObject`: the handshake isn't over until the peer's certificate has been compared. There is no moment at which an
-application sees a connection whose peer was not checked.
+The check uses `SSLContext.sslobject_class`, the documented way to have every connection use a subclass of `ssl.SSLObject`: the
+handshake isn't over until the peer's certificate has been compared. There is no moment at which an application sees a
+connection whose peer was not checked.
 
 - A client dials a NodeID: the server's certificate must be that NodeID's one certificate.
-- A server asks for a certificate (CERT_OPTIONAL). None: an anonymous reader. Otherwise it must be the one certificate of some
+- A server asks for a certificate (CERT_OPTIONAL). Without one, the client is anonymous. Otherwise it must be the one
+certificate of some
   NodeID, which is then the connection's peer.
 
 Neither side resumes sessions: no tickets are issued, so there is nothing to replay.
@@ -103,9 +104,9 @@ def _context(protocol: int, key: SigningKey | None) -> ssl.SSLContext:
 
 @contextmanager
 def _key_file(key: SigningKey) -> Iterator[str]:
-    """A path from which certificate and private key can be read once; OpenSSL takes no key from memory through Python.
+    """Provide a temporary path to the certificate and private key, because Python's ssl cannot load a key from memory.
 
-    On Linux the file exists in memory only and has no name. Elsewhere it lies in a directory of mode 0700 for the call.
+    On Linux the file exists in memory only and has no name. Elsewhere it is in a directory of mode 0700 for the call.
     """
     text = pem("PRIVATE KEY", private_key_der(key.seed)) + pem("CERTIFICATE", leaf_certificate(NodeID(key.public)))
     if hasattr(os, "memfd_create"):

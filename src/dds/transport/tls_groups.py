@@ -23,13 +23,13 @@ _SESSION_ID_AT: Final = 43  # bytes: record header, handshake header, version, r
 
 
 def choose_group(context: ssl.SSLContext) -> None:
-    """For a client's context."""
+    """Set the key exchange of a client's context."""
     if should_propose_p256(_system_groups()):
         context.set_ecdh_curve("prime256v1")
 
 
 def should_propose_p256(groups: Sequence[int]) -> bool:
-    """`groups`: what the system allows, best first. A post-quantum exchange is never given up."""
+    """`groups` lists what the system allows, best first. A post-quantum exchange is never given up."""
     return P_256 in groups and groups[0] in (P_384, P_521) and max(groups) < _POST_QUANTUM_FROM
 
 

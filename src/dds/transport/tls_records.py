@@ -18,13 +18,13 @@ from dds.primitives.units import KIB
 
 MORE: Final = 0  # the whole buffer was moved
 BLOCKED: Final = 1  # until the socket is ready; a write must then be repeated with the rest, even if that is empty
-YIELDED: Final = 2  # a read has taken long enough, and is to be continued later
-ENDED: Final = 3  # by the peer
+YIELDED: Final = 2  # a read has used up its turn, and continues later
+ENDED: Final = 3  # the peer has closed
 FAILED: Final = 4
 
 PIECE_BYTES: Final = 128 * KIB  # memory buffers never shrink
 PIECES_PER_CALL_MAX: Final = 4
-OPENSSL_MAJOR_VERSIONS: Final = (3, 4)  # whose interface the compiled module declares
+OPENSSL_MAJOR_VERSIONS: Final = (3, 4)  # versions whose interface the compiled module declares
 
 Move = Callable[[memoryview], tuple[int, int]]  # -> (bytes moved, one of the outcomes above)
 
@@ -49,8 +49,9 @@ def describe() -> str:
 
 
 class OneByOne:
-    """Through memory buffers, as every handshake goes. With the socket itself, one call of OpenSSL would last for as long as a
-    peer sends records without data."""
+    """Moves records through memory buffers, as every handshake does. On the socket itself, one OpenSSL call would last for as
+    long as a peer sends empty records.
+    """
 
     def __init__(self, connection: socket.socket, context: ssl.SSLContext, server_name: str | None) -> None:
         self._socket, self._in, self._out = connection, ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -59,7 +60,7 @@ class OneByOne:
         self._unsent = memoryview(b"")
 
     def fastest(self) -> Records:
-        """Once, after the handshake and with nothing unsent. The result must not be used after the socket is closed."""
+        """Call once, after the handshake and with nothing unsent. The result must not be used after the socket is closed."""
         inner, early = self._inner, self._in.read()
         if (module := compiled()) is not None and module.attach(inner, self.ssl_object.context, self._socket.fileno(), early):
             return Records(partial(module.read_into, inner), partial(module.write, inner))

@@ -22,17 +22,17 @@ from dds.primitives.units import KIB
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
 from dds.transport.tls_records import BLOCKED, ENDED, FAILED, MORE, YIELDED, OneByOne, Records
 
-TURN_READS_MAX: Final = 6  # of one connection before the loop serves the others; tls_records.py bounds each
-DISCARD_BYTES: Final = 256 * KIB  # at a time, of what a peer sends after we have closed
+TURN_READS_MAX: Final = 6  # reads from one connection before the loop serves others; tls_records.py bounds each
+DISCARD_BYTES: Final = 256 * KIB  # per read, of what a peer sends after we have closed
 
 
 class Receiver(Protocol):
-    """What a connection calls, all on the event loop."""
+    """A connection's callbacks, all called on the event loop."""
 
     def connection_made(self, connection: TlsSocket) -> None: ...
 
     def get_buffer(self) -> memoryview:
-        """Where the next bytes belong; not empty. It is released before `buffer_updated`."""
+        """Return a non-empty buffer for the next bytes. It is released before `buffer_updated`."""
         ...
 
     def buffer_updated(self, count: int) -> None: ...
@@ -42,12 +42,12 @@ class Receiver(Protocol):
         ...
 
     def connection_lost(self) -> None:
-        """Once, and last."""
+        """Called once, after all other callbacks."""
         ...
 
 
 async def connect(family: int, address: Any) -> socket.socket:
-    """`address`: as getaddrinfo gave it for this family.
+    """`address` is in getaddrinfo's form for this family.
 
     Raises:
         OSError
@@ -67,10 +67,11 @@ async def connect(family: int, address: Any) -> socket.socket:
 
 
 async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Receiver, *, server_name: str | None) -> None:
-    """Shake hands, as the server if `server_name` is None, and hand the connection to `receiver`. A failure closes the socket.
+    """Run the handshake, as the server if `server_name` is None, and hand the connection to `receiver`. A failure closes the
+    socket.
 
     Raises:
-        OSError: an SSLError if the peer is not accepted or does not speak TLS 1.3; a ConnectionError if it went away.
+        OSError: an SSLError if the peer is not accepted or does not speak TLS 1.3; a ConnectionError if it disconnects.
     """
     try:
         plain.setblocking(False)
@@ -152,7 +153,7 @@ class TlsSocket:
         if not self._is_reading and self.is_open:
             self._is_reading = True
             self._loop.add_reader(self._descriptor, self._receive)
-            self._receive_soon()  # TLS may hold bytes of which the socket knows nothing
+            self._receive_soon()  # TLS may have buffered bytes that the socket will not signal
 
     def close(self) -> None:
         """Send the rest and TLS's closure alert, then wait a moment for the peer to close: closing over unread bytes resets the
@@ -210,7 +211,7 @@ class TlsSocket:
         self._receive()
 
     def _receive(self) -> None:
-        """Goes on, over several turns if need be, until the socket blocks, because uvloop reports a reset only once."""
+        """Read until the socket blocks, over several turns if necessary, because uvloop reports a reset only once."""
         reads, outcome = 0, MORE
         try:
             while outcome == MORE and self._is_reading and (receiver := self._receiver) is not None:
@@ -229,7 +230,7 @@ class TlsSocket:
             self._receive_soon()
 
     def _send_alert(self) -> None:
-        with suppress(OSError):  # mostly, that the peer's own has not come yet
+        with suppress(OSError):  # usually because the peer's alert has not arrived yet
             self.ssl_object.unwrap()
         self._records.write(memoryview(b""))
 
@@ -240,7 +241,7 @@ class TlsSocket:
         self._loop.add_reader(self._descriptor, self._discard)
 
     def _discard(self) -> None:
-        """After a reset that uvloop reports behind much data, the deadline ends the connection."""
+        """If uvloop reports a reset after much data, the deadline ends the connection."""
         try:
             for _ in range(TURN_READS_MAX):
                 if not os.read(self._descriptor, DISCARD_BYTES):

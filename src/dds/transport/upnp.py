@@ -1,7 +1,7 @@
-"""UPnP IGD: asking a home router to pass a port on, through miniupnpc.
+"""UPnP IGD: asks a home router to forward a port, using miniupnpc.
 
-Decides how the library is called (it blocks, so it runs in a thread, and what it raises becomes errors of ours), and what is
-done about a router that cannot do just what was asked: it knows no leases, or has given the port to somebody else.
+The library blocks, so it runs in a thread, and its exceptions are translated. Routers that do not support leases, or have given
+the port to another host, are worked around.
 Source: UPnP Forum, WANIPConnection:1 and :2, section 2.4 (error codes); docs/spec/nat.md.
 """
 
@@ -18,8 +18,8 @@ from dds.transport.extras import install_hint
 DISCOVER_MS: Final = 2_000  # how long gateways have to answer the search
 DESCRIPTION: Final = "dds"
 MAP_TRIES_MAX: Final = 8
-ENTRIES_MAX: Final = 256  # of a router's list that are looked through
-OTHER_PORTS: Final = range(49_152, 65_536)  # nobody's by name
+ENTRIES_MAX: Final = 256  # entries of a router's mapping table that are searched
+OTHER_PORTS: Final = range(49_152, 65_536)  # the dynamic range, which has no registered services
 PERMANENT_ONLY: Final = "OnlyPermanentLeasesSupported"  # error 725, in the library's words
 CONFLICTS: Final = ("ConflictInMappingEntry", "ConflictWithOtherMechanisms", "Action Failed")  # 718, 729; 501 of older routers
 T = TypeVar("T")
@@ -29,8 +29,9 @@ class Upnp:
     """The first gateway that is found, kept for later requests."""
 
     def __init__(self, *, interface: str = "", description_url: str = "") -> None:
-        """`interface`: the name or address of the one to search on; empty: the system's choice. `description_url`: of the
-        gateway, where it is known; nothing is searched then."""
+        """`interface` is the name or address to search on; empty lets the system choose. A known `description_url` of the
+        gateway skips the search.
+        """
         self._interface, self._url = interface, description_url
         self._gateway: Any = None
 
@@ -45,8 +46,8 @@ class Upnp:
         return str(address)
 
     async def map(self, protocol: str, internal_port: int, external_port: int, lifetime_s: int) -> int:
-        """Map a port to `internal_port` of this machine, "TCP" or "UDP": `external_port` where nobody else has it. For
-        `lifetime_s`; until `unmap` where the router knows no leases.
+        """Map a "TCP" or "UDP" port to this machine's `internal_port`, preferring `external_port`. The mapping lasts for
+        `lifetime_s`, or until `unmap` if the router does not support leases.
 
         Returns:
             the external port.
@@ -57,7 +58,7 @@ class Upnp:
         return await self._run(lambda gateway: _map(gateway, protocol, internal_port, external_port, lifetime_s))
 
     async def has(self, protocol: str, internal_port: int, external_port: int) -> bool:
-        """Whether the mapping is there, as the gateway says.
+        """Ask the gateway whether the mapping exists.
 
         Raises:
             UnavailableError, ConfigError
@@ -79,7 +80,7 @@ class Upnp:
             if self._gateway is None:
                 self._gateway = _discover(self._interface, self._url)
             return work(self._gateway)
-        except Exception as error:  # the library raises bare Exception for everything that a router says
+        except Exception as error:  # the library raises a bare Exception for every router error
             if isinstance(error, ConfigError):
                 raise
             self._gateway = None  # after a reboot it may answer elsewhere
@@ -92,7 +93,7 @@ def _map(gateway: Any, protocol: str, internal_port: int, external_port: int, li
         try:
             gateway.addportmapping(external_port, protocol, gateway.lanaddr, internal_port, DESCRIPTION, "", lifetime_s)
             return external_port
-        except Exception as error:  # the library's only kind
+        except Exception as error:  # the library raises no other type
             problem = str(error)
             if problem == PERMANENT_ONLY and lifetime_s:
                 lifetime_s = 0
@@ -104,14 +105,14 @@ def _map(gateway: Any, protocol: str, internal_port: int, external_port: int, li
 
 
 def _other_port(gateway: Any, protocol: str, internal_port: int, taken: int) -> int:
-    """Where a node that was killed has left a mapping for good, that one: else each start would leave another."""
+    """Reuse a permanent mapping that a killed node left, so that restarts do not pile them up; else pick a random port."""
     for index in range(ENTRIES_MAX):
         entry = gateway.getgenericportmapping(index)
         if entry is None:
             break
         port, its_protocol, its_target = entry[:3]
         if (its_protocol, its_target) == (protocol, (gateway.lanaddr, internal_port)):
-            if port == taken:  # a router that does not let its own entry be renewed
+            if port == taken:  # this router refuses to renew an existing entry
                 gateway.deleteportmapping(port, protocol)
             return int(port)
     return random.SystemRandom().choice(OTHER_PORTS)
