@@ -1,1 +1,1 @@
-"""Sans-I/O machines: upload, download, discovery. Events in, effects out. Pure."""
+"""Sans-I/O state machines and policies: uploads, downloads, discovery, audits and repair. Events in, effects out."""

@@ -14,7 +14,7 @@ from dds.wire.discovery import NodeRecord, parse_address
 
 Address = tuple[str, int]
 
-PARSED_HOSTS_MAX: Final = 4096  # a node goes through the hosts of its peers whenever one of them calls
+PARSED_HOSTS_MAX: Final = 4096  # a node parses its peers' hosts on every incoming call
 
 
 @lru_cache(maxsize=PARSED_HOSTS_MAX)
@@ -38,7 +38,6 @@ def is_loopback(host: str) -> bool:
 
 
 def all_loopback(addresses: Iterable[Address]) -> bool:
-    """Whether they lead to this machine only."""
     return all(is_loopback(host) for host, _ in addresses)
 
 
@@ -47,10 +46,10 @@ def dial_addresses(record: NodeRecord) -> list[Address]:
 
 
 def dht_addresses(record: NodeRecord) -> list[Address]:
-    """Where a node's DHT port may be reached.
+    """The addresses at which to try a node's DHT port.
 
-    The record has room for one address, and older releases publish the bound one, often a wildcard. So the port is also tried
-    on every host at which the node is dialled.
+    The record holds one DHT address, and older releases publish the bound one, often a wildcard. So the port is also tried on
+    every host at which the node is dialled.
     """
     if not record.dht:
         return []

@@ -1,12 +1,11 @@
 """Schedules a node's DHT announcements and their repetition.
 
-Decides the order and times of announcements: what comes first, how often each is repeated (as often as the allowed rate
-permits, with jitter), the growing pauses after a failure, how long a record is good for, and how fast puts may follow each
-other. Keeps no queue (storage/node_state/announce_queue.py does, on disk) and signs or puts nothing (node/peers/announce.py).
+Decides their order, how often each is repeated (as often as the rate limit permits, with jitter), the backoff after a failure,
+record lifetimes and the put rate. The queue is in storage/node_state/announce_queue.py; node/peers/announce.py signs and puts.
 Source: docs/spec/discovery.md, "Announcing"; the numbers: docs/why/discovery.md.
 
-An announcement names what is to be said, not the record: addresses and times are filled in when it is said. The exception is
-a publisher's own record, which a node without the publisher's key repeats as it is until it expires.
+An announcement names a subject, not a record: addresses and times are filled in when it is published. The exception is a
+publisher's own record, which a node without the publisher's key republishes unchanged until it expires.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ PUTS_PER_S: Final = 0.1  # repeats ANNOUNCEMENTS_MAX within REPEAT_MS_MAX
 REPEAT_MS: Final = PROVIDER_LIFETIME_MS // 2
 REPEAT_MS_MAX: Final = PROVIDER_LIFETIME_MS_MAX // 2
 JITTER_FRACTION: Final = 8  # a repetition comes up to 1/8 earlier
-USED_PERCENT: Final = 80  # of the rate that repetitions are planned for; the rest is for retries and what is new
+USED_PERCENT: Final = 80  # of the put rate is planned for repetitions; the rest is for retries and new records
 RETRY_MS_MIN: Final = 10_000
 RETRY_MS_MAX: Final = 30 * 60_000
 
 
 class Announcement(Message, frozen=True):
-    """One thing to keep announced. (code, subject, detail) is its identity."""
+    """An entry that the node keeps announcing, identified by (code, subject, detail)."""
 
     code: int  # wire.discovery Kind.code
     subject: bytes  # ContentID or segment id
     detail: str = ""  # a content provider's kind, or a segment's fragment index in decimal
-    signed: bytes = b""  # a record signed by someone else, repeated as it is
+    signed: bytes = b""  # a record signed by someone else, republished unchanged
     until_ms: int = 0  # with `signed`: when it expires; 0 means until withdrawn
 
     @property
@@ -44,16 +43,16 @@ class Announcement(Message, frozen=True):
 
 
 class Lane(IntEnum):
-    """What goes first among all that is due: something new must not wait behind hours of repetitions."""
+    """Priority among due announcements: a new one must not wait behind hours of repetitions."""
 
     NEW = 0
     REPEATED = 1
-    HINTED = 2  # a manifest names us as the holder already: found without the DHT as long as we stay where we are
+    HINTED = 2  # a manifest already names this node, so readers find it without the DHT unless its address changes
 
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """When an announcement is next said, and in which lane."""
+    """When an announcement is next published, and at which priority."""
 
     lane: Lane
     due_ms: int
@@ -61,11 +60,11 @@ class Turn:
 
 
 class Schedule:
-    """Times of announcements, a pure function of what is passed in.
+    """Computes announcement times from its arguments alone.
 
     Args:
-        seed: decides the jitter; a node uses a secret of its own, so that nodes do not repeat in step.
-        puts_per_s: what may be put in the long run.
+        seed: determines the jitter; each node uses its own secret, so that nodes do not repeat in step.
+        puts_per_s: the sustained put rate.
     """
 
     def __init__(self, seed: bytes, puts_per_s: float) -> None:
@@ -74,25 +73,25 @@ class Schedule:
         self._puts_per_s = puts_per_s
 
     def first(self, now_ms: int, *, delay_ms: int = 0, hinted: bool = False) -> Turn:
-        """Something new: due after the delay."""
+        """Schedule a new announcement."""
         return Turn(Lane.HINTED if hinted else Lane.NEW, now_ms + delay_ms)
 
     def after(self, announcement: Announcement, turn: Turn, ok: bool, now_ms: int, count: int) -> Turn:
-        """The turn that follows one with this outcome; `count`: all that this node keeps announced."""
+        """Schedule the next attempt after a success or failure. `count` is the node's total number of announcements."""
         failures = 0 if ok else turn.failures + 1
         pause_ms = self.period_ms(turn.lane, count) if ok else min(RETRY_MS_MIN << min(failures - 1, 16), RETRY_MS_MAX)
         lane = Lane.REPEATED if ok and turn.lane is Lane.NEW else turn.lane
         return Turn(lane, now_ms + pause_ms - self._jitter(announcement, now_ms, pause_ms), failures)
 
     def period_ms(self, lane: Lane, count: int) -> int:
-        """Between two repetitions, at the most: half a day, or as long as `count` of them take, up to REPEAT_MS_MAX."""
+        """The longest time between repetitions: half a day, or as long as `count` puts take, up to REPEAT_MS_MAX."""
         if lane is Lane.HINTED:
             return REPEAT_MS_MAX
         round_ms = int(count * 1000 * 100 / (self._puts_per_s * USED_PERCENT))
         return min(max(REPEAT_MS, round_ms), REPEAT_MS_MAX)
 
     def lifetime_ms(self, lane: Lane, count: int) -> int:
-        """How long a record that is made now is good for: two periods, so that one that fails is not missed."""
+        """The lifetime of a new record: two periods, so that it survives one failed repetition."""
         return 2 * self.period_ms(lane, count)
 
     def _jitter(self, announcement: Announcement, now_ms: int, pause_ms: int) -> int:
@@ -102,9 +101,9 @@ class Schedule:
 
 
 class Pacer:
-    """How many puts may begin now: `puts_per_s` in the long run, and a reserve of `burst` for what is new.
+    """A token bucket for puts: `puts_per_s` sustained, with a reserve of `burst` for new announcements.
 
-    The reserve makes a single put or an idle node's upload known at once; it is all that a restart can spend.
+    The reserve lets an idle node announce an upload at once. A restart gains no more than the reserve.
     """
 
     def __init__(self, puts_per_s: float, burst: int, now_s: float) -> None:
@@ -112,7 +111,7 @@ class Pacer:
         self._left, self._as_of_s = float(burst), now_s
 
     def take(self, now_s: float, most: int) -> int:
-        """Up to `most`; 0 when none may begin yet."""
+        """Take up to `most` tokens; 0 means that no put may start yet."""
         self._left = min(self._burst, self._left + max(0.0, now_s - self._as_of_s) * self._puts_per_s)
         self._as_of_s = now_s
         taken = min(most, int(self._left))
@@ -120,5 +119,5 @@ class Pacer:
         return taken
 
     def give_back(self, count: int) -> None:
-        """Of what `take` gave, so many were not needed."""
+        """Return unused tokens."""
         self._left = min(self._burst, self._left + count)

@@ -1,18 +1,17 @@
 """One witness's view of an epoch's audits, without I/O: which nodes have passed, which to recheck, and how to vote.
 
-Decides when a node has passed (every leaf that it was asked for, proven by its own signed words, and its scan where one
-is due), which losses are voted for (what the node still lacks when the witness asks for it itself, once, late in the epoch),
-and what is said to the ledger. Does not decide what was asked (ledger/facts.py), what a message proves (proofs/audit.py,
-proofs/scan.py), nor when it is late: the host says so.
+A node passes when its signed answers prove every challenged leaf, and its scan if one is due. A loss is reported when the node
+still lacks a leaf in the witness's one recheck late in the epoch. Challenges come from ledger/facts.py, proofs are verified by
+proofs/audit.py and proofs/scan.py, and the host decides when to recheck.
 
     pass      proven in full
-    fail      it was there, and a leaf was wrong, or was not there when it was asked for again
-    offline   no word of it, and it did not answer when it was asked
-    unknown   nothing that can be held against it, and no proof either
+    fail      the node was reachable, and a leaf was wrong or missing in the recheck
+    offline   the node sent nothing and did not answer the recheck
+    unknown   neither a fault nor a proof
 
-Only who has proven all gets a vote. The host performs effects in order, at once, and reports back with events; it may end
-a round at any time by `Close`. A `Keep` is noted before the `Reply` behind it is sent: what was acknowledged must outlive a
-restart, or the node is a vote short.
+Only a node that has proven everything gets a vote. The host performs effects immediately and in order, and reports back with
+events; it may end a round at any time with `Close`. It must persist a `Keep` before it sends the following `Reply`: otherwise a
+restart loses an acknowledged proof, and the node a vote.
 Source: docs/spec/proofs.md, "Witnesses".
 """
 
@@ -35,17 +34,17 @@ from dds.wire.ledger import BATCH_MAX, LossFound
 from dds.wire.scan import ScanReply, open_scan
 
 MESSAGES_PER_NODE_MAX: Final = 24  # an answer in four parts, sent six times
-WAITING_MAX: Final = 64  # messages whose challenge is being looked up, together
-RECHECKED_NODES_MAX: Final = 256  # an epoch; the same ones for every witness
-RECHECKED_LEAVES_MAX: Final = 8  # of one node
-ACCUSATIONS_MAX: Final = 16  # an epoch
+WAITING_MAX: Final = 64  # messages, from all nodes, that wait for their challenge to be looked up
+RECHECKED_NODES_MAX: Final = 256  # per epoch; every witness picks the same ones
+RECHECKED_LEAVES_MAX: Final = 8  # per node
+ACCUSATIONS_MAX: Final = 16  # per epoch
 
 
 class LeafOutcome(Enum):
-    """What came of asking a node for a leaf itself."""
+    """The result of asking a node directly for a leaf."""
 
     HELD = "held"
-    LOST = "lost"  # it was there and could not give it
+    LOST = "lost"  # the node answered but could not provide the leaf
     OFFLINE = "offline"
     UNKNOWN = "unknown"
 
@@ -55,17 +54,17 @@ class LeafOutcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MessageCame:
-    """A node, proven by its connection, sent `raw`; `request` names the waiting reply."""
+    """An authenticated node sent `raw`; `request` identifies the pending reply."""
 
     request: int
     node_id: bytes
     raw: bytes
-    scan_secret: bytes = b""  # of a ScanMessage: what only this witness knows, the same throughout the epoch
+    scan_secret: bytes = b""  # for a ScanMessage: this witness's secret, constant throughout the epoch
 
 
 @dataclass(frozen=True, slots=True)
 class Derived:
-    """What a node is asked; None: it could not be found out, or it is asked nothing."""
+    """A node's challenge; None if it has none or the lookup failed."""
 
     node_id: bytes
     asked: Asked | None
@@ -73,7 +72,7 @@ class Derived:
 
 @dataclass(frozen=True, slots=True)
 class LookAgain:
-    """It is late in the epoch: whoever has not passed is asked by us."""
+    """It is late in the epoch: recheck the nodes that have not passed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +83,7 @@ class LookedAgain:
 
 @dataclass(frozen=True, slots=True)
 class FoundLost:
-    """A fold has led to this leaf, and the node has twice not given it; or it has dropped what this room holds."""
+    """The node twice failed to provide a leaf that a possession proof pointed to, or it dropped a room's data."""
 
     node_id: bytes
     target: Target
@@ -92,14 +91,14 @@ class FoundLost:
 
 @dataclass(frozen=True, slots=True)
 class Unproven:
-    """The node has twice shown neither a fold that agrees nor the share's leaves, or no room. It loses this vote."""
+    """The node twice provided neither a matching possession proof nor the share's leaves, or no room. It loses this vote."""
 
     node_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """No word counts any more."""
+    """End the round; later messages are refused."""
 
 
 Event = MessageCame | Derived | LookAgain | LookedAgain | FoundLost | Unproven | Close
@@ -110,7 +109,7 @@ Event = MessageCame | Derived | LookAgain | LookedAgain | FoundLost | Unproven |
 
 @dataclass(frozen=True, slots=True)
 class Derive:
-    """Find out what the node is asked."""
+    """Look up the node's challenge."""
 
     node_id: bytes
 
@@ -129,7 +128,7 @@ class Refuse:
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """Bit i: the i-th of the node's `asked` targets is proven; a scan counts as the last."""
+    """Persist a node's progress. Bit i of `proven` stands for target i of `asked`; a scan counts as the last."""
 
     number: int
     asked: int
@@ -146,7 +145,7 @@ class Recheck:
 
 @dataclass(frozen=True, slots=True)
 class CheckRoom:
-    """Ask the node for the head or log of one of `asked.rooms`; what fails comes back as `FoundLost` or `Unproven`."""
+    """Ask the node for the head or log of one of `asked.rooms`; report a failure as `FoundLost` or `Unproven`."""
 
     asked: Asked
 
@@ -174,7 +173,7 @@ Effect = Derive | Reply | Refuse | Keep | Recheck | CheckRoom | Accuse | Vote
 class _Node:
     number: int
     asked: Asked | None = None
-    known_count: int = 0  # of targets, where `asked` is not there: from before a restart, or passed
+    known_count: int = 0  # number of targets while `asked` is None: after a restart or a pass
     proven: int = 0  # bit i: target i
     wrong: bool = False
     heard: bool = False
@@ -183,7 +182,7 @@ class _Node:
     scan_root: bytes = b""
     looked: dict[Target, LeafOutcome] = field(default_factory=dict)
     found_lost: tuple[Target, ...] = ()
-    is_unproven: bool = False  # in a fold round, or of a room
+    is_unproven: bool = False  # failed a possession proof or a room check
     is_room_checked: bool = False
 
     @property
@@ -198,7 +197,7 @@ class _Node:
 
 @dataclass(frozen=True, slots=True)
 class _Public:
-    """The facts that a false statement of this epoch is refuted by."""
+    """The public facts that refute a false statement in this epoch."""
 
     network: str
     epochs: tuple[int, int]
@@ -212,13 +211,13 @@ class AuditRound:
     """One witness in one epoch."""
 
     def __init__(self, epoch: int, beacon: bytes, nodes: Mapping[bytes, int], *, heard_all: bool = True) -> None:
-        """`nodes`: numbers, by NodeID, of those that have something to prove in `epoch`.
+        """`nodes` maps the NodeID of each node with a challenge in `epoch` to its number.
 
-        `heard_all`: whether we listen since so early in the epoch that whoever answers is heard. One that did not votes only
-        where everybody has proven everything: its not having heard of a node must not count against the node.
+        `heard_all`: whether the witness started early enough in the epoch to hear every answer. If not, it votes only when all
+        nodes have passed, so that an answer that it missed never counts against a node.
         """
         self.epoch, self._heard_all = epoch, heard_all
-        self.scanned: set[bytes] = set()  # the segments of all scans that are known to be due
+        self.scanned: set[bytes] = set()  # the segments of all scans known to be due
         self._beacon = beacon
         self._nodes = {node_id: _Node(number) for node_id, number in nodes.items()}
         self._waiting: list[MessageCame] = []
@@ -226,7 +225,7 @@ class AuditRound:
         self._late = self._closed = False
 
     def restore(self, number: int, asked: int, proven: int) -> None:
-        """Take up what a `Keep` said before a restart."""
+        """Restore the progress that a `Keep` recorded before a restart."""
         for node in self._nodes.values():
             if node.number == number:
                 node.known_count, node.proven, node.heard = asked, proven, True
@@ -253,7 +252,7 @@ class AuditRound:
                 assert_never(event)
 
     def outcome(self, node_id: bytes) -> Outcome:
-        """As far as is known now."""
+        """The node's outcome so far."""
         node = self._nodes[node_id]
         if node.has_passed and not node.is_unproven:
             return Outcome.FAIL if node.found_lost else Outcome.PASS
@@ -262,7 +261,7 @@ class AuditRound:
         return Outcome.OFFLINE if not node.heard and LeafOutcome.OFFLINE in node.looked.values() else Outcome.UNKNOWN
 
     def outcomes(self) -> dict[Outcome, int]:
-        """How many nodes there are of each."""
+        """The number of nodes with each outcome."""
         counts = dict.fromkeys(Outcome, 0)
         for node_id in self._nodes:
             counts[self.outcome(node_id)] += 1
@@ -302,7 +301,7 @@ class AuditRound:
             node.asked = event.asked
             self.scanned.update(segment_id for segment_id, _, _ in event.asked.scan)
             if node.known_count != event.asked.proofs:
-                node.proven = 0  # what was noted belongs to no challenge that we know
+                node.proven = 0  # the restored progress belongs to a different challenge
         mine = [came for came in self._waiting if came.node_id == event.node_id]
         self._waiting = [came for came in self._waiting if came.node_id != event.node_id]
         asked = node.asked
@@ -319,11 +318,11 @@ class AuditRound:
             yield Refuse(came.request, f"epoch {self.epoch} is over")
             return
         yield from self._scan(node, asked, came) if came.scan_secret else self._answer(node, asked, came)
-        if node.has_passed:  # nothing is to be judged of it any more: its challenge need not stay in memory
+        if node.has_passed:  # the challenge is no longer needed: free its memory
             node.known_count, node.asked = asked.proofs, None
 
     def _scan(self, node: _Node, asked: Asked, came: MessageCame) -> Iterator[Effect]:
-        """One root an epoch: with many a node could try until only what it has is drawn."""
+        """Accept one root per epoch: with several, a node could retry until only leaves that it has are sampled."""
         try:
             message = open_scan(came.raw)
         except FormatError as error:
@@ -358,7 +357,7 @@ class AuditRound:
         before = node.proven
         for at, target in enumerate(asked.targets):
             node.proven |= (target in judged.passed) << at
-        if not asked.targets and not asked.scan:  # rooms alone: the witness looks at those itself
+        if not asked.targets and not asked.scan:  # only rooms, which the witness checks itself
             node.proven = 1
         if node.proven != before:
             yield Keep(node.number, asked.proofs, node.proven)
@@ -375,10 +374,10 @@ class AuditRound:
                 self._accused.add(finding.digest)
                 yield Accuse(evidence)
 
-    # -- looking again
+    # -- rechecks
 
     def _look_again(self) -> Iterator[Effect]:
-        """In an order that all witnesses share: where not everybody can be asked, they ask the same ones and can agree."""
+        """Recheck in an order that all witnesses share, so that they pick the same nodes if not all can be asked."""
         self._late = True
         silent = [node_id for node_id, node in self._nodes.items() if not node.has_passed]
         silent.sort(key=lambda node_id: tagged_hash(b"dds/recheck-order/v1", self._beacon, node_id))
@@ -399,7 +398,7 @@ class AuditRound:
         return iter(())
 
     def _found_lost(self, event: FoundLost) -> Iterator[Effect]:
-        """Its bit stays: the ledger takes the pass where a quorum has found the same."""
+        """The node keeps its pass bit: the ledger revokes the pass if a quorum reports the same loss."""
         if not self._closed and event.node_id in self._nodes:
             self._nodes[event.node_id].found_lost += (event.target,)
         return iter(())
@@ -421,7 +420,7 @@ class AuditRound:
 
 
 def _losses(node: _Node) -> Iterator[tuple[int, bytes, int]]:
-    """What it could not give when it was asked again, and did not prove after that either."""
+    """The targets that the node failed to provide in a recheck and did not prove later."""
     yield from ((node.number, target.segment_id, target.index) for target in node.found_lost)
     missing = set(node.missing())
     for target, held in node.looked.items():

@@ -1,6 +1,6 @@
 """How much a home keeps in escrow so that the ledger renews its content while it is offline. No I/O; money in base units.
 
-The ledger cannot take from an account, so what is to be renewed unattended must be in the contract's escrow beforehand.
+The ledger cannot debit an account, so money for unattended renewals must be in the contract's escrow beforehand.
 Source: docs/spec/compaction.md, "Automatic renewal".
 """
 
@@ -18,19 +18,19 @@ from dds.protocol.terms import MONTH_MS
 
 AHEAD_MONTHS: Final = 24  # of renewals in escrow; it is refilled when half of that is left
 AHEAD_TERMS_MIN: Final = 3  # the ledger buys whole terms
-URGENT_PART: Final = 8  # where money is short, every contract gets this part of its target first
+URGENT_PART: Final = 8  # if money is short, every contract first gets 1/8 of its target
 
 
 @dataclass(frozen=True, slots=True)
 class Funding:
     month_cost: int  # of all contracts, fee included, at today's price
     deposits: Mapping[bytes, int]  # by contract
-    price_limits: Mapping[bytes, int]  # those that are to be raised, per MiB-epoch
-    covered_ms: int | None  # after the deposits, how long the poorest contract renews; None: nothing is stored
+    price_limits: Mapping[bytes, int]  # limits to raise, per MiB-epoch
+    covered_ms: int | None  # how long the least funded contract renews after the deposits; None: nothing is stored
 
 
 def plan_funding(params: Params, chain: Chain, contracts: Mapping[bytes, Contract], limit: int, budget: int) -> Funding:
-    """For contracts that renew. `limit`: the most for a month. `budget`: what may be deposited now."""
+    """Plan deposits for renewing contracts. `limit` is the most to spend per month, `budget` the most to deposit now."""
     month_epochs = max(1, MONTH_MS // params.epoch_ms)
     contracts = {key: each for key, each in contracts.items() if each.rent_bytes}
     prices = {key: chain.lane(storage_role(each.class_name)).price for key, each in contracts.items()}

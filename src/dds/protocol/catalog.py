@@ -16,7 +16,7 @@ from dds.wire.catalog import Changes, Entry, Pack, Root
 T = TypeVar("T")
 END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one
 WRITERS_MAX: Final = 32
-PACK_GROWTH: Final = 2  # a pack has more than so many times the changes of the next
+PACK_GROWTH: Final = 2  # a pack holds more than this multiple of the next pack's changes
 
 
 def is_changed(base: Entry, ours: Entry) -> bool:
@@ -32,7 +32,7 @@ def is_stored_again(base: Entry, entry: Entry) -> bool:
 
 
 def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry | None:
-    """None: absent, or removed since `base`. A removal loses against storing the object again, and wins against all else."""
+    """Merge three ways; None means absent or removed. A removal beats every change except storing the object again."""
     if ours is None or theirs is None:
         left = ours or theirs
         return left if left is not None and (base is None or is_stored_again(base, left)) else None
@@ -52,8 +52,10 @@ def _pick(base: T, ours: T, theirs: T, on_conflict: T) -> T:
 
 
 def _stored(base: Entry | None, ours: Entry, theirs: Entry) -> Entry:
-    """The side that says how the object is stored. Where that is in doubt its segments become unknown, and the manifest
-    decides; until it has been read nothing is released."""
+    """Choose the side that says how the object is stored.
+
+    If that is unclear, the segments become unknown, and nothing is released until the manifest has been read.
+    """
 
     def place(entry: Entry) -> tuple[object, ...]:
         return entry.put_ms, entry.move, entry.needs
@@ -69,7 +71,7 @@ def _stored(base: Entry | None, ours: Entry, theirs: Entry) -> Entry:
 
 
 def descends(root: Root, known: Root | None) -> bool:
-    """Whether `root` includes the update that made `known`. A read may have returned an update that never took effect."""
+    """Whether `root` includes the update that produced `known`. A read may have returned an update that never took effect."""
     if known is None or known.generation != root.generation:
         return False
     numbers = dict(root.writers)
@@ -77,7 +79,7 @@ def descends(root: Root, known: Root | None) -> bool:
 
 
 def unread_packs(root: Root, known: Root | None) -> list[Pack]:
-    """What a home that has applied `known` must read, besides the tail."""
+    """The packs that a home at `known` must read, besides the tail."""
     have = [pack.content for pack in known.packs] if known is not None and descends(root, known) else []
     same = 0
     while same < min(len(have), len(root.packs)) and root.packs[same].content == have[same]:
@@ -86,7 +88,7 @@ def unread_packs(root: Root, known: Root | None) -> list[Pack]:
 
 
 def packs_kept(packs: Sequence[Pack], changes: int) -> int:
-    """How many of the oldest packs stay when so many changes leave the tail; the others are merged with them."""
+    """How many of the oldest packs stay when `changes` changes leave the tail; the other packs are merged with them."""
     kept = len(packs)
     while kept and packs[kept - 1].changes <= PACK_GROWTH * changes:
         kept -= 1
@@ -103,7 +105,7 @@ def overlay(layers: Iterable[Changes], *, is_complete: bool) -> Changes:
 
 
 def next_root(root: Root, writer: bytes, changes: Changes) -> Root:
-    """With `changes` in its tail."""
+    """The next root, with `changes` added to its tail."""
     number = 1 + (root.writers[-1][1] if root.writers else 0)
     writers = [*(each for each in root.writers if each[0] != writer), (writer, number)]
     return replace(root, writers=writers[-WRITERS_MAX:], tail=overlay([root.tail, changes], is_complete=not root.packs))

@@ -1,7 +1,7 @@
-"""Which segments are worth repacking, and what a manifest says afterwards. No I/O.
+"""Chooses the segments that are worth repacking, and rewrites manifests afterwards. No I/O.
 
-A block is *live* while a content of the home needs it. Repacking copies the live blocks of some segments into one new segment.
-Does not decide which segments may be touched at all (client/maintenance/compaction/usage.py). Source: docs/spec/compaction.md.
+A block is *live* while an object of the home needs it. Repacking copies the live blocks of some segments into one new segment.
+client/maintenance/compaction/usage.py decides which segments are eligible. Source: docs/spec/compaction.md.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ WASTE_PART: Final = 4  # repacking starts when more than a quarter of the paid b
 WASTE_LEFT_PART: Final = 8  # and goes on until at most an eighth can
 SMALL_BYTES: Final = 8 * MIB  # a segment is small below this much live data
 SMALL_BLOCKS: Final = SEGMENT_ENTRIES_MAX // 4  # and below this many live blocks
-SMALL_SEGMENTS_MAX: Final = 4  # of one content: each costs a reader two requests per data fragment
+SMALL_SEGMENTS_MAX: Final = 4  # per object: each costs a reader two requests per data fragment
 SEGMENT_OVERHEAD_BYTES: Final = MIB  # one more segment costs a reader about as much as this much data
 OVERLAP_EPOCHS: Final = 2  # in which both the old and the new segment are paid
 
@@ -42,7 +42,7 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """Of the contract that pays for the candidates."""
+    """The terms of the contract that pays for the candidates."""
 
     params: Params
     geometry: Geometry
@@ -51,7 +51,7 @@ class Terms:
     renews: bool
 
     def fragment_bytes(self, live_bytes: int) -> int:
-        """What a segment of that much live data takes on the nodes."""
+        """The space that a segment with this much live data takes on the nodes."""
         return stored_bytes(stripe_shapes(self.geometry, live_bytes + SEGMENT_FRAME_BYTES))
 
 
@@ -61,9 +61,9 @@ class Repack:
 
     sources: tuple[Candidate, ...]
     fragment_bytes: int  # of the new segment
-    epochs: int  # for which it is paid: never ending before a source does
+    epochs: int  # its term, which never ends before that of a source
     cost: int  # its rent and fee
-    saving: int  # rent of the sources that comes back or is never due
+    saving: int  # the sources' rent that is refunded or never falls due
 
     @property
     def live_bytes(self) -> int:
@@ -72,9 +72,9 @@ class Repack:
 
 @dataclass(frozen=True, slots=True)
 class CompactionResult:
-    """What a compaction did, or would do. Counts and sizes are of the repacked segments alone; money as in `Repack`."""
+    """The result of a compaction or a dry run. Counts and sizes cover only the repacked segments; money is as in `Repack`."""
 
-    contents: list[CID] = field(default_factory=list)  # that get a new manifest
+    contents: list[CID] = field(default_factory=list)  # objects that get a new manifest
     segments_before: int = 0
     segments_after: int = 0
     copied_bytes: int = 0
@@ -82,7 +82,7 @@ class CompactionResult:
     fragment_bytes_after: int = 0
     cost: int = 0
     saving: int = 0
-    released: int = 0  # segments whose rent was ended, those of an interrupted run included
+    released: int = 0  # segments no longer paid for, including those of an interrupted run
     problems: list[str] = field(default_factory=list)
     packed: int = 0  # small objects that were first moved from the append log into a segment
     cost_max: int = 0  # the quote: with the repair reserve, new manifests and a slightly higher price
@@ -93,9 +93,9 @@ class CompactionResult:
 
 
 def plan_repacks(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Repack]:
-    """For the segments of one content under one contract. No repack copies more than `bytes_max`."""
+    """Plan repacks for the segments of one object under one contract. No repack copies more than `bytes_max`."""
     bytes_max = min(bytes_max, terms.geometry.segment_bytes - SEGMENT_FRAME_BYTES)
-    bands: dict[int, list[Candidate]] = {}  # what is paid for years is not mixed with what is paid for weeks
+    bands: dict[int, list[Candidate]] = {}  # segments paid for years are not mixed with those paid for weeks
     for each in candidates:
         if 2 * each.epochs_left >= terms.term_epochs:
             bands.setdefault((each.epochs_left // (2 * terms.term_epochs)).bit_length(), []).append(each)
@@ -104,8 +104,10 @@ def plan_repacks(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) 
 
 
 def _choose(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Candidate]:
-    """A small segment joins only what is at least as large, unless there are too many: so a byte is copied a logarithmic
-    number of times."""
+    """Choose the wasteful segments, then add small ones.
+
+    Unless there are too many, a small segment only joins at least as much data, so a byte is copied O(log n) times.
+    """
     chosen = _wasteful(candidates, terms, bytes_max)
     taken, size = set(chosen), sum(each.live_bytes for each in chosen)
     small = [each for each in candidates if each not in taken and _is_small(each, bytes_max)]
@@ -123,7 +125,7 @@ def _is_small(candidate: Candidate, bytes_max: int) -> bool:
 
 
 def _wasteful(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Candidate]:
-    """Those that free the most for each byte that is copied come first."""
+    """Choose first the segments that free the most space per byte copied."""
     waste = {each: max(0, each.paid_bytes - terms.fragment_bytes(each.live_bytes)) for each in candidates}
     paid, left = sum(each.paid_bytes for each in candidates), sum(waste.values())
     chosen: list[Candidate] = []
@@ -138,7 +140,7 @@ def _wasteful(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> 
 
 
 def _groups(chosen: Sequence[Candidate], bytes_max: int) -> Iterator[list[Candidate]]:
-    """Each fits one segment, with a row to spare for a mark."""
+    """Split into groups that each fit one segment, with one row to spare for a mark."""
     group: list[Candidate] = []
     size = blocks = 0
     for each in chosen:
@@ -175,10 +177,10 @@ Moved = Mapping[SegmentID, Mapping[int, tuple[int, int]]]  # by source and entry
 
 
 def moved_body(bodies: Sequence[Body], moved: Moved, target: SegmentRow) -> Body:
-    """One body that names `target` wherever `bodies` name a source.
+    """Merge `bodies` into one that refers to `target` instead of the source segments.
 
-    A run that is split gets positions that ignore repeated blocks inside it. They may be too low, but all parts lie in the same
-    segment, and a reader takes only the segment from a position.
+    The positions of a split run ignore repeated blocks inside it. They may be too low, but all parts lie in the same segment,
+    and a reader uses a position only to find the segment.
     """
     numbers: dict[SegmentID, int] = {}
     rows: list[SegmentRow] = []

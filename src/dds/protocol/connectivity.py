@@ -20,7 +20,7 @@ class Connectivity:
     peers: int = 0
     failing: int = 0  # peers whose latest request failed
     answering: int = 0  # peers whose latest request succeeded
-    registered: int = 0  # active on the ledger, of a sample; 0 where that is unknown
+    registered: int = 0  # active nodes in a sample of the ledger; 0 if unknown
     registered_known: int = 0  # of these: known and not failing
     is_dht_isolated: bool = False
 

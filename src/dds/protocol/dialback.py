@@ -20,27 +20,29 @@ from dds.protocol.peers import Peer
 from dds.wire.discovery import NODE, NodeRecord, is_current, open_record
 
 DIALBACKS_AT_ONCE_MAX: Final = 4
-PEER_EVERY_S: Final = 15.0  # one for each caller, on the average ...
-PEER_BURST: Final = 4  # ... and so many at once
+PEER_EVERY_S: Final = 15.0  # per caller, on average
+PEER_BURST: Final = 4  # per caller
 TOTAL_EVERY_S: Final = 1.0  # for all callers together
 TOTAL_BURST: Final = 32
 CALLERS_REMEMBERED_MAX: Final = 1024
 
 
 class DialbackGate:
-    """Who may ask now. A caller is forgotten after CALLERS_REMEMBERED_MAX others, which the common budget spreads over more
-    time than its own budget needs to be whole again."""
+    """Rate limits for dial-backs.
+
+    A caller is forgotten after CALLERS_REMEMBERED_MAX others; under the total limit, its own budget has refilled by then.
+    """
 
     def __init__(self) -> None:
         self._now_running = 0
-        self._total_free_s = 0.0  # when the budget would be whole again
+        self._total_free_s = 0.0  # when the budget is full again
         self._peer_free_s: OrderedDict[NodeID, float] = OrderedDict()
 
     def enter(self, peer: NodeID, now_s: float) -> None:
-        """Take a place; `leave` gives it back.
+        """Take a slot; `leave` releases it.
 
         Raises:
-            LimitError: too many at once, too many of this caller, or of all.
+            LimitError: too many run at once, or the caller's or the total rate is exceeded.
         """
         if self._now_running >= DIALBACKS_AT_ONCE_MAX:
             raise LimitError("this node is busy with other dial-back tests", hint="try again in a few seconds")
@@ -60,17 +62,17 @@ class DialbackGate:
 
 
 def _later(free_s: float, now_s: float, every_s: float, burst: int) -> float | None:
-    """When the budget is whole again after one more; None: it has nothing left (the generic cell rate algorithm)."""
+    """When the budget is full again after one more request; None if it is exhausted (the generic cell rate algorithm)."""
     start = max(free_s, now_s)
     return None if start - now_s > every_s * (burst - 1) else start + every_s
 
 
 def callers_record(raw: bytes, caller: NodeID, network: str, now_ms: int) -> NodeRecord:
-    """The record that a caller sent of itself.
+    """Verify the node record that a caller sent.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion: not a signed node record of this network.
-        InputError: another node's, or out of date.
+        InputError: the record belongs to another node, or is out of date.
     """
     record = open_record(raw, NODE, network)
     if record.node_id != caller:
@@ -81,8 +83,10 @@ def callers_record(raw: bytes, caller: NodeID, network: str, now_ms: int) -> Nod
 
 
 def may_dial(resolved: Iterable[str], source: str, *, tunnelled: bool = False) -> bool:
-    """Whether one of the addresses that a host stands for is the machine that the caller's connection came from. `tunnelled`:
-    connections from anywhere reach this node through its own loopback (iroh), so that one from there says nothing."""
+    """Whether one of a host's resolved addresses is the source of the caller's connection.
+
+    `tunnelled`: remote connections arrive through loopback (iroh), so a loopback source proves nothing.
+    """
     try:
         wanted = _plain(source)
         if tunnelled and wanted.is_loopback:
@@ -93,13 +97,13 @@ def may_dial(resolved: Iterable[str], source: str, *, tunnelled: bool = False) -
 
 
 def _plain(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """An IPv4 address seen through an IPv6 socket is the IPv4 address."""
+    """Parse an address, unwrapping an IPv4-mapped one."""
     found = ipaddress.ip_address(text.partition("%")[0])
     return found.ipv4_mapped or found if isinstance(found, ipaddress.IPv6Address) else found
 
 
 def choose_observers(candidates: Sequence[Peer], own: NodeRecord, limit: int) -> list[Peer]:
-    """Up to `limit` peers that see a node from as many regions and operators as there are, the best candidates first."""
+    """Choose up to `limit` peers from as many regions and operators as possible, the best candidates first."""
     left = [peer for peer in candidates if peer.record is not None]
     chosen: list[Peer] = []
     regions: set[str] = set()
@@ -120,9 +124,6 @@ def _familiar(peer: Peer, regions: set[str], operators: set[str]) -> tuple[bool,
 
 
 def check_transfer(wanted: int, got: int) -> None:
-    """
-    Raises:
-        FormatError: the caller sent another number of bytes than it had agreed to.
-    """
+    """Raise FormatError unless the caller sent the agreed number of bytes."""
     if got != wanted:
         raise FormatError(f"expected {wanted} bytes, received {got}", expected=wanted, actual=got)

@@ -1,18 +1,18 @@
 """Selects discovery records from the untrusted values under a DHT key, and remembers the signers that proved reliable.
 
-Decides: which of many values are looked at, verified and used, and in which order. Does not fetch or store anything
-(client/discovery/locate.py), does not define records (wire/discovery.py). Source: docs/spec/discovery.md, "Choosing".
+Decides which values are parsed, verified and used, and in which order. client/discovery/locate.py fetches them, and
+wire/discovery.py defines the records. Source: docs/spec/discovery.md, "Choosing".
 
-A key can be flooded with thousands of values. What bounds the damage:
+A key can be flooded with thousands of values. These rules bound the damage:
 
-- a value that is not sealed for the key costs one failed decryption (4 us) and is not counted any further;
-- a `Sieve` looks at values as they come and keeps the newest good record of each signer: neither what has expired, nor a
-  signer's own renewals, nor strangers' bytes take the room of another's record, however many they are;
-- at most VALUES_MAX sealed values are parsed, and at most VERIFICATIONS_MAX signatures checked, whatever arrives;
-- a signer's statement counts once, with its newest record that verifies; forged records in its name are tried one a round,
-  after the other signers' turn, so that they cannot use up the work that others need;
-- signers that proved good before come first, then alternately the newest and a seeded draw: a flood of fresh records can
-  take half of the places at most as long as it cannot also outnumber the draw.
+- A value that is not encrypted for the key costs one failed decryption (4 us) and is then ignored.
+- A `Sieve` keeps only the newest valid record of each signer, so expired records, renewals and garbage cannot displace
+  another signer's record.
+- At most VALUES_MAX decrypted values are parsed, and at most VERIFICATIONS_MAX signatures checked.
+- A signer's statement counts once, with its newest record that verifies. Records forged in its name are tried one per
+  round, after the other signers, so that they cannot use up the verification budget.
+- Signers that delivered before come first; then the newest alternate with a seeded random sample. A flood of fresh records
+  takes at most half of the slots, unless it also dominates the sample.
 """
 
 from __future__ import annotations
@@ -47,8 +47,11 @@ SUBJECTS_REMEMBERED_MAX: Final = 1024
 
 
 class Statement(NamedTuple):
-    """What a record says apart from where and until when. A newer record replaces those of the same statement only: a node that
-    holds a manifest may be an edge for the same content, or have two fragments of one segment."""
+    """A record's claim, without its addresses and expiry.
+
+    A newer record only replaces those of the same statement: a node that holds a manifest may also be an edge for the same
+    content, or hold two fragments of one segment.
+    """
 
     signer: bytes
     about: str  # a content provider's kind, a segment's fragment index in decimal
@@ -65,10 +68,10 @@ def statement_of(signer: bytes, record: Record) -> Statement:
 
 
 class Sieve:
-    """Takes the values of one place one by one; keeps those that are sealed for it, about its subject, signed and current, and
-    of each statement only the newest. One that was withdrawn is not kept, nor are the older ones that it withdraws.
+    """Filters the values of one DHT key as they arrive.
 
-    `without`: a content provider's kind that the asker has no use for.
+    Keeps the newest signed, current record of each statement about the subject. A withdrawal hides the older records. `without`
+    names a kind of content provider to ignore.
     """
 
     def __init__(
@@ -77,13 +80,13 @@ class Sieve:
         self._place, self._network, self._subject, self._now_ms, self._without = place, network, subject, now_ms, without
         self._kinds = {kind.code: kind for kind in kinds}
         self._newest: dict[tuple[int, Statement], Claim[Any]] = {}
-        self.seen = 0  # values of all sorts
+        self.seen = 0  # all values, valid or not
 
     def __len__(self) -> int:
         return len(self._newest)
 
     def take(self, value: bytes) -> bool:
-        """Whether it is the first good record of a statement: what counts when enough are there."""
+        """Add a value; return whether it is the first valid record of its statement, and so counts as a new result."""
         self.seen += 1
         opened = unseal(self._place, value)
         kind = None if opened is None else self._kinds.get(opened[0])
@@ -105,14 +108,14 @@ class Sieve:
         return known is None and not gone
 
     def signed(self, kind: Kind[Any]) -> list[bytes]:
-        """The signed records of one kind. May be called while another thread still hands values in."""
+        """The signed records of one kind. May be called while another thread is adding values."""
         kept = list(self._newest.items())
         return [claim.raw for (code, _), claim in kept if code == kind.code and not is_withdrawal(claim.record, self._now_ms)]
 
 
 @dataclass(frozen=True)
 class Selection(Generic[R]):
-    """Verified records, best first, one per statement; and what finding them took."""
+    """Verified records, best first and one per statement, with counts of the work done."""
 
     claims: list[Claim[R]]
     examined: int = 0
@@ -136,13 +139,13 @@ def select_records(
     seed: bytes = b"",
     limit: int = RECORDS_MAX,
 ) -> Selection[R]:
-    """Turn signed records of unknown worth into at most `limit` verified ones.
+    """Select at most `limit` verified records from untrusted ones.
 
     Args:
-        signed: envelopes, as unsealed; those beyond VALUES_MAX are not looked at.
-        subject: what they must be about (a ContentID, a segment id); None accepts any, for node records.
-        last_good: signers whose records proved right before.
-        seed: decides the draw among unknown signers; a node uses a secret of its own.
+        signed: decrypted envelopes; those beyond VALUES_MAX are ignored.
+        subject: the ContentID or segment id that they must be about; None accepts any, for node records.
+        last_good: signers whose records proved correct before.
+        seed: determines the sample of unknown signers; each node uses its own secret.
     """
     rounds = _claims_by_statement(signed, kind, network, now_ms, subject)
     order = _in_order(rounds.by_statement, last_good, seed)
@@ -194,7 +197,7 @@ def _claims_by_statement(
 
 
 def _age(claim: Claim[R]) -> tuple[int, bytes]:
-    """Ties of the sequence number fall to the greater signature, so that everybody picks the same record."""
+    """The greater signature breaks a tie of sequence numbers, so that everybody picks the same record."""
     return claim.record.seq, claim.signature
 
 
@@ -209,9 +212,9 @@ def _in_order(by_statement: dict[Statement, list[Claim[R]]], last_good: Collecti
 
 
 class Memory:
-    """Who proved to have a subject: tried while the DHT is asked, and when it fails. Bounded, newest use kept.
+    """An LRU cache of the signers that delivered each subject. They are tried during a DHT lookup, and if it fails.
 
-    A signer is remembered once it delivered, never because its record verified: a Sybil's record verifies too.
+    A signer is remembered once it has delivered, never because its record verified: a Sybil's record verifies too.
     """
 
     def __init__(self) -> None:
@@ -221,7 +224,7 @@ class Memory:
         return len(self._subjects)
 
     def proved(self, subject: bytes, signer: bytes) -> None:
-        """The signer's record led to right bytes."""
+        """Record that the signer delivered correct bytes."""
         good = self._subjects.setdefault(subject, OrderedDict())
         good[signer] = None
         good.move_to_end(signer, last=False)
@@ -232,7 +235,7 @@ class Memory:
             self._subjects.popitem(last=False)
 
     def failed(self, subject: bytes, signer: bytes) -> None:
-        """The signer did not have what its record said."""
+        """Record that the signer did not have the data that it announced."""
         good = self._subjects.get(subject)
         if good is not None:
             good.pop(signer, None)

@@ -1,15 +1,15 @@
-"""Reading part of one stripe, sans I/O: whom to ask for what, when to hedge, when k fragments are enough to decode.
+"""Reads part of one stripe, sans I/O: which holders to ask, when to hedge, and when k fragments are enough to decode.
 
-Wanted are column ranges of data slots. Each slot is asked of its systematic holder first: on a healthy network that is one
-request a slot and no decoding. A slot whose holder fails, is known to be bad, or is slower than its peers becomes *missing*;
-then other fragments are fetched over the hull of the missing slots' columns (the code works column by column, so any column
-range decodes alone) until k of them cover it. Slow requests are not cancelled: whichever k arrive first win. For every slow
-request one fragment more than needed is on its way, since the ones asked in its stead may be slow too. When a slow request
-recovers, the hedges that it caused are cancelled: once for each request, so that a node cannot hold a read up by flapping.
+A read wants column ranges of data slots. Each slot is first requested from its systematic holder, so a healthy network needs
+one request per slot and no decoding. A slot becomes *missing* if its holder fails, is known to be bad, or is slower than its
+peers. Other fragments are then fetched over the hull of the missing slots' columns until k cover it (the code works column by
+column, so any range decodes alone). Slow requests are not cancelled: the first k to arrive win. Each slow request adds one
+extra fragment, since its replacement may be slow too. When a slow request recovers, its hedges are cancelled, but only once, so
+that a node cannot stall a read by flapping.
 
-Requests are bounded without a counter: a holder is asked for an index once directly, once over the first hull and once over
-the hull of everything wanted; those that failed without hanging are asked once more before the read is given up. The host
-ends every request that makes no progress, so a read always ends.
+Requests are bounded without a counter: a holder is asked for an index once directly, once over the first hull and once over the
+hull of everything wanted. Requests that failed without hanging are retried once before the read fails. The host ends every
+request that makes no progress, so a read always ends.
 
 With k = 1 every fragment is a verbatim copy and the same rules hold.
 """
@@ -50,7 +50,7 @@ class Cancel:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The stripe's bytes are at hand: `direct` slots as they came, the rest by decoding columns [lo, hi) from `sources`."""
+    """The read is complete: `direct` slots arrived as they are, and the rest decode from columns [lo, hi) of `sources`."""
 
     direct: dict[int, int]  # slot -> ticket
     missing: tuple[int, ...]
@@ -61,7 +61,7 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """Fewer than k fragments can be had; `tried` says where each of the others was and what came of it."""
+    """Fewer than k fragments are available; `tried` lists the holders of the others and why each failed."""
 
     have: int
     need: int
@@ -76,7 +76,7 @@ class _Try:
     fetch: Fetch
     started: float
     state: Literal["flying", "slow", "done", "failed", "excused"] = "flying"
-    late: bool = False  # it outlived the hedge delay
+    late: bool = False  # it took longer than the hedge delay
     recovered: bool = False
 
     def covers(self, lo: int, hi: int) -> bool:
@@ -85,15 +85,14 @@ class _Try:
 
 @dataclass(slots=True)
 class StripeRead:
-    """One stripe's read.
+    """The read of one stripe.
 
     Args:
         k, m: the stripe's geometry.
         wanted: at most one range per slot.
-        holders: for each fragment index the nodes that may have it, best first; avoided ones are left out or put last.
-        doubtful: indices whose first holder should not be waited for (known bad or slow): decoded around from the start
-            when enough others are there.
-        preference: the order in which fragments are asked for decoding; the rest follow, parity first.
+        holders: for each fragment index, the nodes that may have it, best first; avoided nodes are omitted or last.
+        doubtful: indices whose first holder is known to be bad or slow; they are decoded from others if possible.
+        preference: the order in which fragments are requested for decoding; the rest follow, parity first.
     """
 
     k: int
@@ -105,12 +104,12 @@ class StripeRead:
     _tries: list[_Try] = field(default_factory=list)
     _by_index: dict[int, list[_Try]] = field(default_factory=dict)
     _log: dict[int, list[tuple[NodeID, str]]] = field(default_factory=dict)
-    _hull: tuple[int, int] | None = None  # what fragments for decoding are asked for
+    _hull: tuple[int, int] | None = None  # the columns requested for decoding
     _excused: bool = False
     over: bool = False
 
     def offer(self, index: int, node: NodeID, lo: int, hi: int) -> int:
-        """Before `start`: bytes [lo, hi) of a fragment are at hand already. Returns their ticket."""
+        """Before `start`, declare that bytes [lo, hi) of a fragment are already available. Returns their ticket."""
         attempt = _Try(Fetch(len(self._tries), index, node, lo, hi), started=0.0, state="done")
         self._tries.append(attempt)
         self._by_index.setdefault(index, []).append(attempt)
@@ -126,7 +125,7 @@ class StripeRead:
         return [*effects, *self._decide(now)]
 
     def arrived(self, ticket: int, now: float) -> list[Effect]:
-        """The exact bytes asked for came."""
+        """The requested bytes arrived."""
         attempt = self._tries[ticket]
         if self.over or attempt.state not in ("flying", "slow"):
             return []
@@ -134,7 +133,7 @@ class StripeRead:
         return self._decide(now)
 
     def failed(self, ticket: int, why: str, now: float) -> list[Effect]:
-        """The request failed, or what arrived turned out to be wrong."""
+        """The request failed, or its bytes turned out to be wrong."""
         attempt = self._tries[ticket]
         if self.over or attempt.state in ("failed", "excused"):
             return []
@@ -180,7 +179,7 @@ class StripeRead:
         return self._finish(Ready(direct, slots, lo, hi, dict(list(arrived.items())[: self.k])))
 
     def _cancel_surplus(self) -> list[Effect]:
-        """The latest hedges, as far as `_gather` would not ask for them now."""
+        """Cancel the latest hedges that `_gather` would no longer request."""
         slots = {want.slot for want in self.wanted} if self.k > 1 else set()
         hedges = [t for t in reversed(self._tries) if t.state == "flying" and not t.late and t.fetch.index not in slots]
         if missing := self._sort_wanted()[2]:
@@ -191,7 +190,7 @@ class StripeRead:
         return [Cancel(attempt.fetch.ticket) for attempt in hedges]
 
     def _sort_wanted(self) -> tuple[dict[int, int], list[Wanted], list[Wanted]]:
-        """Wanted slots that are here, on their way, and missing."""
+        """Split the wanted slots into arrived, in flight and missing."""
         direct: dict[int, int] = {}
         pending: list[Wanted] = []
         missing: list[Wanted] = []
@@ -229,7 +228,7 @@ class StripeRead:
         return [*effects, *self._finish(Stuck(len(arrived), self.k, tried))]
 
     def _columns(self, lo: int, hi: int) -> tuple[int, int]:
-        """The columns to ask for: grows at most once, so that no holder is asked for every step of a widening hull."""
+        """The columns to request. The range grows at most once, so that holders are not asked again each time it widens."""
         if self._hull is None:
             self._hull = lo, hi
         elif not (self._hull[0] <= lo and hi <= self._hull[1]):
@@ -237,7 +236,7 @@ class StripeRead:
         return self._hull
 
     def _excuse(self) -> bool:
-        """Once: let those that failed without hanging be asked again; a connection may break for a passing reason."""
+        """Allow one retry of the requests that failed without hanging: a connection may break for a transient reason."""
         excusable = [t for t in self._tries if t.state == "failed" and not t.late]
         if self._excused or not excusable:
             return False

@@ -1,7 +1,7 @@
-"""Turning requests into changes of the bucket index. No I/O; time and ids are arguments.
+"""Turns requests into changes of the bucket index. No I/O; time and ids are arguments.
 
-Objects and parts name pieces, and never own them: a copy only counts one more use. A piece is removed with its last use,
-and its bytes are then dead in their pack. Source: docs/spec/buckets.md, "Pieces and packs".
+Pieces are reference-counted: objects and parts refer to them, and a copy only adds a reference. A piece is removed with its
+last reference, and its bytes are then dead in their pack. Source: docs/spec/buckets.md, "Pieces and packs".
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ KEY_BYTES_MAX: Final = 1024
 META_BYTES_MAX: Final = 32 * KIB
 SETTING_BYTES_MAX: Final = 64 * KIB
 DELETE_KEYS_MAX: Final = 1000
-PART_BYTES_MIN: Final = 5 * MIB  # but for the last
+PART_BYTES_MIN: Final = 5 * MIB  # except the last part
 EXTENTS_MAX: Final = 10_000  # of one object, so that its deletion fits into the log
-ROW_BYTES: Final = 10  # that encoding adds to a key and its value, at most
+ROW_BYTES: Final = 10  # the most that encoding adds to a key and its value
 
 Condition = Callable[[Object | None], None]  # sees the current object, and raises to refuse the change
 
 
 @dataclass(slots=True)
 class Data:
-    """What an object or part consists of, and those of its pieces and packs that the index does not have yet."""
+    """The extents of an object or part, with the pieces and packs that are not yet in the index."""
 
     extents: list[Extent] = field(default_factory=list)
     pieces: dict[bytes, Piece] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class Data:
 
 
 def cut(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
-    """Those of bytes [start, stop)."""
+    """The extents that cover bytes [start, stop)."""
     found, at = [], 0
     for extent in extents:
         low, high = max(start - at, 0), min(stop - at, extent.size)
@@ -64,7 +64,7 @@ def cut(extents: Iterable[Extent], start: int, stop: int) -> list[Extent]:
 
 
 class Overlay:
-    """Rows with changes that are not applied to them yet."""
+    """A view of rows with pending changes on top."""
 
     def __init__(self, below: Rows) -> None:
         self._below = below
@@ -90,7 +90,7 @@ class Transaction(View):
 
     @property
     def size_bytes(self) -> int:
-        """An upper bound for its share of a commit."""
+        """An upper bound on the bytes that this transaction adds to a commit."""
         return sum(
             len(key) + len(value or b"") + ROW_BYTES for rows in (self.changes, self.bodies) for key, value in rows.items()
         )
@@ -148,13 +148,13 @@ class Transaction(View):
         self.bucket(bucket)
         check_key(key)
         _checked_meta(new.meta)
-        self._use(new.extents, 1)  # first: it may share pieces with what it replaces
+        self._use(new.extents, 1)  # first, because it may share pieces with the old object
         self._vacate(bucket, key, condition)
         self._count(new, 1)
         return self._set(wire.object_key(bucket, key), new)
 
     def _vacate(self, bucket: str, key: str, condition: Condition | None) -> bool:
-        """Whether there was an object."""
+        """Release the object at this key; return whether there was one."""
         current = self._find(Object, wire.object_key(bucket, key))
         if condition is not None:
             condition(current)
@@ -199,7 +199,7 @@ class Transaction(View):
         condition: Condition | None,
     ) -> Object:
         current = self._find(Object, wire.object_key(bucket, key))
-        if current is not None and upload_id and current.upload == upload_id:  # the answer to an earlier try was lost
+        if current is not None and upload_id and current.upload == upload_id:  # a retry after a lost response
             return current
         upload = self.upload(bucket, key, upload_id)
         parts = _chosen_parts(self.parts(bucket, key, upload_id, limit=PARTS_MAX).items, named)
@@ -223,7 +223,7 @@ class Transaction(View):
     # -- pieces and packs -------------------------------------------------------------------------------------------------
 
     def move_pieces(self, content: bytes, pack: Pack, places: Mapping[bytes, tuple[bytes, int]]) -> None:
-        """Into a new pack, each to a block and position. Those that were removed meanwhile are dead in it."""
+        """Move pieces to their block and position in a new pack. Pieces removed meanwhile count as dead bytes in it."""
         sizes = []
         for piece_id, (block, position) in places.items():
             if (piece := self.piece(piece_id)) is not None:
@@ -233,7 +233,7 @@ class Transaction(View):
         self._set(wire.PACK + content, replace(pack, live=sum(sizes), pieces=len(sizes)))
 
     def retire_layers(self, layers: Iterable[Layer]) -> None:
-        """As dead packs, so that whoever writes next releases them."""
+        """Record the layers as dead packs, so that the next writer releases them."""
         for layer in layers:
             self._set(wire.PACK + layer.content, Pack(layer.entry.size_bytes, 0, layer.entry))
 

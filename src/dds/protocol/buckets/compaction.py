@@ -8,16 +8,16 @@ from typing import Final
 from dds.primitives.units import MIB
 from dds.wire.buckets import Pack
 
-DEAD_SHARE_MAX: Final = 4  # one in so many bytes of a pack may be dead
+DEAD_SHARE_MAX: Final = 4  # up to 1/4 of a pack's bytes may be dead
 SMALL_PACK_BYTES: Final = MIB
 SMALL_PACKS_MAX: Final = 8
-COPIED_BYTES_MAX: Final = 1024 * MIB  # in one round
+COPIED_BYTES_MAX: Final = 1024 * MIB  # per round
 
 
 def packs_to_compact(packs: Mapping[bytes, Pack], pieces_max: int, *, widen: bool = False) -> set[bytes]:
-    """The emptiest first. A pack without live pieces needs no copying, and one of a single large piece is never wasteful.
+    """Choose packs, emptiest first. A pack without live pieces needs no copying; one with a single large piece wastes nothing.
 
-    `pieces_max`: in a pack; merging those that are half full would make packs just as small. `widen`: narrow packs are due too.
+    `pieces_max` is a pack's capacity: merging half-full packs would give packs just as small. `widen` adds narrow packs.
     """
     used = {content: pack for content, pack in packs.items() if pack.live}
     due = {content for content, pack in used.items() if DEAD_SHARE_MAX * (pack.size - pack.live) > pack.size}

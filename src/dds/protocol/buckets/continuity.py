@@ -1,7 +1,7 @@
-"""Decides whether a log that was read again continues what a writer or a home knows of it. No I/O.
+"""Decides whether a log that was read again continues the state that a writer or a home remembers. No I/O.
 
-Holders may have lost a part of the log, and a writer may have been put back to an earlier state with its memory. Either way,
-going on as usual would release data that is still needed. Source: docs/spec/buckets.md, "Writing".
+Holders may have lost part of the log, or the writer's machine may have been reverted to a snapshot. In both cases, continuing
+as usual would release data that is still needed. Source: docs/spec/buckets.md, "Writing".
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Stretch(NamedTuple):
 
 
 class InDoubt(NamedTuple):
-    """What the writer sent without getting an acknowledgement."""
+    """Writes that were sent but not acknowledged."""
 
     records: Sequence[bytes] = ()
     root: Root | None = None
@@ -30,8 +30,8 @@ class InDoubt(NamedTuple):
 
 class Verdict(Enum):
     CONTINUES = auto()
-    WENT_BACK = auto()  # the log lacks something that the writer has: it stores that again
-    MOVED_ON = auto()  # the log has something that the writer does not remember: it starts again
+    WENT_BACK = auto()  # the log lacks records that the writer has: the writer stores them again
+    MOVED_ON = auto()  # the log has records that the writer does not remember: the writer reloads
     TAKEN_OVER = auto()
 
 
@@ -55,7 +55,7 @@ def compare(own: Stretch, in_doubt: InDoubt, found: Stretch, later: Sequence[byt
 
 
 def records_lost(reached: Progress, found: Stretch) -> int:
-    """How many a home has written that the log does not have. A later writer may have repaired the store."""
+    """The number of records that a home wrote and the log lacks; 0 if a later writer may have repaired the store."""
     if found.root.store != reached.store or found.root.turn > reached.turn:
         return 0
     return max(reached.end - found.end, 0)

@@ -1,4 +1,4 @@
-"""What a store of buckets refuses. Where S3 has a code for it, that is the class's name."""
+"""Errors of the bucket store. A class is named after its S3 error code, if there is one."""
 
 from __future__ import annotations
 

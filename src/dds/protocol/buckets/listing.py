@@ -10,7 +10,7 @@ from dds.wire.buckets import text_bytes
 
 T = TypeVar("T")
 AFTER_ALL: Final = b"\xff"  # no UTF-8 text has this byte
-SCAN_ROWS_FIRST: Final = 4  # after a seek: the next key may be the last before another one
+SCAN_ROWS_FIRST: Final = 4  # few after a seek, because the next key may cause another seek
 SCAN_ROWS_MAX: Final = 512
 
 Scan = Callable[[bytes, bytes, int], list[tuple[bytes, bytes]]]
@@ -25,7 +25,7 @@ class Page(Generic[T]):
 
 
 def rows_under(scan: Scan, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-    """From `start` on. `prefix` must not end in AFTER_ALL."""
+    """Yield the rows under `prefix`, from `start` on. `prefix` must not end in AFTER_ALL."""
     start, stop, count = max(start, prefix), prefix[:-1] + bytes([prefix[-1] + 1]), SCAN_ROWS_FIRST
     while True:
         rows = scan(start, stop, count)
@@ -36,7 +36,7 @@ def rows_under(scan: Scan, prefix: bytes, start: bytes = b"") -> Iterator[tuple[
 
 
 def list_page(scan: Scan, base: bytes, prefix: str, delimiter: str, after: bytes, limit: int) -> Page[tuple[str, bytes]]:
-    """Of the rows whose keys are `base` and a name. A zero byte ends the name; `after` may go on behind one."""
+    """List the rows whose keys are `base` plus a name. A zero byte ends the name; `after` may extend past it."""
     items: list[tuple[str, bytes]] = []
     prefixes: list[str] = []
     last = ""

@@ -1,6 +1,6 @@
-"""Making a consistent index of what is left of a damaged one. No I/O.
+"""Rebuilds a consistent index from the remains of a damaged one. No I/O.
 
-Objects and parts are the facts: the uses of pieces, the live bytes of packs and the totals are counted again from them.
+Objects and parts are authoritative: reference counts, the live bytes of packs and the totals are recomputed from them.
 Source: docs/spec/buckets.md, "Repair".
 """
 
@@ -35,7 +35,7 @@ class Corrections:
 
 
 def lost_buckets(rows: Rows) -> Changes:
-    """A private bucket for each one that only its objects or uploads still name."""
+    """Recreate, as private, each bucket that is missing but still named by objects or uploads."""
     changes = Changes()
     for kind in wire.OBJECT, wire.UPLOAD:
         start = kind
@@ -48,7 +48,7 @@ def lost_buckets(rows: Rows) -> Changes:
 
 
 def without_regressions(rows: Rows, changes: Changes, stored_ms: Mapping[bytes, int]) -> Changes:
-    """For changes that may be older than the rows. `stored_ms`: of packs; a piece only ever moves to a later one."""
+    """Drop changes that are older than the rows. `stored_ms` dates each pack; a piece only ever moves to a later pack."""
 
     def age(piece: Piece) -> int:
         return stored_ms.get(piece.pack, -1) if piece.pack else -2
@@ -66,7 +66,7 @@ def without_regressions(rows: Rows, changes: Changes, stored_ms: Mapping[bytes, 
 
 
 def reconcile(rows: Rows, is_readable: Callable[[bytes, Piece], bool]) -> Corrections:
-    """No changes if the index is consistent and every piece readable. The pack of a readable piece must have a row."""
+    """Find the changes that leave the index consistent and every piece readable. A readable piece's pack must have a row."""
     view, uses = View(rows), Counter[bytes]()
     found = Corrections(lost_buckets(rows))
     found.restored_buckets = [key[1:].decode() for key in found.changes]

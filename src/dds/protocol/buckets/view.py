@@ -1,4 +1,4 @@
-"""Looking up and listing what a bucket index holds. No I/O: the rows are passed in."""
+"""Lookups and listings in a bucket index. No I/O: the rows are passed in."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class View:
         return {key[1:]: decode(Pack, value) for key, value in self._under(wire.PACK)}
 
     def pieces(self) -> Iterator[tuple[bytes, Piece]]:
-        """The index may change between two of them."""
+        """The index may be changed during the iteration."""
         return ((key[1:], decode(Piece, value)) for key, value in self._under(wire.PIECE))
 
     def parts(self, bucket: str, key: str, upload_id: str, after: int = 0, limit: int = PAGE_ITEMS_MAX) -> Page[Part]:
@@ -89,7 +89,7 @@ class View:
         after_id: str = "",
         limit: int = PAGE_ITEMS_MAX,
     ) -> Page[Upload]:
-        """By key, and then by age. Without `after_id`, all uploads of the key `after` are skipped."""
+        """Sorted by key, then by age. Without `after_id`, all uploads of the key `after` are skipped."""
         self.bucket(bucket)
         marker = text_bytes(after) + (b"\0" + (text_bytes(after_id) or AFTER_ALL) if after else b"")
         page = list_page(self._rows.scan, wire.upload_key(bucket, ""), prefix, delimiter, marker, min(limit, PAGE_ITEMS_MAX))
