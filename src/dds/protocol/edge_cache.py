@@ -1,14 +1,13 @@
 """An edge's cache policy: W-TinyLFU for blocks of very different sizes, weighted by bytes.
 
-Decides which blocks are kept and which go for them, and when an unread one is too old. Does not touch a block's bytes, a disk
-or a clock (storage/node_state/block_cache.py does): what happens comes in, what is to be kept and removed goes out, the same
-for the same seed.
+Decides which blocks are admitted, evicted and expired. It is deterministic for a given seed; storage/node_state/block_cache.py
+has the bytes, the disk and the clock.
 
-    new blocks -> window (1 %, least recently used goes on) -> main: probation (20 %) <-> protected (80 %)
+    new blocks -> window (1 %, LRU) -> main: probation (20 %) <-> protected (80 %)
 
-What leaves the window must be asked for more often than all that would have to go for it *together* (frequency.py counts): one
-large block does not push out many small ones that add up to more demand, and what is read once pushes out nothing. A block that
-is read again in probation is protected; what protection has no room for falls back.
+A block that leaves the window is admitted only if it is requested more often than all its victims *together* (frequency.py
+counts). So one large block does not evict many small ones with more total demand, and a block read once evicts nothing. A block
+read again in probation becomes protected; the protected part overflows back into probation.
 
 Source: docs/spec/retrieval.md, "What an edge keeps"; Einziger, Friedman, Manes, ACM TOS 13(4), 2017 (W-TinyLFU); Einziger,
 Eytan, Friedman, Manes, "Lightweight Robust Size Aware Cache Management", ACM TOS 18(3), 2022 (aggregated victims).
@@ -24,15 +23,15 @@ from dds.primitives.units import KIB
 from dds.protocol.frequency import FrequencySketch
 
 ENTRIES_MAX: Final = 131_072  # blocks; some 300 bytes of memory each
-WINDOW_SHARE: Final = 100  # one part in so many of the bytes
+WINDOW_SHARE: Final = 100  # the window has 1/100 of the bytes
 PROTECTED_PERCENT: Final = 80  # of the main part
-VICTIMS_MAX: Final = 512  # looked at for one block
-BLOCK_BYTES_TYPICAL: Final = 256 * KIB  # the sketch remembers a key for each such part of the cache
+VICTIMS_MAX: Final = 512  # considered per admission
+BLOCK_BYTES_TYPICAL: Final = 256 * KIB  # the sketch tracks one key per this many bytes of cache
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a host is to do: keep the block that was offered or not, and remove these."""
+    """Instructions for the host: whether to keep the offered block, and which blocks to remove."""
 
     kept: bool
     evicted: tuple[bytes, ...] = ()
@@ -45,7 +44,7 @@ class _Entry:
 
 
 class _Part:
-    """Entries in the order of use, oldest first, and their bytes together."""
+    """Entries in order of use, oldest first, and their total size."""
 
     def __init__(self) -> None:
         self.entries: OrderedDict[bytes, _Entry] = OrderedDict()
@@ -67,16 +66,16 @@ class _Part:
 
 
 class EdgeCache:
-    """Times are seconds of any one clock.
+    """The cache's bookkeeping. Times are seconds on any one clock.
 
     Args:
-        bytes_max: of all kept blocks together; never exceeded.
-        seed: secret bytes, so that strangers cannot foresee which blocks share counters.
+        bytes_max: the total size of cached blocks; never exceeded.
+        seed: secret bytes, so that attackers cannot predict which blocks share counters.
     """
 
     def __init__(self, bytes_max: int, seed: bytes, *, entries_max: int = ENTRIES_MAX) -> None:
         self._window_max = bytes_max // WINDOW_SHARE
-        self.main_bytes_max = self._main_max = bytes_max - self._window_max  # what `restore` has room for
+        self.main_bytes_max = self._main_max = bytes_max - self._window_max  # the capacity available to `restore`
         self._protected_max = self._main_max * PROTECTED_PERCENT // 100
         self._entries_max = entries_max
         self._sketch = FrequencySketch(bytes_max // BLOCK_BYTES_TYPICAL, seed)
@@ -90,14 +89,14 @@ class EdgeCache:
 
     @property
     def size(self) -> int:
-        """Bytes kept."""
+        """The total size of cached blocks, in bytes."""
         return self._window.size + self._probation.size + self._protected.size
 
     def keys(self) -> list[bytes]:
         return [key for part in self._parts() for key in part.entries]
 
     def asked(self, key: bytes, now_s: float) -> bool:
-        """Somebody asks for the block: it is counted, and moved up if it is kept. Whether it is."""
+        """Count a request and promote the block if it is cached; return whether it is."""
         self._sketch.add(key)
         part = self._part_of(key)
         if part is None:
@@ -110,13 +109,13 @@ class EdgeCache:
         return True
 
     def would_keep(self, key: bytes, size: int) -> bool:
-        """Whether a block of about `size` bytes is worth fetching: it would find a place beyond the window."""
+        """Whether a block of about `size` bytes is worth fetching: it would be admitted to the main part."""
         if key in self:
             return True
         return size <= self._main_max and self._victims(key, size, len(self) + 1) is not None
 
     def offer(self, key: bytes, size: int, now_s: float) -> Change:
-        """The block is at hand, and may be kept."""
+        """Offer a fetched block for caching."""
         if key in self:
             return Change(True)
         if size > self._main_max:
@@ -132,21 +131,21 @@ class EdgeCache:
         return Change(key in self, tuple(gone for gone in evicted if gone != key))
 
     def restore(self, key: bytes, size: int, read_s: float) -> bool:
-        """A block that an earlier run kept; the one read last comes last. Whether there is room for it."""
+        """Add a block cached by an earlier run, least recently read first; return whether it fits."""
         if key in self or self._main_size + size > self._main_max or len(self) >= self._entries_max:
             return False
         self._probation.push(key, _Entry(size, read_s))
         return True
 
     def drop(self, key: bytes) -> bool:
-        """The block is damaged or gone. Whether it was kept."""
+        """Forget a damaged or missing block; return whether it was cached."""
         part = self._part_of(key)
         if part is not None:
             part.pop(key)
         return part is not None
 
     def expire(self, before_s: float) -> list[bytes]:
-        """Forget what was last read before that time; these are to be removed."""
+        """Forget the blocks last read before `before_s`, and return them for removal."""
         old = [key for part in self._parts() for key, entry in part.entries.items() if entry.read_s < before_s]
         for key in old:
             self.drop(key)
@@ -170,7 +169,7 @@ class EdgeCache:
             self._probation.push(*self._protected.pop_oldest())
 
     def _enter_main(self, key: bytes, entry: _Entry) -> list[bytes]:
-        """The block goes to the main part or out; who is out now."""
+        """Admit the block to the main part or reject it; return the evicted keys."""
         victims = self._victims(key, entry.size, len(self) + 1)
         if victims is None:
             return [key]
@@ -180,7 +179,7 @@ class EdgeCache:
         return victims
 
     def _victims(self, key: bytes, size: int, count: int) -> list[bytes] | None:
-        """Who must go from the main part for the block, oldest first, `count` being the entries with it; None: it loses."""
+        """The blocks to evict for this one, oldest first; None if it is not admitted. `count` includes the new entry."""
         if self._main_size + size <= self._main_max and count <= self._entries_max:
             return []
         demand = self._sketch.estimate(key)

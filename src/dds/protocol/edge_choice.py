@@ -21,11 +21,11 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 
 EDGES_MAX: Final = 256  # remembered
-PATIENCE_S_UNKNOWN: Final = 0.5  # before it has answered once
+PATIENCE_S_UNKNOWN: Final = 0.5  # for an edge that has never answered
 PATIENCE_S_MIN: Final = 0.15
 PATIENCE_S_MAX: Final = 1.0
-PATIENCE_FACTOR: Final = 4.0  # times the smoothed time of its answers
-HIT_SHARE_MIN: Final = 0.2  # with less it is not waited for, and asked after the others
+PATIENCE_FACTOR: Final = 4.0  # times its smoothed response time
+HIT_SHARE_MIN: Final = 0.2  # an edge with a lower hit rate is asked last and not waited for
 COOL_DOWN_S_MIN: Final = 5.0
 COOL_DOWN_S_MAX: Final = 120.0
 _SMOOTHING: Final = 0.2
@@ -34,20 +34,20 @@ _SMOOTHING: Final = 0.2
 @dataclass(slots=True)
 class _Memory:
     latency_s: float = 0.0
-    hit_share: float = 1.0  # of the blocks asked for, the latest requests counting most
+    hit_share: float = 1.0  # moving average over the requested blocks
     pause_s: float = 0.0
     avoid_until: float = 0.0
     lied: bool = False
 
 
 class EdgeChoice:
-    """Bounded memory of edges; the clock (seconds, monotonic) is passed in."""
+    """Bounded statistics of edges; the clock (seconds, monotonic) is passed in."""
 
     def __init__(self) -> None:
         self._edges: dict[NodeID, _Memory] = {}
 
     def order(self, edges: Iterable[tuple[NodeID, bool]], content: CID, now: float) -> list[NodeID]:
-        """Edges worth asking for a content, the best first; each comes with whether it is of the own region."""
+        """The edges worth asking for an object, best first. Each input says whether the edge is in the reader's region."""
         known = [(node, is_near, self._edges.get(node) or _Memory()) for node, is_near in edges]
         usable = [
             (not is_near, memory.hit_share < HIT_SHARE_MIN, tagged_hash(b"dds/edge-order/v1", content, node), node)
@@ -57,7 +57,7 @@ class EdgeChoice:
         return [node for *_, node in sorted(usable)]
 
     def patience_s(self, node: NodeID) -> float:
-        """How long nothing may come from it before the ordinary path begins as well, in seconds."""
+        """Seconds to wait for data from the edge before also starting the ordinary read path."""
         memory = self._edges.get(node)
         if memory is None or (not memory.latency_s and memory.hit_share >= HIT_SHARE_MIN):
             return PATIENCE_S_UNKNOWN
@@ -66,21 +66,21 @@ class EdgeChoice:
         return min(max(PATIENCE_FACTOR * memory.latency_s, PATIENCE_S_MIN), PATIENCE_S_MAX)
 
     def answered(self, node: NodeID, seconds: float, *, asked: int, hits: int) -> None:
-        """It gave `hits` of `asked` blocks, at least one, after so many seconds."""
+        """Record an answer with `hits` of `asked` blocks; `asked` is at least 1."""
         memory = self._memory(node)
         memory.latency_s += (_SMOOTHING if memory.latency_s else 1.0) * (seconds - memory.latency_s)
         memory.hit_share += _SMOOTHING * (hits / asked - memory.hit_share)
         memory.pause_s, memory.avoid_until = 0.0, 0.0
 
     def failed(self, node: NodeID, now: float) -> None:
-        """No answer, or a refusal: left alone for a while, twice as long each time in a row."""
+        """Record a timeout or refusal. The edge's cool-down doubles with each consecutive failure."""
         memory = self._memory(node)
         if memory.avoid_until <= now:
             memory.pause_s = min(max(2 * memory.pause_s, COOL_DOWN_S_MIN), COOL_DOWN_S_MAX)
         memory.avoid_until = now + memory.pause_s
 
     def lied(self, node: NodeID) -> None:
-        """It sent wrong bytes."""
+        """Record that the edge sent wrong bytes."""
         self._memory(node).lied = True
 
     def is_usable(self, node: NodeID, now: float) -> bool:

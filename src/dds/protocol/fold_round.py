@@ -1,7 +1,7 @@
-"""Selects the sealed segments for which an epoch's witnesses request possession proofs (folds), and the doubtful shares.
+"""Selects the sealed segments for which an epoch's witnesses request possession proofs (folds), and the suspect shares.
 
 Pure. Everything is derived from the beacon and the due scans, so all witnesses check the same bytes; without a due scan nothing
-is selected. A doubt is not a verdict.
+is selected. A suspect share is read before it is judged.
 Source: docs/spec/proofs.md, "Folds for witnesses".
 """
 
@@ -21,17 +21,17 @@ from dds.primitives.units import KIB
 from dds.proofs.challenge import SegmentFacts
 from dds.proofs.possession import agreeing
 
-ROUNDS_APART_MS_MIN: Final = 60_000  # where epochs are shorter, not each has folds
+ROUNDS_APART_MS_MIN: Final = 60_000  # with shorter epochs, some epochs have no round
 SCANNED_PER_FOLDED: Final = 128  # segments
-SEGMENTS_MAX: Final = 8  # an epoch
-FOLDED_BYTES_PER_S: Final = 256 * KIB  # of an epoch: what a holder folds of a segment for all witnesses together
+SEGMENTS_MAX: Final = 8  # per epoch
+FOLDED_BYTES_PER_S: Final = 256 * KIB  # per second of an epoch, per holder and segment, for all witnesses together
 STRIPES_MAX: Final = 16
-DOUBTED_SHARES_MAX: Final = 4  # of a segment, that are read
+DOUBTED_SHARES_MAX: Final = 4  # suspect shares that are read per segment
 
 
 @dataclass(frozen=True, slots=True)
 class Folding:
-    """Stripes of one geometry. `holders`: node numbers by index, of those that have it since before the epoch."""
+    """The stripes to prove, all of one geometry. `holders`: node numbers by index, if assigned before the epoch."""
 
     segment_id: bytes
     facts: SegmentFacts
@@ -46,13 +46,13 @@ def has_folds(epoch: int, epoch_ms: int) -> bool:
 
 
 def drawn_segments(beacon: bytes, scanned: Collection[bytes]) -> list[bytes]:
-    """Of those that some node has to scan."""
+    """Sample the segments that some node has to scan."""
     count = min(SEGMENTS_MAX, -(-len(scanned) // SCANNED_PER_FOLDED))
     return sorted(scanned, key=partial(_rank, beacon))[:count]
 
 
 def folding_of(segment_id: bytes, segment: Segment, epoch: int, record: EpochRecord, params: Params) -> Folding | None:
-    """None: nothing of it is sealed, as it is now."""
+    """Select a segment's stripes to prove; None if no stripe is due to be sealed."""
     due = due_stripes(segment, epoch, params.seal_epochs) & ~segment.released
     runs = {stripe: run for stripe, run in rent.shapes(segment.stripes) if due >> stripe & 1}
     if not runs:
@@ -72,7 +72,7 @@ def folding_of(segment_id: bytes, segment: Segment, epoch: int, record: EpochRec
 
 
 def doubted(beacon: bytes, folding: Folding, folds: Mapping[int, bytes | None]) -> list[int]:
-    """The indices that are read. `folds`: of the holders that were reached; None: it gave none, and comes first."""
+    """The indices whose shares are read. `folds` has the reachable holders; those that gave no proof (None) come first."""
     agreed = agreeing(folding.k, folding.m, {index: fold for index, fold in folds.items() if fold is not None})
 
     def turn(index: int) -> tuple[bool, bytes]:
@@ -82,8 +82,10 @@ def doubted(beacon: bytes, folding: Folding, folds: Mapping[int, bytes | None]) 
 
 
 def owes_leaves(folding: Folding, folds: Mapping[int, bytes | None], index: int) -> bool:
-    """Whether a holder has to show its share: it gave no fold, or one that is off the others' codeword. Where the folds give no
-    codeword, a fold is all that can be asked."""
+    """Whether a holder must show its share: it gave no proof, or one that disagrees with the others' codeword.
+
+    If the proofs form no codeword, any proof is enough.
+    """
     given = {at: fold for at, fold in folds.items() if fold is not None}
     agreed = agreeing(folding.k, folding.m, given)
     return index not in given or (bool(agreed) and index not in agreed)

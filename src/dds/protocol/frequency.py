@@ -1,9 +1,9 @@
-"""How often keys were asked for lately, in a few bits each: a count-min sketch with 4-bit counters that age.
+"""Recent request counts in a few bits per key: a count-min sketch with 4-bit counters that age.
 
-Decides an upper bound of a key's recent count, at most COUNT_MAX. Four rows of counters; a key has one in each, drawn with a
-secret seed, so that nobody can choose keys that share the counters of another. After SAMPLE_FACTOR times as many requests as
-there are keys worth remembering, all are halved: what was popular last month does not outlive what is popular today. A row has
-COUNTERS_FACTOR counters for each such key, so that even a sample of strangers only leaves most counters near zero.
+Gives an upper bound on a key's recent count, capped at COUNT_MAX. A key has one counter in each of four rows, chosen with a
+secret seed so that nobody can construct collisions. All counters are halved after SAMPLE_FACTOR requests per tracked key, so
+that old popularity fades. A row has COUNTERS_FACTOR counters per tracked key, so that most stay near zero even if no key
+repeats.
 
 Source: Einziger, Friedman, Manes, "TinyLFU: A Highly Efficient Cache Admission Policy" (ACM TOS 13(4), 2017), section 3.
 """
@@ -24,7 +24,7 @@ _HALVED: Final = bytes((byte >> 1) & 0x77 for byte in range(256))  # both counte
 
 
 class FrequencySketch:
-    """`keys`: how many are worth remembering; rounded up to a power of two within the limits."""
+    """`keys` is the number of keys to track; it is clamped and rounded up to a power of two."""
 
     def __init__(self, keys: int, seed: bytes) -> None:
         remembered = 1 << (min(max(keys, KEYS_MIN), KEYS_MAX) - 1).bit_length()
@@ -35,7 +35,7 @@ class FrequencySketch:
         self._counted = 0
 
     def add(self, key: bytes) -> None:
-        """The key was asked for once more."""
+        """Count one request."""
         for row, at in zip(self._rows, self._places(key), strict=True):
             shift = 4 * (at & 1)
             if (row[at >> 1] >> shift) & COUNT_MAX < COUNT_MAX:
@@ -45,7 +45,7 @@ class FrequencySketch:
             self._age()
 
     def estimate(self, key: bytes) -> int:
-        """Never less than the key's count since it last aged, unless that is beyond COUNT_MAX."""
+        """At least the key's count since the last aging, capped at COUNT_MAX."""
         places = zip(self._rows, self._places(key), strict=True)
         return min((row[at >> 1] >> 4 * (at & 1)) & COUNT_MAX for row, at in places)
 

@@ -1,16 +1,16 @@
-"""The garbage-collection rule for a share that the ledger no longer assigns to a node: an intact share is deleted only after
-its replacement has been proven, or after its content has ended and the grace period is over.
+"""The garbage-collection rule for a share that the ledger no longer assigns to a node.
 
-Derives a share's state from ledger entries alone, and from that state and its age whether the share may be deleted.
-node/keep/assignment_tracker.py decides whether to trust the ledger; the store sets the trash window.
+An intact share is deleted only after its replacement has been proven, or after its term and the grace period have ended. The
+share's state is derived from ledger entries alone. node/keep/assignment_tracker.py decides whether to trust the ledger; the
+store sets the trash window.
 
-    what the ledger says                                                        fate       may go
-    it counts on the share here                                                 ASSIGNED   no
-    nobody holds the index, or too few hold the encoding that came after        ALONE      no
-    somebody does, but an audit has not been passed yet, or not lately          UNPROVEN   no
-    everybody who does has passed an audit since he has it                      REPLACED   after release_epochs
-    nobody pays for the content any more, or there is no entry of it            ENDED      after its grace; where space is short
-                                                                                           after release_epochs
+    ledger state                                                      fate       may be deleted
+    the share is assigned to this node                                ASSIGNED   no
+    the index has no holder, or the new encoding has too few          ALONE      no
+    a replacement exists but has not passed an audit, or now fails    UNPROVEN   no
+    every replacement has passed an audit since it was assigned       REPLACED   after release_epochs
+    nobody pays for the segment, or it has no entry                   ENDED      after the grace period; if space
+                                                                                 is short, after release_epochs
 
 Source: docs/spec/tiering.md, "Letting go".
 """
@@ -33,7 +33,7 @@ TRIAL_GRACE_MS: Final = DEVNET_GRACE_MS
 
 
 class Fate(Enum):
-    """What has become of a share, as the ledger has it. The values are metrics' labels."""
+    """A share's state according to the ledger. The values are metric labels."""
 
     ASSIGNED = "assigned"
     ALONE = "alone"
@@ -44,7 +44,7 @@ class Fate(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """What the ledger says of a node that holds something in this one's place."""
+    """The ledger's entries for a node that replaces this one."""
 
     node: Node | None
     standing: Standing | None
@@ -52,14 +52,14 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """How long a share has been unassigned, without a break."""
+    """How long a share has been continuously unassigned."""
 
     since_epoch: int
-    ended_epochs: int = 0  # of those that the node saw: since its content's end
+    ended_epochs: int = 0  # epochs that the node has seen since the term ended
 
 
 def asked_about(segment: Segment | None, root: bytes, place: int, number: int) -> set[int]:
-    """The nodes that `fate_of` needs to know of."""
+    """The nodes whose entries `fate_of` needs."""
     is_ours = _is_assigned(segment, root, place, number)
     return set() if is_ours else {each.node for each in _successors(segment, root, place).values()}
 
@@ -67,7 +67,7 @@ def asked_about(segment: Segment | None, root: bytes, place: int, number: int) -
 def fate_of(
     segment: Segment | None, root: bytes, place: int, number: int, epoch: int, params: Params, holders: Mapping[int, Holder]
 ) -> Fate:
-    """Of the share (encoding's root, index) at node `number`. `holders`: by number, at least those of `asked_about`."""
+    """The state of share (`root`, `place`) on node `number`. `holders` must cover the nodes of `asked_about`."""
     if _is_assigned(segment, root, place, number) or _is_awaited_by_move(segment, root, number, epoch):
         return Fate.ASSIGNED
     is_same = segment is not None and segment.segment_root == root
@@ -80,8 +80,7 @@ def fate_of(
 
 
 def _successors(segment: Segment | None, root: bytes, place: int) -> dict[int, Assignment]:
-    """By index, who has or is to have what the share was for: the index's holder; where the segment was encoded anew, everybody
-    who holds some of that."""
+    """The assignments that replace the share, by index: that of its index, or all of them if the segment was re-encoded."""
     if segment is None:
         return {}
     places = range(len(segment.assignments)) if segment.segment_root != root else [place]
@@ -89,14 +88,14 @@ def _successors(segment: Segment | None, root: bytes, place: int) -> dict[int, A
 
 
 def _is_assigned(segment: Segment | None, root: bytes, place: int, number: int) -> bool:
-    """Whether the ledger counts on the share here: active, draining, or pending its receipt."""
+    """Whether the share is assigned to this node: active, draining, or pending its receipt."""
     if segment is None or segment.segment_root != root:
         return False
     return any(each.node == number for each in _successors(segment, root, place).values())
 
 
 def _is_awaited_by_move(segment: Segment | None, root: bytes, number: int, epoch: int) -> bool:
-    """Whether the share is of the encoding that an open lease is bringing here."""
+    """Whether the share belongs to the encoding that an open lease is moving to this node."""
     lease = open_lease(segment, epoch)
     if segment is None or segment.tiering is None or lease is None:
         return False
@@ -104,7 +103,7 @@ def _is_awaited_by_move(segment: Segment | None, root: bytes, number: int, epoch
 
 
 def _has_ended(segment: Segment, epoch: int) -> bool:
-    """Its last sponsor's last epoch is closed, whether or not somebody has had it settled since."""
+    """Whether the last paid epoch of every sponsor is closed, even if the segment has not been settled since."""
     return all(entry.end_epoch < epoch for entry in segment.sponsors)
 
 
@@ -113,56 +112,61 @@ def _is_needed(segment: Segment, place: int) -> bool:
 
 
 def _is_held(assignment: Assignment, holders: Mapping[int, Holder]) -> bool:
-    """A node that was caught, or has been away for too long, is as good as gone: it is let go at the next touch."""
+    """A node that cheated or was offline too long does not count: the next transaction on the segment removes it."""
     node = holders[assignment.node].node
     return node is not None and node.status != NodeStatus.FAULTED
 
 
 def _is_enough(segment: Segment, there: Mapping[int, Assignment]) -> bool:
-    """Whether these indices carry the content by themselves: of each stripe k fragments and half of the spare ones."""
+    """Whether these indices suffice alone: k fragments plus half of the parity of each paid stripe."""
     paid = [run for number, run in rent.shapes(segment.stripes) if not segment.released >> number & 1]
     return all(sum(at < run.k + run.m for at in there) >= run.k + (run.m + 1) // 2 for run in paid)
 
 
 def _has_proven(assignment: Assignment, holders: Mapping[int, Holder], epoch: int, params: Params) -> bool:
-    """Whether its node passed an audit that could ask for it, and does not fail now. Only closed epochs have passes."""
+    """Whether the node has passed an audit since it got the share, and is not failing now. Only closed epochs count."""
     standing = holders[assignment.node].standing
     if standing is None or assignment.state == Holding.PENDING or standing.missed_in_row > params.missed_in_row_free:
         return False
     return passes_in(standing, assignment.first_epoch, epoch)[0] > 0
 
 
-# -- in time ----------------------------------------------------------------------------------------------------------------
+# -- timing -----------------------------------------------------------------------------------------------------------------
 
 
 def grace_epochs(params: Params) -> int:
-    """How many epochs a node has to see after a content's end before it lets go of it: so many last at least the grace."""
+    """The epochs that a node must see after a term ends before it deletes the share; they span at least the grace period."""
     return -(-grace_ms(params) // params.epoch_ms) + 1
 
 
 def grace_ms(params: Params) -> int:
-    """How long a node with room keeps content after its end."""
+    """How long a node with free space keeps content after its term ends."""
     return params.grace_ms
 
 
 def may_go(fate: Fate, noted: Noted, epoch: int, params: Params, *, is_short: bool) -> bool:
-    """`is_short`: the node has hardly any space left; what is paid for comes first then."""
+    """Whether the share may be deleted. `is_short`: the node is nearly full, so paid data takes priority."""
     if epoch < noted.since_epoch + params.release_epochs:
         return False
     return fate == Fate.REPLACED or (fate == Fate.ENDED and (is_short or noted.ended_epochs >= grace_epochs(params)))
 
 
 def is_due_here(fate: Fate, noted: Noted, params: Params, *, is_short: bool) -> bool:
-    """Whether a share that lies in the trash is to be held and announced again. One whose replacement has yet to prove itself
-    waits there: it was let go for a good reason, and is still read."""
+    """Whether a share in the trash must be restored and announced again.
+
+    One with an unproven replacement stays in the trash: it was removed for a good reason, and is still served.
+    """
     if fate == Fate.ENDED:
         return not is_short and noted.ended_epochs < grace_epochs(params)
     return fate in (Fate.ASSIGNED, Fate.ALONE)
 
 
 def is_revivable(segment: Segment | None, fate: Fate, noted: Noted | None, params: Params, *, is_short: bool) -> bool:
-    """Whether the node agrees to be paid again for a share, or for its released stripes. It then keeps the share while its
-    receipt holds; it signs only during the grace, so that asking for receipts is no free storage."""
+    """Whether the node accepts a new payment for a share, or for its released stripes.
+
+    It then keeps the share while its receipt is valid. It signs only during the grace period, so that requesting receipts does
+    not give free storage.
+    """
     if segment is not None:
         return fate == Fate.ASSIGNED and bool(segment.released)
     return fate == Fate.ENDED and is_due_here(fate, noted or Noted(0), params, is_short=is_short)

@@ -12,13 +12,12 @@ MARGIN_PART: Final = 8  # a dependency is funded for an eighth longer than its o
 
 
 class Pool(NamedTuple):
-    cost: int  # of keeping it, in any unit that all pools share; at least 1
+    cost: int  # its rent, in any unit common to all pools; at least 1
     left: int  # base units in its endowment
 
 
 def divide(amount: int, main: Pool, dependencies: Sequence[Pool]) -> list[int]:
-    """The share of each dependency. `main` gets the rest, which is at least one base unit; a pool that outlasts the others
-    gets nothing."""
+    """Return each dependency's share. `main` gets the rest, at least one base unit; a pool that outlasts the others gets 0."""
     pools = [Pool(main.cost * MARGIN_PART, main.left), *(Pool(cost * (MARGIN_PART + 1), left) for cost, left in dependencies)]
     short = list(range(len(pools)))
     while True:

@@ -1,8 +1,8 @@
-"""Decides who counts among the holders of a head or a log, and when one that does not count has caught up. No I/O.
+"""Decides which holders of a head or a log may vote, and when a non-voting holder has caught up. No I/O.
 
-A holder has no vote while it is new, and is in doubt after every restart, since it cannot tell that its disk was restored. It
-compares with everybody who answers in time. That finds every acknowledged write unless all its copies are lost or silent; the
-rules here add a margin to that. Source: docs/spec/heads.md, "Who counts".
+A new holder has no vote. A restarted one is in doubt, since it cannot tell whether its disk was restored from a backup. It
+compares its state with every holder that answers in time. That finds every acknowledged write unless all its copies are lost or
+unreachable; the rules here add a margin. Source: docs/spec/heads.md, "Who counts".
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from dds.wire.ledger import StripeRun
 from dds.wire.standing import UNDATED, Seat, Standing
 
 FIRST: Final = b""  # the assignment of a holder that has had its share since the anchor was stored
-UNNOTICED_MAX: Final = 3  # holders that may be put back with their memory at once, however late the others answer
+UNNOTICED_MAX: Final = 3  # holders that may be reverted to a snapshot at once, however late the others answer
 
 
 class Voice(Protocol):
-    """What a holder's answer says about the holder."""
+    """The part of a holder's answer that describes the holder."""
 
     @property
     def joined(self) -> bytes: ...
 
     @property
     def standing(self) -> Standing | None:
-        """None: it runs an older release."""
+        """None if the holder runs an older release."""
 
     @property
     def is_written(self) -> bool: ...
@@ -55,12 +55,12 @@ class Encoding(NamedTuple):
 
 
 class Group(NamedTuple):
-    """The holders of an anchor of `width` shares. `former_width`: before it was re-encoded on other nodes, else 0."""
+    """The holders of an anchor of `width` shares. `former_width` is its width before a re-encoding, or 0."""
 
     width: int
     holders: tuple[Holder, ...]
     former_width: int = 0
-    encoding: Encoding | None = None  # None: the holders are those who claim to be
+    encoding: Encoding | None = None  # None: membership rests on the nodes' own claims
     former: Encoding | None = None
 
     @property
@@ -71,12 +71,12 @@ class Group(NamedTuple):
         return next((each for each in self.holders if each.node == node), None)
 
     def voters(self, answers: Mapping[NodeID, V]) -> list[tuple[int, V]]:
-        """The share and the answer of each holder that was there from the beginning or has caught up, in doubt or not."""
+        """The share and answer of each original or caught-up holder, including those in doubt."""
         answered = ((each, answers[each.node]) for each in self.holders if each.node in answers)
         return [(each.share, answer) for each, answer in answered if may_vote(each, answer)]
 
     def votes(self, answers: Mapping[NodeID, V], is_yes: Callable[[V], bool] = lambda answer: True) -> int:
-        """For how many shares a voter says yes. One in doubt counts only if all answer: then it has nothing to learn."""
+        """Count the shares with a yes vote. A holder in doubt counts only if all answer, since it then has nothing to learn."""
         voters = self.voters(answers)
         is_complete = self.encoding is not None and len(voters) == self.width
         return len({share for share, answer in voters if (is_complete or is_sure(answer)) and is_yes(answer)})
@@ -96,15 +96,18 @@ def may_vote(holder: Holder, answer: Voice) -> bool:
 
 
 def is_heard(copies: int, silent: int) -> bool:
-    """Whether a writer need not wait for the silent holders, if each acknowledged write has so many copies."""
+    """Whether a writer may stop waiting for `silent` unreachable holders, if each acknowledged write has `copies` copies."""
     return not silent or copies - silent > UNNOTICED_MAX
 
 
 def has_caught_up(
     group: Group, quorum: int, former_quorum: int, answers: Mapping[NodeID, Voice], *, is_overdue: bool = False
 ) -> bool:
-    """Whether a holder that copies all that these nodes have may vote. Its own answer is among them. `group` was read before
-    they were asked. `is_overdue`: it has tried for so long that a bare quorum of nodes in doubt has to do."""
+    """Whether a holder may vote once it has copied everything from these nodes.
+
+    `answers` includes its own, and `group` was read before they were requested. `is_overdue`: it has tried for so long that a
+    bare quorum of nodes in doubt must suffice.
+    """
 
     def suffices(voices: Iterable[tuple[object, Voice]], width: int, needed: int) -> bool:
         kept = [(share, answer) for share, answer in voices if _seat(answer) is not None or is_sure(answer)]
@@ -115,7 +118,7 @@ def has_caught_up(
     if suffices(voters, group.width, quorum):
         return True
     present = len({each.share for each in group.holders if each.node in answers})
-    if not _has_margin(present, group.width, quorum, is_overdue):  # the others may have taken writes
+    if not _has_margin(present, group.width, quorum, is_overdue):  # the absent holders may have accepted writes
         return False
     seated = _seated(group.encoding, answers)
     if suffices(seated, group.width, quorum) or (present == group.width and (voters or seated)):
@@ -125,7 +128,7 @@ def has_caught_up(
     formers = [*_seated(group.former, answers), *_unseated_formers(group, answers)]
     if suffices(formers, group.former_width, former_quorum):
         return True
-    # It has moved again before a quorum of the former holders had caught up.
+    # The anchor moved again before a quorum of the former holders had caught up.
     stored = sum(group.former is not None and group.former.root in _roots(answer) for answer in answers.values())
     if not _has_margin(stored, group.former_width, former_quorum, is_overdue):
         return False
@@ -141,7 +144,7 @@ def is_handed_over(group: Group, quorum: int, answers: Mapping[NodeID, Voice]) -
 
 
 def _has_margin(heard: int, width: int, needed: int, is_overdue: bool) -> bool:
-    """One of those that were heard may have lost its state."""
+    """Require one answer more than needed, since one responder may have lost its state."""
     return heard >= (needed if is_overdue else min(needed + 1, width))
 
 
@@ -159,7 +162,7 @@ def _seated(encoding: Encoding | None, answers: Mapping[NodeID, Voice]) -> list[
 
 
 def _unseated_formers(group: Group, answers: Mapping[NodeID, Voice]) -> list[tuple[object, Voice]]:
-    """Former holders whose replicas an older release has kept, which noted no seat."""
+    """Former holders whose replicas were written by an older release, which recorded no seat."""
 
     def is_former(node: NodeID, answer: Voice) -> bool:
         is_outside = group.place_of(node) is None
@@ -171,7 +174,7 @@ def _unseated_formers(group: Group, answers: Mapping[NodeID, Voice]) -> list[tup
 
 
 def _earlier_seat(group: Group, answers: Iterable[Voice]) -> Seat | None:
-    """The latest encoding before the former one. The ledger has forgotten it, so this is what most of its holders say."""
+    """The latest encoding before the former one, as most of its holders report it: the ledger no longer has it."""
     known = [each for each in (group.encoding, group.former) if each is not None]
     seats = [seat for seat in map(_seat, answers) if seat and seat.root and not any(each.has(seat) for each in known)]
     said = Counter(Seat(seat.root, seat.epoch, 0, seat.width, seat.quorum) for seat in seats)
@@ -179,7 +182,7 @@ def _earlier_seat(group: Group, answers: Iterable[Voice]) -> Seat | None:
 
 
 def registered_group(entry: Segment, node_ids: Mapping[int, NodeID]) -> Group:
-    """From the anchor's entry on the ledger. `node_ids`: of its active assignments, by node number."""
+    """Build the group from the anchor's ledger entry. `node_ids` maps the numbers of its active holders to NodeIDs."""
     holders = tuple(
         Holder(
             share, node_ids[each.node], receipt_contract(entry.reservation, each.draw) if each.draw or entry.former else FIRST
@@ -199,7 +202,7 @@ def _width(stripes: Iterable[StripeRun]) -> int:
 
 
 def claimed_group(claims: Mapping[NodeID, tuple[int, bytes]]) -> Group | None:
-    """Without a ledger: from the width and the shares that each node says it has. None if nobody has any."""
+    """Build the group without a ledger, from the width and shares that each node claims. None if no node has a share."""
     widths = Counter(width for width, shares in claims.values() if shares)
     if not widths:
         return None

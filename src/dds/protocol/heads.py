@@ -1,8 +1,8 @@
-"""Decides what the replicas of a head keep, and what their answers prove to a writer, a reader or a new holder. No I/O.
+"""Decides what the replicas of a head store, and what their answers prove to a writer, a reader or a new holder. No I/O.
 
 A head is a single-value Paxos register (Rystsov, CASPaxos, 2018) whose ballot is the IPNS sequence. Its acceptors are the
-holders of one segment, and the ledger says who they are. A writer checks each round against the holders *after* that round, and
-group.py says who votes. tests/unit/protocol/test_heads_model.py checks these rules exhaustively.
+holders of one segment, as named by the ledger. A writer checks each round against the holders *after* that round, and group.py
+decides which of them vote. tests/unit/protocol/test_heads_model.py checks these rules exhaustively.
 
 Source: docs/spec/heads.md.
 """
@@ -22,19 +22,19 @@ from dds.protocol.group import registered_group as registered_group
 from dds.wire.heads import NOTHING, Numbered
 from dds.wire.standing import Standing
 
-RANDOM_BITS: Final = 20  # at the end of a sequence; with the seconds before them it stays exact in JSON
+RANDOM_BITS: Final = 20  # the low bits of a sequence; with the seconds above them, it is still exact in JSON
 
 
 class Replica(NamedTuple):
-    """What one holder keeps of a head."""
+    """One holder's state of a head."""
 
     promise: Numbered = NOTHING
     record: Numbered = NOTHING
     joined: bytes = FIRST  # the latest assignment for which it has caught up
-    standing: Standing | None = None  # in an answer
+    standing: Standing | None = None  # set only in answers
 
     def merge(self, promise: Numbered, record: Numbered) -> Replica:
-        """A record is kept even below the promise: it only does not count as accepted then."""
+        """A record below the promise is kept too, but does not count as accepted."""
         newer = promise if promise.sequence > self.promise.sequence else self.promise
         return Replica(newer, max(self.record, record), self.joined, self.standing)
 
@@ -48,7 +48,7 @@ class Replica(NamedTuple):
 
 
 EMPTY: Final = Replica()
-Answers = Mapping[NodeID, Replica]  # of nodes that have a share of the anchor
+Answers = Mapping[NodeID, Replica]  # from nodes that hold a share of the anchor
 
 
 class Outcome(Enum):
@@ -68,7 +68,7 @@ def read_quorum(width: int) -> int:
 
 
 def next_sequence(highest: int, now_ms: int, random: int) -> int:
-    """Above `highest`. The clock puts a head that expired and is created again above what readers remember of it."""
+    """A sequence above `highest`. The clock puts a head that expired and was recreated above any that readers remember."""
     return max((highest >> RANDOM_BITS) + 1, now_ms // 1000) << RANDOM_BITS | random % (1 << RANDOM_BITS)
 
 
@@ -79,14 +79,14 @@ def merged(replicas: Iterable[Replica], into: Replica = EMPTY) -> Replica:
 
 
 def prepared(group: Group, answers: Answers, promise: Numbered) -> Outcome:
-    """The first round. If it is won, the newest record among the answers includes every acknowledged update."""
+    """Evaluate the first round. If it is won, the newest record among the answers includes every acknowledged update."""
     if any(each.record.sequence >= promise.sequence for each in answers.values()):
         return Outcome.OUTBID
     return _outcome(group, answers, lambda replica: replica.promise == promise)
 
 
 def accepted(group: Group, answers: Answers, record: Numbered) -> Outcome:
-    """The second round. If it is won, the update is acknowledged."""
+    """Evaluate the second round. If it is won, the update is acknowledged."""
     return _outcome(group, answers, lambda replica: replica.record == record and replica.promise.sequence <= record.sequence)
 
 
@@ -98,7 +98,7 @@ def _outcome(group: Group, answers: Answers, is_yes: Callable[[Replica], bool]) 
 
 
 def is_read(group: Group, answers: Answers) -> bool:
-    """Whether the newest record among the answers, or the lack of any, can be taken for the head."""
+    """Whether the answers suffice to take their newest record, or the absence of one, as the head's value."""
     with_record = group.votes(answers, lambda replica: replica.record != NOTHING)
     return with_record >= read_quorum(group.width) or group.votes(answers) >= write_quorum(group.width)
 

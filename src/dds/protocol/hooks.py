@@ -1,12 +1,12 @@
-"""Deduplication fingerprints ("hooks"): the few announced blocks of a segment, by which similar puts find all of it.
+"""Deduplication fingerprints ("hooks"): the few announced blocks through which a similar put finds a whole segment.
 
-Decides which blocks are hooks and which blocks a put looks up. Does not ask or announce (client/discovery/fingerprints.py) and
-trusts nothing (client/write/dedup.py). Source: docs/spec/deduplication.md; Lillibridge et al., "Sparse Indexing", FAST 2009:
-blocks that repeat come in runs, so one sampled block that is found leads to a segment whose index has its neighbours.
+Decides which blocks are announced and which a put looks up. client/discovery/fingerprints.py does the requests, and
+client/write/dedup.py verifies the results. Source: docs/spec/deduplication.md; Lillibridge et al., "Sparse Indexing", FAST
+2009: duplicate blocks come in runs, so one sampled block leads to a segment whose index has its neighbours.
 
-Sampling goes by the digest, so both sides choose the same blocks without knowing each other. Three more blocks act as hooks
-for what sampling misses: the first of a segment, which the same content begins with, and the two with the smallest digests of
-its opening blocks (two sets with a share J in common have the same minimum with probability J: Broder 1997).
+Blocks are sampled by digest, so both sides choose the same ones independently. Three more blocks cover what sampling misses:
+the segment's first, which identical content also starts with, and the two opening blocks with the smallest digests (two sets
+with Jaccard similarity J have the same minimum with probability J: Broder 1997).
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import Final
 from dds.primitives.cid import CID, digest_of
 from dds.primitives.units import MIB
 
-HOOK_ZERO_BITS: Final = 5  # a digest that starts with so many zero bits is sampled: one in 32
-OPENING_BYTES: Final = 32 * MIB  # raw bytes at the start of a segment, or of a content
-OPENING_HOOKS: Final = 2  # smallest digests of an opening that are hooks
-HOOKS_FREE: Final = 8  # of a segment, or lookups of a content; beyond these,
-BYTES_PER_HOOK: Final = 4 * MIB  # one for so many raw bytes: where blocks are small, sampling them all costs more than it saves
+HOOK_ZERO_BITS: Final = 5  # a digest with this many leading zero bits is sampled: one in 32
+OPENING_BYTES: Final = 32 * MIB  # raw bytes at the start of a segment or object
+OPENING_HOOKS: Final = 2  # fingerprints taken from the opening, by smallest digest
+HOOKS_FREE: Final = 8  # fingerprints per segment, or lookups per object, whatever its size
+BYTES_PER_HOOK: Final = 4 * MIB  # raw bytes per further fingerprint: sampling all small blocks costs more than it saves
 HOOKS_PER_SEGMENT_MAX: Final = 128
-HOOKED_BYTES_MIN: Final = MIB  # raw bytes; less is sent sooner than found
+HOOKED_BYTES_MIN: Final = MIB  # raw bytes; uploading less is faster than looking it up
 
 
 def is_sampled(block: CID) -> bool:
@@ -34,7 +34,7 @@ def is_sampled(block: CID) -> bool:
 
 @dataclass(slots=True)
 class Opening:
-    """The first blocks of a segment or content, as they come."""
+    """Tracks the first blocks of a segment or object as they arrive."""
 
     first: CID | None = None
     smallest: tuple[CID, ...] = ()
@@ -52,10 +52,10 @@ class Opening:
 
 
 def hooks_of(blocks: Sequence[tuple[CID, int]]) -> list[CID]:
-    """Which blocks of a segment are announced, the most useful first; none of a segment under HOOKED_BYTES_MIN.
+    """The blocks of a segment to announce, most useful first; none if the segment is under HOOKED_BYTES_MIN.
 
     Args:
-        blocks: (CID, raw bytes) of the whole segment, in order of its index.
+        blocks: (CID, raw bytes) of the whole segment, in index order.
     """
     raw_bytes = sum(size for _, size in blocks)
     if raw_bytes < HOOKED_BYTES_MIN:
@@ -70,19 +70,15 @@ def hooks_of(blocks: Sequence[tuple[CID, int]]) -> list[CID]:
 
 
 class Lookups:
-    """Which blocks of a content a put looks up, batch by batch as it is read."""
+    """Chooses the blocks that a put looks up, batch by batch as the object is read."""
 
     def __init__(self) -> None:
-        self._opening: Opening | None = Opening()  # None: past it
+        self._opening: Opening | None = Opening()  # None once the opening is over
         self._allowed = float(HOOKS_FREE)
         self._is_small = False
 
     def of(self, blocks: Mapping[CID, int], *, is_last: bool) -> list[CID]:
-        """
-        Args:
-            blocks: the next ones, with their raw bytes.
-            is_last: there are no more.
-        """
+        """Choose among the next batch of blocks, given with their raw sizes."""
         chosen = [*self._of_opening(blocks, is_last), *sorted(filter(is_sampled, blocks), key=digest_of)]
         self._allowed += sum(blocks.values()) / BYTES_PER_HOOK
         if self._is_small:
@@ -92,7 +88,7 @@ class Lookups:
         return chosen
 
     def _of_opening(self, blocks: Mapping[CID, int], is_last: bool) -> list[CID]:
-        """The content's first block at once, the smallest of its opening when that has been seen."""
+        """The object's first block immediately, and the opening's smallest digests once it is complete."""
         opening = self._opening
         if opening is None:
             return []

@@ -1,6 +1,6 @@
-"""Decides what the replicas of an append log prove: who counts, where the log ends, and which batches belong to it. No I/O.
+"""Decides what the replicas of an append log prove: which vote, where the log ends, and which batches belong to it. No I/O.
 
-Of an anchor's k + m holders, m + 1 acknowledge a write and k answer a survey, so every survey meets every write. A writer
+Of an anchor's k + m holders, m + 1 acknowledge a write and k answer a survey, so every survey overlaps every write. A writer
 fences k holders before it writes, and continues from the highest tail that they report, as a Raft leader does.
 tests/unit/protocol/test_log_model.py runs these rules against random histories. Source: docs/spec/log.md.
 """
@@ -16,15 +16,15 @@ from dds.protocol.group import FIRST, Group, has_caught_up
 from dds.wire.log import BatchID, Fence, Header, Mark, Point, Verified
 from dds.wire.standing import Standing
 
-RANDOM_BITS: Final = 20  # at the end of an epoch; they tell writers of one millisecond apart
-RENEWALS_MAX: Final = 256  # epochs just above a writer's own are taken for its renewals
+RANDOM_BITS: Final = 20  # the low bits of an epoch; they distinguish writers that start in the same millisecond
+RENEWALS_MAX: Final = 256  # this many epochs just above a writer's own count as its renewals
 POSITIONS_PER_MS: Final = 1000  # more than any writer appends
 NO_FENCE: Final = Verified(Fence(0), b"")
 NO_MARK: Final = Verified(Mark(0, 0, 0, Point(), Point(), b""), b"")
 
 
 class Marks(NamedTuple):
-    """The two that are worth keeping. A later writer may not have seen a truncation that some holders carried out."""
+    """The newest mark and the furthest truncation. They can differ: a later writer may have missed a truncation."""
 
     newest: Verified[Mark] = NO_MARK
     truncation: Verified[Mark] = NO_MARK
@@ -46,17 +46,17 @@ class Marks(NamedTuple):
 
 
 class Replica(NamedTuple):
-    """What one holder reports."""
+    """One holder's report."""
 
     fence: Verified[Fence] = NO_FENCE
     marks: Marks = Marks()
     tail: Header | None = None  # of its batch with the highest id
-    listing: frozenset[BatchID] = frozenset()  # only its word
+    listing: frozenset[BatchID] = frozenset()  # unverified
     joined: bytes = FIRST
     standing: Standing | None = None
-    sealed: int = 0  # it takes no write of this epoch or a lower one
+    sealed: int = 0  # it refuses writes of this epoch or a lower one
     variants: Mapping[BatchID, bytes] = {}  # of the listed batches; see `outvoted`
-    is_behind: bool = False  # it has refused the write for that reason
+    is_behind: bool = False  # it refused the write because the writer is behind
 
     @property
     def is_written(self) -> bool:
@@ -64,12 +64,12 @@ class Replica(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """What a writer believes while it makes a write."""
+    """The writer's view of the log during a write."""
 
     epoch: int
-    end: int | None  # the position after the batches that it has had acknowledged; None: it does not say
-    header: Header | None = None  # of the batch that it writes there
-    mark: Mark | None = None  # its newest
+    end: int | None  # the position after its acknowledged batches; None: not stated
+    header: Header | None = None  # of the batch being written
+    mark: Mark | None = None  # its newest mark
 
 
 class Tail(NamedTuple):
@@ -77,16 +77,16 @@ class Tail(NamedTuple):
 
     parent: int  # the epoch of the last batch
     end: Point
-    header: Header | None = None  # that batch's, unless a mark vouches for it
+    header: Header | None = None  # of the last batch, unless a mark vouches for it
 
 
 def next_epoch(highest: int, now_ms: int, random: int) -> int:
-    """The highest random bit stays clear, for the renewals of the epoch."""
+    """The highest random bit stays clear, to leave space for the epoch's renewals."""
     return max((highest >> RANDOM_BITS) + 1, now_ms) << RANDOM_BITS | random % (1 << RANDOM_BITS - 1)
 
 
 def renewed_epoch(epoch: int) -> int:
-    """No epoch lies between the two, and that of every later writer is higher. So a renewal takes the log from nobody."""
+    """No epoch lies between the two, and every later writer's is higher, so a renewal never displaces another writer."""
     return epoch + 1
 
 
@@ -95,7 +95,7 @@ def is_renewal(epoch: int, of: int) -> bool:
 
 
 def first_position(epoch: int) -> int:
-    """Of a new log. The clock puts it above whatever holders still have of an expired log with the same key."""
+    """The start of a new log. The clock puts it above any remains of an expired log with the same key."""
     return (epoch >> RANDOM_BITS) * POSITIONS_PER_MS
 
 
@@ -105,19 +105,19 @@ def survey_quorum(width: int, copies: int) -> int:
 
 
 def votes(group: Group, answers: Mapping[NodeID, Replica]) -> int:
-    """For how many shares a holder has answered that is an authority on the tail."""
+    """The number of shares whose holder answered and is authoritative about the tail."""
     return group.votes(answers)
 
 
 def copies_on(group: Group, answers: Mapping[NodeID, Replica]) -> int:
-    """How many copies these holders make of what they have just stored. Doubt about their past does not matter for that."""
+    """The number of copies that these holders make of a new write. Holders in doubt count too."""
     return len({share for share, _ in group.voters(answers)})
 
 
 def may_join(
     group: Group, copies: int, former_copies: int, answers: Mapping[NodeID, Replica], *, is_overdue: bool = False
 ) -> bool:
-    """Whether a holder that copies all that these nodes list has caught up; see `has_caught_up`."""
+    """Whether a holder has caught up once it has copied everything that these nodes list; see `has_caught_up`."""
     quorums = survey_quorum(group.width, copies), survey_quorum(group.former_width, former_copies)
     return has_caught_up(group, *quorums, answers, is_overdue=is_overdue)
 
@@ -136,10 +136,10 @@ def is_behind(writer: Progress, tail: Header | None, newest: Mark) -> bool:
 
 
 def outvoted(answers: Mapping[NodeID, Replica]) -> dict[NodeID, set[BatchID]]:
-    """The batches of each holder in whose place more holders have another one, or as many that have gone further.
+    """Each holder's batches that lose to a different batch with the same id: by majority, then by the longer log.
 
-    A writer that was put back signs a second batch with the same id. A holder that missed the first takes it before the others
-    refuse it.
+    A writer that was reverted to a snapshot signs a second batch with the same id. A holder that missed the first accepts it
+    before the others refuse it.
     """
     first: dict[BatchID, bytes] = {}
     disputed = {at for each in answers.values() for at, kind in each.variants.items() if first.setdefault(at, kind) != kind}
@@ -162,7 +162,7 @@ def marks_of(replicas: Iterable[Replica]) -> Marks:
 
 
 def tail_of(replicas: Iterable[Replica]) -> Tail:
-    """With a survey quorum, every acknowledged record lies before it."""
+    """The end of the log. With a survey quorum, every acknowledged record lies before it."""
     replicas = list(replicas)
     mark = marks_of(replicas).newest.value
     tails = Counter(each.tail for each in replicas if each.tail)
@@ -173,14 +173,16 @@ def tail_of(replicas: Iterable[Replica]) -> Tail:
 
 
 def chain(headers: Iterable[Header], tail: Tail, start: Point) -> list[Header] | None:
-    """The batches from the one that contains `start` to the tail, without those of abandoned branches. None: one is missing."""
+    """The batches from the one that contains `start` to the tail, without abandoned branches; None if one is missing."""
     found, gaps = partial_chain(headers, tail, start)
     return None if gaps else found
 
 
 def partial_chain(headers: Iterable[Header], tail: Tail, start: Point) -> tuple[list[Header], list[range]]:
-    """As `chain`, with the positions that are missing. Before a gap it goes on with the latest batch that can lie there; that
-    may be one that was never acknowledged."""
+    """Like `chain`, but also returns the missing positions.
+
+    Below a gap, the chain continues with the latest batch that fits, which may never have been acknowledged.
+    """
     by_end = {(each.epoch, each.end.position): each for each in headers}
     found, gaps, epoch, position = [], [], tail.parent, tail.end.position
     while position > start.position:

@@ -31,7 +31,7 @@ def is_anchor_size(content_bytes: int) -> bool:
 
 
 def room_of(encoding: EncodingRecord) -> int | None:
-    """None: this segment cannot be the anchor of a log."""
+    """The room of a log's anchor, in bytes; None if this segment cannot be one."""
     leaves = (encoding.index_bytes - INDEX_HEAD_BYTES) // INDEX_ROW_BYTES - 1
     room_bytes = leaves * LEAF_BYTES // ANCHOR_ROOMS
     return (
@@ -48,7 +48,7 @@ def may_be_room(encoding: EncodingRecord) -> bool:
 
 
 def may_be_anchor(stripes: Sequence[StripeRun]) -> bool:
-    """The same by what the ledger knows, which includes padding."""
+    """Like `may_be_room`, but from the ledger's stripe sizes, which include padding."""
     size = sum(run.count * run.k * run.slot_bytes for run in stripes)
     units, rest = divmod(size - ROOT_DATA_BYTES, ANCHOR_ROOMS * ROOM_UNIT_BYTES)
     return 0 < size - ANCHOR_BYTES < SLACK_BYTES or (rest < SLACK_BYTES and is_room(units * ROOM_UNIT_BYTES))

@@ -1,10 +1,10 @@
 """The other holders of a node's segments, as last read from the ledger, stored compactly enough for millions of segments.
 
-A node learns once an epoch which nodes are gone, not which segments that harms. So it remembers the holders of each of its own
-segments by the ledger's node numbers: 35 bytes a segment and 4 for each holder, about 100 MB for a million segments of 16
-fragments. Rows are packed in buckets, which a node keeps on disk (storage/node_state/holder_files.py) and reads one at a time.
+Each epoch a node learns which nodes are gone, but not which segments they held. So it records the holders of its own segments
+by ledger node number: 35 bytes per segment and 4 per holder, about 100 MB for a million segments of 16 fragments. Rows are
+packed in buckets, which a node keeps on disk (storage/node_state/holder_files.py) and reads one at a time.
 
-Decides nothing. Rows are replaced a range of segments at a time, in any order.
+Rows are replaced one range of segments at a time, in any order.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from dds.ledger.records import Holding, Segment
 from dds.ledger.turns import losers
 from dds.primitives.ids import ID_BYTES, SegmentID
 
-NOBODY: Final = 0xFFFF_FFFF  # in the place of a holder
-PREFIX_BITS: Final = 12  # of a segment's id: so many buckets, of 250 segments each where there are a million
+NOBODY: Final = 0xFFFF_FFFF  # marks an index without a holder
+PREFIX_BITS: Final = 12  # of a segment's id select its bucket: 250 segments per bucket for a million
 _HOLDING: Final = frozenset((Holding.ACTIVE, Holding.DRAINING))
-_HEAD: Final = struct.Struct(f">{ID_BYTES}sBBB")  # id, k, how many holders and losers follow
+_HEAD: Final = struct.Struct(f">{ID_BYTES}sBBB")  # id, k, number of holders, number of failed holders
 _HEAD_BYTES: Final = _HEAD.size
 
 
 class Row(NamedTuple):
-    """Any `k` of the holders give the segment back. `holders`: node numbers, by index; NOBODY where none is paid for it."""
+    """A segment's holders, any `k` of which can rebuild it: node numbers by index, NOBODY where no holder is paid."""
 
     segment_id: SegmentID
     k: int
     holders: tuple[int, ...]
-    losers: tuple[int, ...] = ()  # lost an index or hand one over: the ledger pays no node of their operators for a repair
+    losers: tuple[int, ...] = ()  # lost or are handing over an index; their operators are not paid for the repair
     is_room: bool = False  # not stored: a worker reads the entry again before it repairs
 
     @property
@@ -40,7 +40,7 @@ class Row(NamedTuple):
 
 
 def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
-    """None where nobody pays for the segment, so that nobody repairs it. Indices that nobody needs any more are left out."""
+    """None for an unpaid segment, which nobody repairs. Indices that are no longer needed are omitted."""
     if entry is None or not entry.sponsors:
         return None
     k, width = needed_shape(entry)
@@ -49,7 +49,7 @@ def row_of(segment_id: SegmentID, entry: Segment | None) -> Row | None:
 
 
 class Buckets(Protocol):
-    """Packed rows, ascending, by the first bits of their ids. A dict is one."""
+    """A mapping from id prefixes to packed rows in ascending order. A dict satisfies it."""
 
     def __iter__(self) -> Iterator[int]: ...
 
@@ -75,8 +75,10 @@ class Neighbours:
         return sum(1 for _ in self.rows())
 
     def replace(self, after: bytes, last: bytes, rows: Mapping[SegmentID, Row]) -> dict[SegmentID, set[int]]:
-        """Make `rows` the only ones with after < id <= last; `after` may be empty. Returns the new holders of segments that
-        were here before. A bucket that does not change is not written."""
+        """Replace all rows with after < id <= last by `rows`; `after` may be empty.
+
+        Returns the new holders of segments that were already known. An unchanged bucket is not written.
+        """
         changed, given = dict[SegmentID, set[int]](), dict[int, list[Row]]()
         for row in sorted(rows.values()):
             given.setdefault(_bucket_of(row.segment_id), []).append(row)
@@ -98,26 +100,26 @@ class Neighbours:
         return found if found is not None and found.segment_id == segment_id else None
 
     def rows(self) -> Iterator[Row]:
-        """Ascending. What is replaced meanwhile may be seen as it was."""
+        """Yield all rows in ascending order. Concurrent replacements may be missed."""
         for bucket in sorted(self._buckets):
             yield from _unpack(self._buckets.get(bucket, b""))
 
     def nodes(self) -> set[int]:
-        """All that any row names."""
+        """Every node that a row names."""
         found = set[int]()
         for row in self.rows():
             found.update(row.holders, row.losers)
         return found - {NOBODY}
 
     def among(self, numbers: Collection[int]) -> set[int]:
-        """Which of these nodes hold something beside this one."""
+        """Those of these nodes that share a segment with this node."""
         wanted, found = set(numbers), set[int]()
         for row in self.rows() if wanted else ():
             found |= wanted.intersection(row.holders)
         return found
 
     def lacking(self, lost: Collection[int]) -> Iterator[Row]:
-        """Rows in which one of the `lost` nodes stands, or nobody."""
+        """The rows that have a `lost` holder or an empty index."""
         harmful = {*lost, NOBODY}
         return (row for row in self.rows() if not harmful.isdisjoint(row.holders))
 

@@ -20,9 +20,9 @@ REPAIR_DAYS: Final = 1.0
 
 
 def stated_nines(segments: Iterable[tuple[Geometry, int]], params: Params | None, network_nodes: int) -> float | None:
-    """Of keeping all `segments` for a year, rounded down to a tenth. Each comes with the number of its live fragments.
+    """The nines of keeping all `segments` for a year, rounded down to a tenth; None if there are no segments.
 
-    `params` None: the default waits before a repair. Returns None if there are no segments.
+    Each segment comes with its number of live fragments. Without `params`, the default waits before a repair apply.
     """
     counts, waits = Counter(segments), waits_of(params or Params(), network_nodes)
     if not counts:

@@ -27,22 +27,22 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.terms import Books, Budget
 from dds.wire.ledger import EPOCH_MAX
 
-ROUNDING_UNITS: Final = 4  # by which one renewal may cost more than its part of a total
-_Known = tuple[bytes, Segment, SponsorEntry]  # a segment of a contract's, and its part in it
+ROUNDING_UNITS: Final = 4  # the most by which rounding raises one renewal's cost
+_Known = tuple[bytes, Segment, SponsorEntry]  # a contract's segment, and its sponsor entry there
 
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """A sponsorship that the ledger renews by itself. Money in base units."""
+    """A sponsorship that the ledger renews automatically. Money in base units."""
 
     segment_id: bytes
     end_epoch: int
-    epochs: int  # that each renewal buys
+    epochs: int  # per renewal
     next_cost: int
-    later_cost: int  # of each one after the next: the repair reserve is there then
+    later_cost: int  # of each later renewal, which needs no new repair reserve
 
     def renewals(self, before: int) -> int:
-        """How often it falls due before that epoch."""
+        """The number of renewals that fall due before that epoch."""
         return max(0, -(-(before - self.end_epoch) // self.epochs))
 
     def cost(self, renewals: int) -> int:
@@ -51,7 +51,7 @@ class Due:
 
 @dataclass(frozen=True, slots=True)
 class _Bill:
-    """What one contract's renewals will cost from the epoch `now` on."""
+    """The cost of one contract's renewals from epoch `now` on."""
 
     dues: Sequence[Due]
     now: int
@@ -59,7 +59,7 @@ class _Bill:
     unknown: rent.Quote  # one term of the segments that are not among the dues
 
     def unknown_cost(self, epochs: int) -> int:
-        """The most that those cost in any span of so many epochs."""
+        """The most that the unknown segments cost in any span of `epochs`."""
         term, each = self.term_epochs, self.unknown.rent + self.unknown.fee
         bought = term + term // SPREAD + (epochs if epochs > term else 0)
         return -(-(each * bought + self.unknown.reserve * (term + term // SPREAD)) // term) if epochs > 0 else 0
@@ -73,14 +73,14 @@ class _Bill:
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """What becomes of a contract's content when its terms are over."""
+    """The forecast for a contract's content after its current terms."""
 
-    ends: Mapping[bytes, int]  # by segment: about the first epoch that nobody will have paid for
-    lacks: int  # of the escrow, to renew all of it once more
+    ends: Mapping[bytes, int]  # by segment: roughly the first unpaid epoch
+    lacks: int  # the escrow's shortfall for renewing everything once more
 
     @property
     def first_end(self) -> int | None:
-        """When the first of it will end; None: nothing renews, or it pays for nothing."""
+        """The earliest end; None if the contract has no renewable segments."""
         return min(self.ends.values(), default=None)
 
 
@@ -92,7 +92,7 @@ def outlook(
     segments: Iterable[tuple[bytes, Segment | None]],
     pool: int = 0,
 ) -> Outlook:
-    """`segments`: by id, with ends that are told in epochs. `pool`: of the contract's endowment."""
+    """Forecast a contract. `segments`: by id, with ends in epochs. `pool`: the balance of the contract's endowment."""
     known = _known(identifier, segments)
     price = chain.lane(storage_role(contract.class_name)).price
     is_renewing = contract.renews and contract.cancelled_epoch < 0 and price <= contract.price_max
@@ -131,14 +131,14 @@ def _bill(params: Params, chain: Chain, contract: Contract, known: Sequence[_Kno
 
 
 def _horizon(bills: Sequence[_Bill], money: int) -> int:
-    """The money pays for every renewal that falls due before this epoch."""
+    """The epoch before which the money pays for every renewal."""
     if money <= 0:
         return 0
     return bisect_right(range(1, EPOCH_MAX), money, key=lambda before: sum(bill.cost(before) for bill in bills))
 
 
 def epochs_renewed(params: Params, contract: Contract, price: int, money: int) -> int | None:
-    """For how long so much renews everything that a contract pays for now; None: it pays for nothing."""
+    """How many epochs `money` renews everything that a contract pays for; None if it pays for nothing."""
     cost = quote_rent(params, rent.rent(contract.rent_bytes, price, contract.term_epochs))
     return money * contract.term_epochs // (cost.rent + cost.fee) if cost.rent else None
 
@@ -174,12 +174,14 @@ def budget_outlook(books: Books, budget: Budget) -> BudgetOutlook:
     return BudgetOutlook(needed, horizon, {name: bill.ends(horizon) for name, bill in bills.items()})
 
 
-# -- of objects -------------------------------------------------------------------------------------------------------------
+# -- objects ----------------------------------------------------------------------------------------------------------------
 
 
 def looking_ahead(books: Books) -> Books:
-    """The books as they will be when nothing more can be renewed: `content_end` of them is about until when an object is kept.
-    An object's endowment counts like the publisher's own contracts, since nobody can cancel it."""
+    """The ledger state after all affordable renewals; its `content_end` estimates how long an object is kept.
+
+    An object's endowment counts like the publisher's own contracts, since nobody can cancel it.
+    """
     payers, chain = {**books.contracts, **books.endowed}, replace_fields(books.chain, epoch=books.epoch)
     paid_by: dict[bytes, dict[bytes, Segment]] = {name: {} for name in payers}
     for segment_id, segment in books.segments.items():
@@ -206,7 +208,7 @@ def _with_ends(books: Books, ends: Mapping[bytes, Mapping[bytes, int]]) -> Books
 
 
 def in_grace(books: Books, needs: Mapping[SegmentID, int]) -> bool:
-    """Whether part of a content is only kept out of its repair reserve now."""
+    """Whether part of an object is now paid only from its repair reserve."""
     return any(
         entry.course == Course.GRACE and entry.contract in books.contracts and entry.stripes & stripes
         for segment_id, stripes in needs.items()

@@ -1,15 +1,14 @@
-"""The peer table: which nodes are known, how far each has proved itself, and whom to probe next.
+"""The peer table: which nodes are known, how reliable each has been, and which to probe next.
 
-Decides: which signed node records are kept (bounded against floods and Sybils), each peer's state (healthy, suspect, offline,
-lost) from the outcomes of requests, and the times of probes. Does not dial anybody (node/peers/host.py) and does not place or
-repair. Source: docs/spec/discovery.md, "The peer table"; sampling after Bortnikov et al., Brahms, Computer Networks 53 (2009).
+Decides which signed node records are kept (bounded against floods and Sybils), each peer's health, and when to probe.
+node/peers/host.py does the dialling. Source: docs/spec/discovery.md, "The peer table"; sampling after Bortnikov et al., Brahms,
+Computer Networks 53 (2009).
 
-A peer is *proven* once a request to it succeeded under its own key. Proven peers are never displaced by unproven ones, however
-many of those arrive. Unproven ones have a quota per source (the DHT, or the peer that told of them); over the quota, those
-stay whose hash under a secret seed is smallest: arriving often, or late, helps nobody, so a source that sends a thousand
-Sybils for each honest node spoils its own quota and no other's.
+A peer is *proven* once a request to it has succeeded under its own key. Unproven peers never displace proven ones, and have a
+quota per source (the DHT, or the peer that reported them). Over the quota, those with the smallest hash under a secret seed
+stay, so arriving often or late does not help. A source that sends a thousand Sybils per honest node spoils only its own quota.
 
-States, by outcomes of real requests and of probes; nobody is declared dead on hearsay:
+Health changes only with this node's own requests and probes, never with reports from others:
 
     suspect --(HEALTHY_AFTER successes in a row; 1 if it never failed)--> healthy
     healthy --(SUSPECT_AFTER failures in a row)--> suspect --(failing for offline_after_ms)--> offline
@@ -32,7 +31,7 @@ from dds.wire.discovery import NODE, Claim, NodeRecord, is_current, is_signed, p
 PEERS_MAX: Final = 4096
 UNPROVEN_PER_SOURCE_MAX: Final = 256
 UNPROVEN_FROM_DHT_MAX: Final = 1024
-REFRESH_MS_MIN: Final = 2_000  # a peer's record may change this often; faster changes are not looked at
+REFRESH_MS_MIN: Final = 2_000  # a peer's record may change this often; faster changes are ignored
 STALE_AFTER_MS: Final = 8 * 60_000  # records are renewed every 5 minutes and expire after 15
 SUSPECT_AFTER: Final = 2
 HEALTHY_AFTER: Final = 2
@@ -49,7 +48,7 @@ class Health(StrEnum):
 
 
 class Verdict(StrEnum):
-    """What became of a record that was offered."""
+    """The result of offering a record."""
 
     ADDED = "added"
     REFRESHED = "refreshed"
@@ -63,13 +62,13 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True)
 class PeerPolicy:
-    """Times of health and probing; the devnet preset shortens them."""
+    """Timeouts for health and probing; the devnet preset shortens them."""
 
     offline_after_ms: int = 60_000
     lost_after_ms: int = 6 * 3_600_000
-    forget_after_ms: int = 7 * 86_400_000  # a proven peer that has been failing for so long is dropped
-    probe_every_ms: int = 5 * 60_000  # at the least; see probe_spacing_ms
-    probe_spacing_ms: int = 3_000  # one node never probes more often than this on the average, however many peers it has
+    forget_after_ms: int = 7 * 86_400_000  # a proven peer that fails for this long is dropped
+    probe_every_ms: int = 5 * 60_000  # the minimum; see probe_spacing_ms
+    probe_spacing_ms: int = 3_000  # the least average time between a node's probes, however many peers it has
     retry_ms_min: int = 2_000
     retry_ms_max: int = 10 * 60_000
 
@@ -121,11 +120,11 @@ class PeerTable:
         self.network = network
         self.own_id = own_id
         self.policy = policy
-        self.address_changes = 0  # how often a record told of a new node or a move
+        self.address_changes = 0  # counts the records that announced a new node or address
         self._seed = seed
         self._peers: dict[NodeID, Peer] = {}
         self._unproven: dict[bytes, set[NodeID]] = {}
-        self._worst: dict[bytes, NodeID] = {}  # per source, the unproven peer that would go first; absent: not known
+        self._worst: dict[bytes, NodeID] = {}  # per source, the next unproven peer to evict; absent: not computed
         self._probes: list[tuple[int, NodeID]] = []
         self._last_ok_ms = 0  # of any peer
 
@@ -139,7 +138,7 @@ class PeerTable:
         return self._peers.get(node_id)
 
     def pin(self, node_id: NodeID, addresses: Iterable[str], now_ms: int) -> None:
-        """Keep a node (bootstrap, or remembered) whatever strangers send; never evicted, never forgotten."""
+        """Add a bootstrap or remembered node, which is never evicted or expired."""
         if node_id == self.own_id:
             return
         peer = self._peers.get(node_id)
@@ -151,14 +150,14 @@ class PeerTable:
         peer.addresses = _addresses(peer)
 
     def is_in_contact(self, node_id: NodeID) -> bool:
-        """Whether we know where the node is, and it is not failing."""
+        """Whether the node's address is known and it is not failing."""
         peer = self._peers.get(node_id)
         return peer is not None and peer.failures < SUSPECT_AFTER
 
     def offer(self, raw: bytes, source: bytes, now_ms: int) -> Verdict:
-        """Consider a signed node record that `source` sent (FROM_DHT, or the NodeID of the peer that told of it).
+        """Consider a signed node record from `source`: FROM_DHT, or the NodeID of the peer that sent it.
 
-        The signature is checked last, and only where the record would be kept: a flood costs its sender more than us.
+        The signature is checked last, and only if the record would be kept, so a flood costs its sender more than this node.
         """
         try:
             claim = parse_record(raw, NODE, self.network)
@@ -198,7 +197,7 @@ class PeerTable:
         self._plan(peer, now_ms)
 
     def outcome(self, node_id: NodeID, ok: bool, now_ms: int, latency_s: float | None = None) -> Health | None:
-        """A request to the peer, or a probe of it, succeeded or failed. Its new state; None if it is not known."""
+        """Record the result of a request or probe. Returns the peer's new health; None for an unknown peer."""
         peer = self._peers.get(node_id)
         if peer is None:
             return None
@@ -211,7 +210,7 @@ class PeerTable:
         return peer.health
 
     def _after_own_outage(self, peer: Peer, now_ms: int) -> None:
-        """Where several peers failed and none answered meanwhile, our own link was down: those failures are forgotten."""
+        """If several peers failed and none answered meanwhile, this node's own link was down: forget those failures."""
         last_ok_ms, self._last_ok_ms = self._last_ok_ms, now_ms
         if now_ms - last_ok_ms < self.policy.offline_after_ms or not peer.failures:
             return
@@ -253,7 +252,7 @@ class PeerTable:
             peer.health = Health.LOST
 
     def expire(self, now_ms: int) -> list[NodeID]:
-        """Drop unproven peers whose record has expired, and proven ones that failed for too long. Who went."""
+        """Drop and return unproven peers whose record has expired, and proven ones that have failed for too long."""
         gone = [peer for peer in self._peers.values() if not peer.pinned and self._is_over(peer, now_ms)]
         for peer in gone:
             self._remove(peer)
@@ -266,9 +265,9 @@ class PeerTable:
         return peer.record is None or peer.record.expires_ms <= now_ms
 
     def candidates(self, now_ms: int, *, role: str | None = None) -> list[Peer]:
-        """Peers worth dialling: healthy before suspect, proven before heard-of, faster before slower.
+        """Peers worth dialling: healthy before suspect, proven before unproven, faster before slower.
 
-        A proven peer stays a candidate when its record has expired (the DHT may be what failed); an unproven one does not.
+        Only a proven or pinned peer stays a candidate after its record expires, since the DHT may be at fault.
         """
         usable = [
             peer
@@ -281,13 +280,13 @@ class PeerTable:
         return usable
 
     def to_share(self, now_ms: int, limit: int, *, draw: bytes = b"") -> list[bytes]:
-        """Signed records for another node: a draw among proven peers whose records are current, then unproven ones."""
+        """Current signed records for another node: a random sample of proven peers, then unproven ones."""
         current = [peer for peer in self._peers.values() if peer.record is not None and peer.record.expires_ms > now_ms]
         current.sort(key=lambda peer: (not peer.proven, tagged_hash(b"dds/peer-share/v1", self._seed, draw, peer.node_id)))
         return [peer.raw for peer in current[:limit]]
 
     def due_probes(self, now_ms: int, limit: int) -> list[NodeID]:
-        """Whom to probe now. Each is planned anew when its outcome is known, or after the longest pause."""
+        """The peers to probe now. Each is rescheduled when its outcome is reported, or after the longest backoff."""
         due: list[NodeID] = []
         while self._probes and len(due) < limit and self._probes[0][0] <= now_ms:
             at, node_id = heapq.heappop(self._probes)
@@ -299,12 +298,12 @@ class PeerTable:
         return due
 
     def probe_now(self, now_ms: int, limit: int, only: Callable[[Peer], bool] = lambda peer: True) -> None:
-        """Bring forward the probes of the best `limit` peers, offline ones too: we have just joined, or moved."""
+        """Probe the best `limit` peers at once, including offline ones: this node has just joined or moved."""
         for peer in sorted(filter(only, self._peers.values()), key=_preference)[:limit]:
             self._set_probe(peer, now_ms)
 
     def stalest(self, now_ms: int) -> NodeID | None:
-        """The peer whose renewed record is most overdue, if any is: the DHT is not delivering it."""
+        """The peer whose record is most overdue for renewal, if any: the DHT is not delivering it."""
         stale = [peer for peer in self._peers.values() if not peer.failures and 0 <= peer.seq < now_ms - STALE_AFTER_MS]
         return min(stale, key=lambda peer: (not peer.proven, peer.seq)).node_id if stale else None
 
@@ -324,9 +323,9 @@ class PeerTable:
         return counts
 
     def _plan(self, peer: Peer, now_ms: int) -> None:
-        """The next probe: soon and then ever later while failing; when all is well, so seldom that it costs nothing.
+        """Schedule the next probe: with exponential backoff while the peer fails, and rarely while it is healthy.
 
-        Any real request's outcome postpones it, so that a busy node probes nobody.
+        Every real request postpones it, so a busy node sends no probes.
         """
         policy = self.policy
         relaxed = max(policy.probe_every_ms, policy.probe_spacing_ms * len(self._peers))

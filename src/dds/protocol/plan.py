@@ -16,24 +16,24 @@ from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, CLASSES, CUSTOM_CLASS, 
 from dds.primitives.units import K_MAX, N_MAX
 from dds.protocol.durability import NO_WAITS, Waits, loss_of_any, outlook
 
-NINES_MAX: Final = 300  # beyond them a float has no smaller number
-REPAIR_DAYS_MIN: Final = 1 / 1440  # a minute: no repair is sooner done
-REPAIR_HALVINGS: Final = 24  # until the time that suffices is known well enough
-ALIKE: Final = 1.05  # what costs so many times as much with fewer nodes is as good
-OWN_WORTH: Final = 1.25  # a class must cost so many times as much before a geometry of one's own is worth the trouble
+NINES_MAX: Final = 300  # a float cannot hold a much smaller probability
+REPAIR_DAYS_MIN: Final = 1 / 1440  # a minute: no repair is faster
+REPAIR_HALVINGS: Final = 24  # bisection steps in the search for a sufficient repair time
+ALIKE: Final = 1.05  # a geometry with fewer nodes is preferred up to this cost ratio
+OWN_WORTH: Final = 1.25  # a custom geometry is offered only if the best class costs this many times as much
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
     size_bytes: int
     years: float
-    nines: float  # 3: in 999 of 1000 cases nothing of it is lost in all that time
+    nines: float  # 3 means a 99.9% chance of losing nothing in all those years
     node_life_years: float
     repair_days: float
     regions: int  # over which the network spreads a segment evenly
-    nodes_max: int  # of one segment
-    archive_nodes_max: int | None = None  # the same in class archive, where other nodes keep it; None: as many
-    waits: Waits = NO_WAITS  # of the rules, before `repair_days` begin
+    nodes_max: int  # per segment
+    archive_nodes_max: int | None = None  # the same for class archive, which uses other nodes; None: `nodes_max`
+    waits: Waits = NO_WAITS  # before `repair_days` begin
 
     def nodes_for(self, class_name: str) -> int:
         most = self.archive_nodes_max if class_name == ARCHIVE_CLASS else None
@@ -42,15 +42,15 @@ class Wish:
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """A class, and what is to be expected of it. Chances are of anything of the content being lost."""
+    """A class and its expected durability. Probabilities are of losing any part of the content."""
 
     class_name: str
     k: int
     m: int
     segments: int
-    loss: float  # in the whole time, when nodes fail independently
-    loss_after_region: float  # when a whole region vanishes for good on one day
-    reads_per_lost: float  # fragments that a repair reads for each that it makes again
+    loss: float  # over the whole period, if nodes fail independently
+    loss_after_region: float  # if a whole region is permanently lost in one day
+    reads_per_lost: float  # fragments read per fragment rebuilt
     is_enough: bool
 
     @property
@@ -63,8 +63,10 @@ class Option:
 
 
 def options(wish: Wish, archive: Geometry = ARCHIVE) -> list[Option]:
-    """The named classes, and the geometry that does it with next to the fewest bytes, where it takes clearly fewer.
-    `archive`: what class archive is on this network."""
+    """The named classes, plus a custom geometry if one meets the target with clearly fewer bytes.
+
+    `archive` is this network's geometry for class archive.
+    """
     named = [option(wish, name, archive if name == ARCHIVE_CLASS else geometry) for name, geometry in CLASSES.items()]
     least = min((each.geometry.expansion for each in named if each.is_enough), default=math.inf)
     own = _own_geometry(wish)
@@ -88,12 +90,12 @@ def option(wish: Wish, class_name: str, geometry: Geometry) -> Option:
 
 
 def cheapest(found: Sequence[Option], cost: Callable[[Option], float]) -> Option | None:
-    """Of those that suffice; None: none does."""
+    """The cheapest option that meets the target, if any."""
     return min((each for each in found if each.is_enough), key=cost, default=None)
 
 
 def sooner(wish: Wish, found: Sequence[Option]) -> tuple[Option, float] | None:
-    """Which class would suffice if repairs took fewer days than wished, and how many; the one that leaves the most time."""
+    """The class that would meet the target with faster repairs, and the repair days that it needs; the most lenient wins."""
     fitting = [each for each in found if each.geometry.n <= wish.nodes_for(each.class_name)]
     times = [(_repair_days(wish, each), each) for each in fitting]
     days, best = max(times, key=lambda item: item[0], default=(0.0, None))
@@ -101,7 +103,7 @@ def sooner(wish: Wish, found: Sequence[Option]) -> tuple[Option, float] | None:
 
 
 def wider(wish: Wish) -> Option | None:
-    """What would suffice on more nodes: a geometry with as much parity as data, as class archive has."""
+    """A geometry that would meet the target on more nodes, with as much parity as data, like class archive."""
     for half in range(wish.nodes_max // 2 + 1, min(K_MAX, N_MAX // 2) + 1):
         tried = option(replace(wish, nodes_max=N_MAX), CUSTOM_CLASS, custom_geometry(half, half))
         if tried.is_enough:
@@ -110,7 +112,7 @@ def wider(wish: Wish) -> Option | None:
 
 
 def _repair_days(wish: Wish, tried: Option) -> float:
-    """The longest repairs with which it suffices; 0: none are so short."""
+    """The longest repair time with which the option meets the target; 0 if none does."""
 
     def suffices(days: float) -> bool:
         return option(replace(wish, repair_days=days), tried.class_name, tried.geometry).is_enough
@@ -126,16 +128,18 @@ def _repair_days(wish: Wish, tried: Option) -> float:
 
 def nines_of(loss: float) -> float:
     """0.001 -> 3."""
-    return min(float(NINES_MAX), abs(math.log10(loss))) if loss > 0 else float(NINES_MAX)  # abs: not -0
+    return min(float(NINES_MAX), abs(math.log10(loss))) if loss > 0 else float(NINES_MAX)  # abs avoids -0
 
 
 def _own_geometry(wish: Wish) -> Option | None:
-    """Of all that suffice one with next to the fewest bytes, and of those the one with the fewest nodes. None that
-    the loss of a region would hurt more than it does class standard."""
+    """Among the sufficient geometries of nearly minimal size, the one with the fewest nodes.
+
+    Geometries that survive the loss of a region worse than class standard are excluded.
+    """
     hurt_max = option(wish, "standard", STANDARD).loss_after_region
     enough, m = list[Option](), 1
     for k in range(1, min(K_MAX, wish.nodes_max - 1) + 1):
-        while k + m <= wish.nodes_max:  # a larger k never does with less parity
+        while k + m <= wish.nodes_max:  # a larger k never needs less parity
             tried = option(wish, CUSTOM_CLASS, custom_geometry(k, m))
             if tried.is_enough and tried.loss_after_region <= hurt_max:
                 enough.append(tried)

@@ -1,7 +1,7 @@
-"""Which nodes a witness probes as a reader, and which it reports. No I/O; node/audit/probing.py reads.
+"""Which nodes a witness probes as a reader, and which it reports. No I/O; node/audit/probing.py does the reads.
 
-Every node is probed now and then, at times that it cannot foresee. One that any witness has named is probed in every epoch for
-a while, so that a majority can confirm it in one epoch, and serving for a moment does not shake the witnesses off.
+Every node is probed occasionally, at unpredictable times. A node that any witness has reported is probed in every epoch for a
+while, so that a majority can confirm the report in one epoch, and serving briefly does not clear the node.
 Source: docs/spec/retrieval.md, "Probes".
 """
 
@@ -15,12 +15,12 @@ from typing import Final
 from dds.primitives.hashing import xof_integers
 from dds.wire.ledger import REFUSING_MAX
 
-READS_MAX: Final = 3  # that must all fail
+READS_MAX: Final = 3  # all must fail before a node is reported
 SUSPECT_EPOCHS: Final = 24
 
 
 class Outcome(Enum):
-    """Of one read. The values are metrics' labels."""
+    """The result of one read. The values are metric labels."""
 
     SERVED = "served"
     FAILED = "failed"
@@ -42,14 +42,14 @@ def is_refusing(reads: Sequence[Read]) -> bool:
 
 
 class Suspects:
-    """One witness's, by node number."""
+    """The nodes that one witness suspects, by node number."""
 
     def __init__(self) -> None:
-        self._named: dict[int, int] = {}  # the last epoch in which a witness named the node
-        self._refusing: set[int] = set()  # by this witness's last probe
+        self._named: dict[int, int] = {}  # the last epoch in which a witness reported the node
+        self._refusing: set[int] = set()  # failed this witness's last probe
 
     def hear(self, numbers: Iterable[int], epoch: int) -> None:
-        """Witnesses have named these nodes."""
+        """Record that witnesses reported these nodes."""
         self._named |= dict.fromkeys(numbers, epoch)
 
     def found(self, number: int, *, is_refusing: bool) -> None:
@@ -59,8 +59,10 @@ class Suspects:
             self._refusing.discard(number)
 
     def due(self, audited: Sequence[int], epoch: int, period_epochs: int | None, secret: bytes) -> list[int]:
-        """Whom to probe in `epoch`, of the nodes that hold something. `secret`: new in each epoch. `period_epochs` None: only
-        suspects. A finding is forgotten unless its node is probed again."""
+        """The audited nodes to probe in `epoch`. A finding is forgotten unless its node is probed again.
+
+        `secret` must be new in each epoch. If `period_epochs` is None, only suspects are probed.
+        """
         self._refusing.intersection_update(audited)
         self._named = {number: at for number, at in self._named.items() if epoch < at + SUSPECT_EPOCHS}
         named = sorted(self._named.keys() & audited, key=lambda number: (-self._named[number], number))
@@ -68,5 +70,5 @@ class Suspects:
         return list(dict.fromkeys([*self.report(), *named[:REFUSING_MAX], *(number for number, lot in routine if not lot)]))
 
     def report(self) -> list[int]:
-        """Ascending."""
+        """The refusing nodes, in ascending order."""
         return sorted(self._refusing)[:REFUSING_MAX]

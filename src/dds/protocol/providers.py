@@ -1,4 +1,4 @@
-"""Which index nodes keep a bucket of the provider index, which lists a holder owes them, and whom a reader asks. No I/O.
+"""The provider index: which nodes keep a bucket, which lists a holder must send them, and which a reader asks. No I/O.
 
 NodeIDs and buckets lie on one ring. A bucket belongs to the REPLICAS index nodes at or before it, so each node keeps one arc
 that begins at its own bucket (consistent hashing, as in Stoica et al., Chord, SIGCOMM 2001). Nodes know nearly all peers and
@@ -23,7 +23,7 @@ REFRESH_EVERY_MS: Final = 24 * 3_600_000  # a seventh of a list's life
 RETRY_MS_MIN: Final = 10_000
 RETRY_MS_MAX: Final = 30 * 60_000
 ASKED_AT_ONCE: Final = 3
-ASKED_MAX: Final = 32  # in one lookup, beside the REPLICAS nearest nodes that the reader knew itself
+ASKED_MAX: Final = 32  # per lookup, besides the REPLICAS nearest nodes that the reader already knew
 
 
 def is_member(peer: Peer, now_ms: int) -> bool:
@@ -47,7 +47,7 @@ class Ring:
         self.members = sorted(members)
 
     def nearest(self, bucket: int, count: int = REPLICAS) -> list[NodeID]:
-        """The first REPLICAS keep the bucket; the next ones take over from them."""
+        """The nodes nearest to a bucket. The first REPLICAS keep it; the next ones are their fallbacks."""
         after = bisect_right(self.members, _end_of(bucket))
         return [self.members[after - 1 - step] for step in range(min(count, len(self.members)))]
 
@@ -62,7 +62,7 @@ class Ring:
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """Buckets whose lists one index node is owed. Bit i of `owed` stands for the i-th bucket of its arc."""
+    """The buckets whose lists must be sent to one index node. Bit i of `owed` stands for the i-th bucket of its arc."""
 
     node: NodeID
     owed: int
@@ -80,10 +80,10 @@ class Delivery:
 
 
 class Outbox:
-    """What one holder owes to which index node. Its size does not depend on how much the holder stores.
+    """The lists that one holder still has to send to each index node. Its size does not depend on how much the holder stores.
 
-    Changed buckets (news) and everything else take turns, so neither starves the other. A node has one delivery in flight at
-    most, so an older list never overtakes a newer one.
+    Changed buckets (news) alternate with all others, so neither starves. Each node has at most one delivery in flight, so an
+    older list never overtakes a newer one.
     """
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class Outbox:
         return any(self._owed.values()) or bool(self._in_flight)
 
     def follow(self, ring: Ring, now_ms: int) -> None:
-        """Owe each node the buckets that it has gained, and once in REFRESH_EVERY_MS all of its buckets."""
+        """Queue for each node the buckets that it has gained, and all of its buckets every REFRESH_EVERY_MS."""
         is_due = self._refreshed_ms is None or not 0 <= now_ms - self._refreshed_ms < REFRESH_EVERY_MS
         if is_due:
             self._refreshed_ms = now_ms
@@ -119,7 +119,7 @@ class Outbox:
             self._owe(node, 1 << (bucket - bucket_of(node)) % BUCKETS, True)
 
     def _owe(self, node: NodeID, more: int, is_news: bool) -> None:
-        """Add to what is owed, and drop what lies outside the node's arc."""
+        """Queue more buckets for the node, and drop those outside its arc."""
         lane = self._owed[is_news]
         if owed := (lane.get(node, 0) | more) & ((1 << self._arcs.get(node, 0)) - 1):
             lane[node] = owed
@@ -127,7 +127,7 @@ class Outbox:
             lane.pop(node, None)
 
     def take(self, now_ms: int) -> Delivery | None:
-        """The next delivery; the caller reads the lists afterwards, and reports `sent` or `failed`. None: nothing is due."""
+        """The next delivery that is due, if any. The caller then reads the lists, and reports `sent` or `failed`."""
         for is_news in (self._news_first, not self._news_first):
             for node in self._owed[is_news]:
                 pause_ms, until_ms = self._retries.get(node, (0, 0))
@@ -138,7 +138,7 @@ class Outbox:
         return None
 
     def sent(self, delivery: Delivery, last_bucket: int) -> None:
-        """The node has the lists up to this bucket; the rest stays owed."""
+        """Record that the node has the lists up to this bucket; the rest stays queued."""
         done = (last_bucket - bucket_of(delivery.node)) % BUCKETS + 1
         self._in_flight.discard(delivery.node)
         self._retries.pop(delivery.node, None)
@@ -153,11 +153,11 @@ class Outbox:
 
 
 class Lookup:
-    """One reader's walk to the index nodes of a bucket.
+    """One reader's search for the index nodes of a bucket.
 
-    It asks the REPLICAS nearest nodes that answer, and twice as many while none of them names a provider: the nearest may have
-    joined a moment ago. The nearest nodes that the reader knew itself are asked whatever the referrals say.
-    With `is_quick` the answer of the nearest node is enough.
+    It asks the REPLICAS nearest nodes that answer, or twice as many while none names a provider, since the nearest may have
+    just joined. The nearest nodes that the reader already knew are asked whatever the referrals say. With `is_quick`, the
+    answer of the nearest node is enough.
     """
 
     def __init__(self, bucket: int, known: Iterable[NodeID]) -> None:

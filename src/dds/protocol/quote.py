@@ -24,12 +24,12 @@ from dds.wire.manifest import INLINE_BODY_BYTES_MAX
 from dds.wire.segment import INDEX_HEAD_BYTES, INDEX_ROW_BYTES, IndexEntry, StripeShape
 
 TIB_MIBS: Final = 1 << 20
-MONTH_EPOCHS: Final = 720  # 30 days of hours: what prices are quoted for
-EXTRA_BLOCK_BYTES: Final = 32  # of one block that a segment may have besides the content's, with a row of its own
-SEGMENT_FRAME_BYTES: Final = INDEX_HEAD_BYTES + EXTRA_BLOCK_BYTES + INDEX_ROW_BYTES  # of every segment
-SEGMENT_UNUSED_BYTES_MAX: Final = CHUNK_BYTES + 4 * KIB  # one closes before the block that it has no room for: that, and rows
+MONTH_EPOCHS: Final = 720  # 30 days of hourly epochs, the period for which prices are quoted
+EXTRA_BLOCK_BYTES: Final = 32  # a segment may have one extra block of this size, with its own index row
+SEGMENT_FRAME_BYTES: Final = INDEX_HEAD_BYTES + EXTRA_BLOCK_BYTES + INDEX_ROW_BYTES  # overhead per segment
+SEGMENT_UNUSED_BYTES_MAX: Final = CHUNK_BYTES + 4 * KIB  # a segment closes when the next block and its rows do not fit
 MANIFEST_ROW_BYTES: Final = 128  # of a segment in a manifest, with its run and without its holders
-ENTRIES_BEFORE_CLOSE: Final = SEGMENT_ENTRIES_MAX - 1  # of the content, in a segment that closes for its many blocks
+ENTRIES_BEFORE_CLOSE: Final = SEGMENT_ENTRIES_MAX - 1  # content blocks in a segment that closes at the block limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class PutQuote:
     price: int  # per MiB-epoch
     rent: int
     fee: int
-    reserve: int  # for repairs; what is not needed comes back
+    reserve: int  # for repairs; the unused part is refunded
 
     @property
     def total(self) -> int:
@@ -54,22 +54,22 @@ class PutQuote:
 
 
 def price_per_tib_month(price: int) -> int:
-    """A price per MiB-epoch as people know it: per TiB of fragments and 720 epochs."""
+    """Convert a price per MiB-epoch to one per TiB of fragments and 720 epochs."""
     return price * TIB_MIBS * MONTH_EPOCHS
 
 
 def price_per_mib_epoch(per_tib_month: int) -> int:
-    """The other way round, floored: a limit is never exceeded."""
+    """The inverse of `price_per_tib_month`, rounded down so that a limit is never exceeded."""
     return per_tib_month // (TIB_MIBS * MONTH_EPOCHS)
 
 
 def put_quote(params: Params, geometry: Geometry, packed_bytes: int, price: int, epochs: int) -> PutQuote:
-    """What blocks of `packed_bytes` cost at most for `epochs`, at `price` per MiB-epoch."""
+    """The most that `packed_bytes` of blocks cost for `epochs`, at `price` per MiB-epoch."""
     return segments_quote(params, list(segments_of(geometry, packed_bytes)), packed_bytes, price, epochs)
 
 
 def segments_quote(params: Params, segments: Sequence[list[StripeShape]], data_bytes: int, price: int, epochs: int) -> PutQuote:
-    """What segments of these stripes cost: exactly, where they are what will be registered."""
+    """The cost of segments with these stripes; exact if they are registered as given."""
     parts = [quote(params, sizes_by_index(shapes), price, epochs) for shapes in segments]
     stored = sum(sum(sizes_by_index(shapes)) for shapes in segments)
     return PutQuote(data_bytes, stored, epochs, price, *_sums(parts))
@@ -80,9 +80,9 @@ def _sums(parts: list[Quote]) -> tuple[int, int, int]:
 
 
 def packed_bytes_max(geometry: Geometry, block_bytes: int, blocks: int) -> int:
-    """What `blocks` blocks of `block_bytes` in all take in segments: each has a row in the index too.
+    """The most space that `blocks` blocks totalling `block_bytes` take in segments, including their index rows.
 
-    Segments that close for the number of their blocks, not for their size, may each end with copies: that is added here.
+    A segment that closes at the block limit may end with a stripe of verbatim copies, which is included.
     """
     closed_early = blocks // ENTRIES_BEFORE_CLOSE
     ends = closed_early + 1 if closed_early else 0
@@ -90,13 +90,15 @@ def packed_bytes_max(geometry: Geometry, block_bytes: int, blocks: int) -> int:
 
 
 def taken_bytes(entries: Sequence[IndexEntry]) -> int:
-    """What a closed segment has used up of a put's `packed_bytes_max`, at least."""
+    """A lower bound on how much of a put's `packed_bytes_max` a closed segment has used."""
     return sum(entry.raw_bytes + INDEX_ROW_BYTES for entry in entries) - EXTRA_BLOCK_BYTES - INDEX_ROW_BYTES
 
 
 def segments_of(geometry: Geometry, packed_bytes: int) -> Iterator[list[StripeShape]]:
-    """Stripes that no segments exceed into which `packed_bytes` (see `packed_bytes_max`) or less are packed, one by one and in
-    sum; at last those of the manifest's sections, where it needs any."""
+    """Upper bounds, singly and in total, on the stripes of the segments that hold `packed_bytes` (see `packed_bytes_max`).
+
+    The segments for the manifest's sections come last, if it needs any.
+    """
     left, full = packed_bytes, geometry.segment_bytes - SEGMENT_UNUSED_BYTES_MAX
     count = 0
     while left > 0 or not count:
@@ -109,12 +111,12 @@ def segments_of(geometry: Geometry, packed_bytes: int) -> Iterator[list[StripeSh
 
 
 def reserved_shapes(shapes: list[StripeShape]) -> list[StripeShape]:
-    """A segment's stripes as its reservation counts them: every node as if it kept a fragment of each."""
+    """A segment's stripes as its reservation counts them: as if every node held a fragment of each."""
     return [StripeShape(shapes[0].k, shapes[0].m, each.slot_bytes, each.data_bytes) for each in shapes]
 
 
 def fragment_bytes_max(geometry: Geometry, packed_bytes: int | None) -> int:
-    """What one node keeps at most of the first segment of what takes `packed_bytes`; None: nobody knows how much is to come."""
+    """The most bytes that one node stores of a put's first segment. `packed_bytes` is None if the put's size is unknown."""
     if packed_bytes is None:
         return STRIPES_PER_SEGMENT_MAX * SLOT_BYTES_MAX
     return max(sizes_by_index(next(segments_of(geometry, packed_bytes))))
@@ -127,10 +129,10 @@ def sizes_by_index(shapes: list[StripeShape]) -> list[int]:
 
 
 def parse_term(text: str, epoch_ms: int) -> int:
-    """`30d`, `12h`, `720` (epochs) -> epochs, rounded up.
+    """Parse `30d`, `12h` or `720` (epochs) into epochs, rounded up.
 
     Raises:
-        InputError: not understood, longer than any ledger goes on, or so few minutes that months must be meant.
+        InputError: the term is malformed, too long, or so few minutes that months must be meant.
     """
     epochs = parse_epochs(text, epoch_ms)
     if minutes_warning(text) and parse_duration_ms(text) < epoch_ms:

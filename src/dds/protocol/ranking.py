@@ -1,7 +1,7 @@
 """A reader's ranking of nodes by speed and reliability: which to ask first, when to hedge, and which to avoid for a while.
 
-Hung nodes are worse than dead ones: the first request that outlives the hedge delay puts its node on a cool-down, so the next
-stripes are read around it from the start. Everything here is a hint for choosing; nothing is believed because of it.
+Hung nodes are worse than dead ones. The first request that exceeds the hedge delay puts its node on a cool-down, so the next
+stripes avoid it from the start. The ranking only guides choices; it never makes data trusted.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ HEDGE_S_MIN: Final = 0.15
 HEDGE_S_MAX: Final = 4.0
 HEDGE_S_UNKNOWN: Final = 1.0  # before anything was measured
 HEDGE_FACTOR: Final = 2.5  # times the recent 95th percentile
-HEDGE_FACTOR_MIN: Final = 3.0  # times the recent median holds beyond HEDGE_S_MAX: our own link is slow, not the nodes
+HEDGE_FACTOR_MIN: Final = 3.0  # times the recent median may exceed HEDGE_S_MAX: the reader's own link is slow
 RECENT_MAX: Final = 128
 COOL_DOWN_S_MIN: Final = 5.0
 COOL_DOWN_S_MAX: Final = 120.0
-COOL_DOWN_WAITS: Final = 10  # times what was waited for a node in vain: trying it again costs a tenth of the time at most
+COOL_DOWN_WAITS: Final = 10  # times the wait wasted on a node, so that retrying it costs at most a tenth of the time
 NODES_MAX: Final = 4096
-FAR_S: Final = 0.05  # what a request to a node of another region is taken to cost until one was made
+FAR_S: Final = 0.05  # the assumed latency of an untried node in another region
 SUCCESS_MIN: Final = 0.05  # a node that never answers counts as one that answers one request in twenty
 _SMOOTHING: Final = 0.2
 
@@ -31,16 +31,16 @@ _SMOOTHING: Final = 0.2
 @dataclass(slots=True)
 class _Memory:
     latency_s: float = 0.0
-    success: float = 1.0  # share of requests that were answered in time, the latest counting most
-    pause_s: float = 0.0  # the latest cool-down of failures in a row
+    success: float = 1.0  # moving average of the share of requests answered in time
+    pause_s: float = 0.0  # the current cool-down
     avoid_until: float = 0.0
     lied: bool = False
 
 
 class NodeRanking:
-    """Bounded memory of nodes; the clock (seconds, monotonic) is passed in.
+    """Bounded statistics of nodes; the clock (seconds, monotonic) is passed in.
 
-    `is_near` says which nodes are of the reader's own region; without it none is taken to be far.
+    `is_near` says which nodes are in the reader's region; by default all are.
     """
 
     def __init__(self, is_near: Callable[[NodeID], bool] = lambda node: True) -> None:
@@ -61,10 +61,10 @@ class NodeRanking:
             self._hedge_s = min(max(HEDGE_FACTOR * p95, HEDGE_S_MIN), max(HEDGE_FACTOR_MIN * median, HEDGE_S_MAX))
 
     def struck(self, node: NodeID, now: float, waited_s: float = 0.0) -> None:
-        """A failure or a hedged request: left alone for a while, twice as long each time in a row.
+        """Record a failure or a hedged request. The node's cool-down doubles with each consecutive one.
 
-        What was in flight when the cool-down began belongs to the same fault, so it does not double it again. It outlasts
-        `waited_s` by far: else hung nodes take turns, each trusted again while the reader waits for the next.
+        Requests that were in flight when the cool-down began belong to the same fault, and do not double it again. It lasts
+        much longer than `waited_s`; otherwise each hung node would be retried while the reader waits for the next.
         """
         memory = self._memory(node)
         memory.success -= _SMOOTHING * memory.success
@@ -74,12 +74,12 @@ class NodeRanking:
         memory.avoid_until = now + memory.pause_s
 
     def forgive(self) -> None:
-        """Our own link was down: failures say nothing about the nodes. Wrong bytes still do."""
+        """Forget failures after an outage of the reader's own link, but not wrong bytes."""
         for memory in self._nodes.values():
             memory.success, memory.pause_s, memory.avoid_until = 1.0, 0.0, 0.0
 
     def lied(self, node: NodeID) -> None:
-        """It sent wrong bytes: asked only when nobody else is left."""
+        """Record that the node sent wrong bytes. It is then asked only as a last resort."""
         self._memory(node).lied = True
 
     def avoided(self, node: NodeID, now: float) -> bool:
@@ -91,8 +91,10 @@ class NodeRanking:
         return memory is not None and memory.lied
 
     def expected_s(self, node: NodeID) -> float:
-        """What to choose by: seconds until a request is answered, as far as is known, more for a node that often fails. A
-        node never asked costs nothing in the own region, so that newcomers get their turn, and FAR_S elsewhere."""
+        """The expected seconds until a request is answered, higher for a node that often fails.
+
+        An untried node costs 0 in the reader's region, so that new nodes get tried, and FAR_S elsewhere.
+        """
         memory = self._nodes.get(node)
         if memory is None:
             return 0.0 if self._is_near(node) else FAR_S

@@ -22,22 +22,22 @@ from dds.primitives.errors import InputError, LimitError
 from dds.primitives.units import KIB, MIB
 
 DAY_MS: Final = 86_400_000
-ACCOUNTS_MAX: Final = 16_384  # of readers that have paid, and as many of others
-PROMISES_PER_READER_MAX: Final = 8  # its own, and of grants
-PREPAID_BYTES_MIN: Final = MIB  # a voucher may promise so much more than is owed, or the debt limit where that is more
-ANONYMOUS_SHARE: Final = 16  # all anonymous readers of an address block together have this part of one reader's allowance
+ACCOUNTS_MAX: Final = 16_384  # for paying readers, and as many again for the others
+PROMISES_PER_READER_MAX: Final = 8  # its own and those of grants
+PREPAID_BYTES_MIN: Final = MIB  # a voucher may exceed the debt by this much, or by the debt limit if that is more
+ANONYMOUS_SHARE: Final = 16  # all anonymous readers of an address block share 1/16 of one reader's allowance
 
 
 @dataclass(frozen=True, slots=True)
 class ReadingPolicy:
-    """What a node asks of a reader. `price`: base units per KiB, at least 1."""
+    """A node's terms for readers. `price`: base units per KiB, at least 1."""
 
     price: int
     free_bytes_per_day: int
     debt_bytes_max: int
 
     def anonymous(self) -> ReadingPolicy:
-        """For readers that cannot be told apart, nor pay: no debts."""
+        """The terms for readers that cannot be identified and cannot pay: no debt is allowed."""
         return ReadingPolicy(self.price, self.free_bytes_per_day // ANONYMOUS_SHARE, 0)
 
 
@@ -46,8 +46,8 @@ class Promise:
     """The best voucher of one payer, or of one grant."""
 
     cumulative: int
-    base: int  # of it was paid on the ledger before this account knew it: for what was read in forgotten times
-    covered: int  # the ledger has shown money up to this cumulative amount
+    base: int  # the part paid on the ledger before this account saw it, for earlier reads
+    covered: int  # the ledger shows funds up to this cumulative amount
 
     @property
     def credit(self) -> int:
@@ -56,19 +56,19 @@ class Promise:
 
 @dataclass(slots=True)
 class ReaderAccount:
-    """One reader's. `at_ms`: until when time is accounted for."""
+    """One reader's account, up to date as of `at_ms`."""
 
     at_ms: int
     free_bytes: int
-    rest: int = 0  # accrued parts of a byte: byte-milliseconds per day
-    read_bytes: int = 0  # ever, free ones included
-    owed_parts: int = 0  # bytes x price of all that was not free, less what time has forgiven: KIB parts of a base unit
+    rest: int = 0  # accrued fractions of a byte, in byte-milliseconds per day
+    read_bytes: int = 0  # in total, including free ones
+    owed_parts: int = 0  # charged bytes x price, minus debt paid off by allowance; in 1/1024 base units
     promises: dict[bytes, Promise] = field(default_factory=dict)  # by payer, or payer || grant
-    credit: int = 0  # of the promises together
+    credit: int = 0  # the sum over all promises
 
     @property
     def unpaid_parts(self) -> int:
-        """Negative: prepaid."""
+        """Negative if the reader has prepaid."""
         return self.owed_parts - self.credit * KIB
 
     @property
@@ -77,7 +77,7 @@ class ReaderAccount:
 
     @property
     def owed(self) -> int:
-        """Cumulative, with what was paid in forgotten times: what promises must come to."""
+        """The cumulative amount that promises must reach, including payments for earlier reads."""
         return -(-self.owed_parts // KIB) + self.bases
 
     @property
@@ -85,7 +85,7 @@ class ReaderAccount:
         return self.credit + self.bases
 
     def accrue(self, policy: ReadingPolicy, now_ms: int) -> None:
-        """Let time pass; a clock that went back lets none."""
+        """Accrue allowance up to `now_ms`; nothing accrues if the clock went back."""
         elapsed_ms = now_ms - self.at_ms
         if elapsed_ms <= 0:
             return
@@ -108,11 +108,11 @@ class ReaderAccount:
         self.owed_parts += (byte_count - free) * policy.price
 
     def promise(self, policy: ReadingPolicy, payer: bytes, cumulative: int, *, covered: int, base: int) -> bool:
-        """Take a voucher; whether it is better than what was there. `base` counts for a payer that is new here.
+        """Accept a voucher; return whether it improves on the previous one. `base` applies only to a new payer.
 
         Raises:
-            InputError: it promises far more than is owed: a reader that errs is told so.
-            LimitError: too many payers for one reader.
+            InputError: the voucher promises far more than is owed, which protects a faulty reader.
+            LimitError: the reader has too many payers.
         """
         known = self.promises.get(payer)
         if known is None and len(self.promises) >= PROMISES_PER_READER_MAX:
@@ -131,7 +131,7 @@ class ReaderAccount:
         return is_better
 
     def cover(self, payer: bytes, covered: int) -> None:
-        """What the ledger shows money for has changed."""
+        """Update the amount that the ledger backs."""
         known = self.promises.get(payer)
         if known is not None:
             known.covered = covered
@@ -142,7 +142,7 @@ class ReaderAccount:
 
 
 class ReaderAccounts:
-    """All of them, bounded: the reader that was longest away is forgotten first, those that never paid before others."""
+    """A bounded LRU set of reader accounts. Readers that never paid cannot displace those that did."""
 
     def __init__(self, policy: ReadingPolicy, *, accounts_max: int = ACCOUNTS_MAX) -> None:
         self.policy, self._anonymous = policy, policy.anonymous()
@@ -153,13 +153,13 @@ class ReaderAccounts:
         self._forgotten: set[bytes] = set()
 
     def restore(self, accounts: Iterable[tuple[bytes, ReaderAccount]]) -> None:
-        """As they were saved, longest away first."""
+        """Load saved accounts, least recently used first."""
         for reader, account in accounts:
             account._count_credit()
             (self._paying if account.credit else self._others)[reader] = account
 
     def of(self, reader: bytes, now_ms: int, *, anonymous: bool = False) -> ReaderAccount:
-        """The reader's account as it stands at this time; a new one where there is none."""
+        """The reader's account as of `now_ms`, created if necessary."""
         policy = self._anonymous if anonymous else self.policy
         known = self._paying if reader in self._paying else self._others
         account = known.get(reader)
@@ -187,7 +187,7 @@ class ReaderAccounts:
         return is_better
 
     def _count_as_paying(self, reader: bytes) -> None:
-        """A promise without money behind it costs nothing to make, and displaces nobody who pays."""
+        """An unbacked promise is free to make, so it must not displace a paying reader."""
         account = self._others.get(reader)
         if account is not None and account.credit:
             self._paying[reader] = self._others.pop(reader)
@@ -200,7 +200,7 @@ class ReaderAccounts:
             self._count_as_paying(reader)
 
     def take_changes(self) -> tuple[list[tuple[bytes, ReaderAccount]], list[bytes]]:
-        """What is to be saved since the last call: changed accounts, and whom to forget."""
+        """The accounts to save and the readers to delete since the last call."""
         both = ((reader, self._paying.get(reader) or self._others.get(reader)) for reader in sorted(self._changed))
         changed = [(reader, account) for reader, account in both if account is not None]
         forgotten = sorted(self._forgotten)

@@ -15,12 +15,12 @@ from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.units import KIB, MIB
 from dds.wire.retrieval import ReadingTerms
 
-SETTLED_BYTES_MIN: Final = MIB  # a debt of less waits for the next session
+SETTLED_BYTES_MIN: Final = MIB  # a smaller debt waits for the next session
 
 
 @dataclass(frozen=True, slots=True)
 class Tab:
-    """What one node may still ask: `promised` is cumulative, `bytes` were read there and not promised for."""
+    """The balance with one node: `promised` is cumulative, and `bytes` were read but not yet paid for."""
 
     promised: int = 0
     bytes: int = 0
@@ -28,7 +28,7 @@ class Tab:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The tab once the voucher is signed, and what that costs beyond the one before; `short` is what the purse lacked."""
+    """The balance after the next voucher, the `amount` that it adds, and the part that the funds were `short` of."""
 
     tab: Tab
     amount: int
@@ -36,10 +36,12 @@ class Step:
 
 
 def next_promise(tab: Tab, terms: ReadingTerms, *, price_max: int, at_hand: int, by_others: int = 0) -> Step:
-    """`at_hand`: money that no other promise counts on. `by_others`: what the reader's other payers have promised this node.
+    """Compute the next voucher.
+
+    `at_hand` is money that backs no other promise; `by_others` is what the reader's other payers have promised this node.
 
     Raises:
-        PaymentRequired: the node asks more than the reader is willing to pay.
+        PaymentRequired: the node's price is above the reader's limit.
     """
     if terms.price > price_max:
         raise PaymentRequired(
@@ -54,5 +56,5 @@ def next_promise(tab: Tab, terms: ReadingTerms, *, price_max: int, at_hand: int,
 
 
 def is_worth_settling(terms: ReadingTerms) -> bool:
-    """Whether what is owed at the end of a session is more than small change."""
+    """Whether the debt at the end of a session is large enough for a voucher."""
     return (terms.owed - terms.paid) * KIB >= SETTLED_BYTES_MIN * terms.price > 0

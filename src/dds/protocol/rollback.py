@@ -38,20 +38,20 @@ def compare(earlier: Head, seen: Head) -> Lineage:
 
 
 class Rollback(Message, frozen=True):
-    """The last one that a node has noticed."""
+    """The last rollback that a node noticed."""
 
     noticed_ms: int  # increases with each rollback, and identifies it
     kind: Literal["restored", "replaced"]
     lost: Head | None  # the last head seen before; None: an earlier release saw it
-    epoch: int  # the ledger's, when it was noticed
-    epochs_seen: int  # by the node in all, until then
+    epoch: int  # the ledger's epoch when it was noticed
+    epochs_seen: int  # all epochs that the node had seen until then
 
 
 @dataclass(frozen=True, slots=True)
 class Paid:
-    """What a node last knew about the payment for a share."""
+    """A node's latest knowledge of the payment for a share."""
 
-    history: int = 0  # `noticed_ms` of the rollback after which that was; 0: before any
+    history: int = 0  # `noticed_ms` of the last rollback before this was recorded; 0: none
     until_ms: int | None = None  # None: it has not seen the segment's entry
 
 
@@ -66,7 +66,7 @@ class Protection:
     params: Params
 
     def covers(self, paid: Paid) -> bool:
-        """Whether a share stays, whatever the ledger says of it."""
+        """Whether a share is kept regardless of the ledger."""
         if self.rollback is None or paid.history == self.rollback.noticed_ms or paid.history < self.accepted_ms:
             return False
         if self.epochs_seen < self.rollback.epochs_seen + self.params.recovery_epochs:
@@ -74,7 +74,7 @@ class Protection:
         return paid.until_ms is None or paid_until_ms(self.params, self.epoch) < paid.until_ms
 
     def updated(self, paid: Paid | None, entry: Segment | None, *, is_assigned: bool) -> Paid:
-        """What is known of a share after the ledger has shown `entry`. `paid`: before; None for a new share."""
+        """The share's payment record after seeing the ledger's `entry`. `paid` is the previous record; None for a new share."""
         ends = [] if entry is None else [paid_until_ms(self.params, each.end_epoch) for each in entry.sponsors]
         until_ms = max(ends, default=None if is_assigned else 0)  # assigned without a sponsor: its reservation is open
         current = Paid(0 if self.rollback is None else self.rollback.noticed_ms, until_ms)

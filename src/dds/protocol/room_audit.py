@@ -1,8 +1,8 @@
-"""Decides what the holder of a room owes a witness, and whether it has shown that. No I/O.
+"""Decides what the holder of a room must show a witness, and whether it has. No I/O.
 
-A duty is made only of what the key of the head or log has signed, and the witness has all of it at hand. So a holder that lacks
-it, because it lags or the writer left it out, can be given it. It fails only if it does not keep what it was given or has
-shown. Source: docs/spec/rooms.md, "Audits".
+A duty consists only of data that the head's or log's key has signed and that the witness has. So the witness can supply it to a
+holder that lags or that the writer skipped. A holder fails only if it drops data that it was given or has shown. Source:
+docs/spec/rooms.md, "Audits".
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Shown(NamedTuple):
 
 
 class Duty(NamedTuple):
-    """What a holder must show, unless it shows something that the writer has replaced it with."""
+    """The data that a holder must show, unless it shows newer data from the writer."""
 
     sequence: int = 0  # of a head's record
     marks: Marks = Marks()
@@ -36,10 +36,7 @@ class Duty(NamedTuple):
 
 
 def open_replica(room: Room, network: str, replica: Replica, *, with_bodies: bool = True) -> Shown:
-    """
-    Raises:
-        FormatError, IntegrityError: something in it is not signed by the room's key.
-    """
+    """Verify a replica; raises FormatError or IntegrityError if any part is not signed by the room's key."""
     key = room.key
     if not room.log_bytes:
         return Shown(verify_record(key, replica.record))
@@ -84,11 +81,11 @@ def is_met(duty: Duty, shown: Shown) -> bool:
 
 
 def owed_bytes(room: Room, share_bytes: int) -> int:
-    """A holder that shows so many bytes of batches owes no further ones. A writer can sign any number."""
+    """The most bytes of batches that a holder must show, since a writer can sign any number."""
     return min(room.log_bytes, share_bytes)
 
 
 def live_bytes(shown: Shown, marks: Marks) -> dict[tuple[int, int], int]:
-    """By batch id, of those that neither these marks nor the holder's own truncate."""
+    """The charged size of each batch, by id, that neither these marks nor the holder's own truncate."""
     start = shown.marks.merge(marks).start.position
     return {each.header.id: charged_bytes(each.raw.body) for each in shown.batches if each.header.end.position > start}

@@ -20,7 +20,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
 
 SMALL_BYTES_MAX: Final = 32 * KIB  # such requests never queue
-BURST_BYTES: Final = MIB  # may be outstanding whatever the throughput, so that a page or a photo costs no extra round trip
+BURST_BYTES: Final = MIB  # may be in flight whatever the throughput, so that a page or photo costs no extra round trip
 FLOW_BYTES_PER_S: Final = 32 * KIB  # twice the rate below which nodes of earlier releases abort a transfer
 FLOWS_MIN: Final = 2  # one fills the link while the other waits for its reply
 FLOWS_MAX: Final = 64
@@ -35,10 +35,10 @@ WARM_UP_S_MAX: Final = 2.0
 WARM_UP_ROUND_TRIPS: Final = 50  # for the first large requests: on a narrow link they queue behind the lookup's replies
 GRACE_S_MAX: Final = 10.0  # before the first byte
 SLOW_FACTOR: Final = 4  # a request that moved this many times less than its fair share is slow
-COMPARED_BYTES_MIN: Final = 256 * KIB  # below this, TCP's slow start decides who is ahead
+COMPARED_BYTES_MIN: Final = 256 * KIB  # below this, TCP slow start decides which request is ahead
 BUSY_SHARE: Final = 0.5  # of the best throughput during a request; above it, another node could not do much better
 BLACKOUT_S: Final = 2.0  # without a byte from any host
-BACKOFF_S_MAX: Final = 30.0  # that TCP may pause a working connection for, after an outage or on a congested link
+BACKOFF_S_MAX: Final = 30.0  # how long TCP may pause a working connection, after an outage or on a congested link
 RECENT_RATES_MAX: Final = 16
 SPLIT_BYTES_MIN: Final = 64 * KIB  # less is not worth another connection
 
@@ -67,7 +67,7 @@ class Request:
 
 
 class Scheduler:
-    """Call `admit` after `add`, `remove` and `tick`. Times are seconds and never decrease."""
+    """Call `admit` after `add`, `remove` and `tick`. Times are in seconds and never decrease."""
 
     def __init__(self) -> None:
         self.bytes_per_s = 0.0  # recent throughput; idle time does not count
@@ -122,7 +122,7 @@ class Scheduler:
                 self._recent_rates.append(request.size_bytes / (now - request.started_s))
 
     def split(self, now: float, round_trip_s: float) -> tuple[Request, Request] | None:
-        """Use the slot of a completed request: the download that was shortened, and a request for its tail, to be added."""
+        """Use a free slot to split a download. Returns the shortened request, and a request for its tail to `add`."""
 
         def left_s(request: Request) -> float:
             return (request.size_bytes - request.moved_bytes) * (now - request.started_s) / max(request.moved_bytes, 1)
@@ -144,7 +144,7 @@ class Scheduler:
         return head, tail
 
     def tick(self, now: float, heard_s: float, round_trip_s: float) -> None:
-        """Judge every request. `heard_s`: when any host last sent or acknowledged anything."""
+        """Decide which requests are lagging. `heard_s`: when any host last sent or acknowledged anything."""
         self.wants_probe = False
         if not self._active:
             return
@@ -166,7 +166,7 @@ class Scheduler:
             request.is_lagging = request.node in lagging
 
     def _next(self) -> Request | None:
-        """The oldest request of the operation that has the fewest in flight, if there is room. Lagging ones take no room."""
+        """The oldest request of the operation with the fewest in flight, if a slot is free. Lagging requests take no slot."""
         large = [request for request in self._active if not request.is_small]
         nodes, owners = Counter(each.node for each in large), Counter(each.owner for each in large)
         ready = (request for request in self._queued if nodes[request.node] < request.per_node_max)
@@ -199,7 +199,7 @@ class Scheduler:
             window_s -= self._samples.popleft()[0]
         self.bytes_per_s = sum(count for _, count in self._samples) / max(window_s, RATE_WINDOW_S_MIN)
         self._try_one_more(now, sum(not request.is_lagging for request in large))
-        is_alone = not ended and len({request.node for request in large}) == 1  # then only earlier requests compare
+        is_alone = not ended and len({request.node for request in large}) == 1  # then compare with earlier requests
         for request in large:
             request.fair_bytes += usual_rate * passed_s / len(large) if is_alone else moved / (len(large) + ended)
             request.best_bytes_per_s = max(request.best_bytes_per_s, self.bytes_per_s)

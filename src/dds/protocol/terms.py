@@ -24,20 +24,20 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, mul_div_ceil
 
 DAY_MS: Final = 86_400_000
-MONTH_MS: Final = 30 * DAY_MS  # what costs are told for
-PRICE_SLACK_PPM: Final = 50_000  # that the price may rise between the quote and the payment
+MONTH_MS: Final = 30 * DAY_MS  # the period for which costs are shown
+PRICE_SLACK_PPM: Final = 50_000  # the price may rise this much between the quote and the payment
 PUT_AGAIN: Final = "if you have the files, store them again: dds put"
 
-Needs = Mapping[SegmentID, int]  # of one content, by segment: bit s for stripe s
+Needs = Mapping[SegmentID, int]  # the stripes that one object needs, by segment: bit s for stripe s
 
 
 class TermOver(UnavailableError):
-    """The ledger has ended it: no payment makes it longer. Its nodes may have all of it yet."""
+    """The ledger has ended the term, and no payment can extend it. The nodes may still have the data."""
 
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """An account's renewal budget, and what it has to pay for. Money in base units."""
+    """An account's renewal budget and the contracts that it funds. Money in base units."""
 
     limit: int  # for any 30 days
     balance: int
@@ -46,8 +46,11 @@ class Budget:
 
 @dataclass(frozen=True, slots=True)
 class Books:
-    """What the ledger has of some segments, all about the same time. `contracts`: the publisher's own. `epoch`: the one that
-    the next block will be in, also where the last one is long ago. `endowments`: by contract, what there is in its pool."""
+    """A snapshot of the ledger's entries for some segments, read at about the same time.
+
+    `contracts` are the publisher's own. `epoch` is that of the next block, even if the last block is old. `endowments` has each
+    contract's endowment balance.
+    """
 
     params: Params
     chain: Chain
@@ -56,24 +59,24 @@ class Books:
     segments: Mapping[SegmentID, Segment | None]
     endowments: Mapping[bytes, int] = field(default_factory=dict)
     endowed: Mapping[bytes, Contract] = field(default_factory=dict)  # the keyless contracts of objects' endowments
-    budget: Budget | None = None  # the publisher's; None: it has never set one
+    budget: Budget | None = None  # the publisher's; None if it never set one
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One segment that is to be paid for longer. `join`: stripes (bits) that `contract` must sponsor before it is."""
+    """The extension of one segment. `join`: a bitmap of the stripes that `contract` must sponsor first."""
 
     segment_id: SegmentID
     contract: bytes
-    epochs: int  # more than now; 0 where it is joined: how many are missing then shows when that is done
+    epochs: int  # to add; 0 when joining, since the number is known only afterwards
     join: int
     cost: Quote  # at most
-    term: int = 0  # that the contract must have while it joins, for it pays for its own; 0: as it is
+    term: int = 0  # the term that the contract needs while it joins, which it pays for; 0: unchanged
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """What contents ask of a segment together. `contract` joins where none of the publisher's pays for it."""
+    """What all objects together need from a segment. `contract` joins if none of the publisher's contracts pays for it."""
 
     stripes: int
     end_epoch: int
@@ -81,21 +84,20 @@ class Wish:
 
 
 def epoch_begins_ms(params: Params, epoch: int) -> int:
-    """When an epoch begins, in milliseconds since 1970. What is paid until `end_epoch` is paid until that one begins."""
+    """When an epoch begins, in Unix milliseconds."""
     return params.genesis_ms + epoch * params.epoch_ms
 
 
 def paid_until_ms(params: Params, end_epoch: int) -> int:
-    """The time until which something is paid whose first unpaid epoch is `end_epoch`."""
+    """When a term ends whose first unpaid epoch is `end_epoch`, in Unix milliseconds."""
     return epoch_begins_ms(params, end_epoch)
 
 
-# -- when something ends ----------------------------------------------------------------------------------------------------
+# -- ends of terms ----------------------------------------------------------------------------------------------------------
 
 
 def end_of(books: Books, entry: SponsorEntry) -> int:
-    """The first epoch that a sponsor does not pay for; a cancelled contract ends all of its sponsorships, but those that its
-    endowment goes on with."""
+    """A sponsor's first unpaid epoch. Cancelling a contract ends its sponsorships, unless its endowment continues them."""
     contract = books.contracts.get(entry.contract)
     if contract is None or contract.cancelled_epoch < 0 or books.endowments.get(entry.contract):
         return entry.end_epoch
@@ -103,22 +105,24 @@ def end_of(books: Books, entry: SponsorEntry) -> int:
 
 
 def content_end(books: Books, needs: Needs) -> int | None:
-    """The first epoch for which not all of a content is paid; None: part of it is on the ledger no more."""
+    """The first epoch in which an object is not fully paid; None if part of it is no longer on the ledger."""
     ends = [_segment_end(books, books.segments.get(segment_id), stripes) for segment_id, stripes in needs.items()]
     known = [end for end in ends if end is not None]
     return min(known) if known and len(known) == len(ends) else None
 
 
 def own_end(books: Books, needs: Needs) -> int | None:
-    """The same by what the publisher pays itself; None: for part of it only others pay."""
+    """Like `content_end`, but counting only the publisher's payments; None if only others pay for some part."""
     ends = [_segment_end(books, books.segments.get(segment_id), stripes, others=False) for segment_id, stripes in needs.items()]
     known = [end for end in ends if end is not None]
     return min(known) if known and len(known) == len(ends) else None
 
 
 def _segment_end(books: Books, segment: Segment | None, stripes: int, *, others: bool = True) -> int | None:
-    """Of these stripes the earliest end. What the publisher pays itself counts before what others pay: they may leave. Who pays
-    no longer counts last, and without `others` not at all."""
+    """The earliest end among these stripes.
+
+    The publisher's own sponsorships take precedence, since others may leave. Ended ones count last, and only with `others`.
+    """
     if segment is None or stripes & segment.released:
         return None
     ends: list[int] = []
@@ -131,13 +135,13 @@ def _segment_end(books: Books, segment: Segment | None, stripes: int, *, others:
 
 
 def is_unpaid(books: Books, segment_id: SegmentID) -> bool:
-    """Whether nobody at all pays for a segment any more."""
+    """Whether no sponsor pays for the segment any more."""
     segment = books.segments.get(segment_id)
     return segment is None or all(end_of(books, entry) <= books.epoch for entry in segment.sponsors)
 
 
 def is_released(books: Books, needs: Needs) -> bool:
-    """Whether the publisher has ended its rent for a part of this."""
+    """Whether the publisher has stopped paying for any of these segments."""
     return any(
         entry.course == Course.LEAVING and entry.contract in books.contracts
         for segment_id in needs
@@ -147,18 +151,19 @@ def is_released(books: Books, needs: Needs) -> bool:
 
 
 def _is_living(books: Books, entry: SponsorEntry) -> bool:
-    """Whether the ledger would still make it longer: it ends a sponsor when the epoch after its last is closed."""
+    """Whether the sponsorship can still be extended: the ledger ends it when the epoch after its last is closed."""
     return end_of(books, entry) >= books.epoch
 
 
-# -- making it longer -------------------------------------------------------------------------------------------------------
+# -- extending terms --------------------------------------------------------------------------------------------------------
 
 
 def plan_segment(books: Books, segment_id: SegmentID, wish: Wish) -> Step | None:
-    """How a segment comes to be paid for as wished; None: it is already.
+    """The step that pays for a segment as wished; None if it is already paid.
 
     Raises:
-        TermOver: it cannot be renewed any more. UnavailableError: not by this contract.
+        TermOver: it can no longer be renewed.
+        UnavailableError: this contract cannot renew it.
     """
     segment = books.segments.get(segment_id)
     living = [] if segment is None else [entry for entry in segment.sponsors if _is_living(books, entry)]
@@ -184,14 +189,16 @@ def _pays(books: Books, contract_id: bytes) -> bool:
 
 
 def _joining(books: Books, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish) -> Step:
-    """Others pay for it, or this publisher for other stripes of it. Who joins pays for the term that his contract has then, so
-    that one is made shorter for it where less is wished."""
+    """Join as a sponsor of stripes that the publisher does not pay for yet.
+
+    A joining contract pays for its current term, so that term is shortened temporarily if less is wanted.
+    """
     contract_id = own[0].contract if own else wish.contract
     if not _pays(books, contract_id):
         raise UnavailableError(
             "part of it is paid for only by other publishers, and you have no contract to sponsor it with", hint=PUT_AGAIN
         )
-    begins = books.epoch + 2  # the next one, and an epoch may begin meanwhile
+    begins = books.epoch + 2  # the next epoch, plus one that may begin meanwhile
     usual, wanted = books.contracts[contract_id].term_epochs, max(1, wish.end_epoch - books.epoch)
     end = max(wish.end_epoch, begins + min(usual, wanted))
     entry = own[0] if own else SponsorEntry(contract_id, 0, segment.price, books.epoch, books.epoch, 0, 0)
@@ -200,13 +207,13 @@ def _joining(books: Books, segment_id: SegmentID, segment: Segment, own: Sequenc
 
 
 def _cost(books: Books, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:
-    """What the ledger takes at most to have `stripes` paid until `end`: as if every epoch since the last settlement was earned.
+    """The most that the ledger charges to pay `stripes` until `end`, assuming holders earned every unsettled epoch.
 
     Raises:
         UnavailableError: the price is above the contract's limit.
     """
     today = books.chain.lane(segment.role).price
-    price = today if entry.sealed else max(entry.price, today)  # what seals cost comes on top of the limit
+    price = today if entry.sealed else max(entry.price, today)  # the sealing surcharge is exempt from the limit
     limit = books.contracts[entry.contract].price_max
     if price > limit:
         raise UnavailableError(
@@ -230,7 +237,7 @@ def settled_before(segment: Segment, entry: SponsorEntry) -> int:
 
 
 def wishes(contents: Iterable[tuple[Needs, int, bytes]]) -> dict[SegmentID, Wish]:
-    """What contents, each with its (needs, wished end, contract), ask of every segment: the most that one of them does."""
+    """Combine the objects' (needs, wanted end, contract) per segment: the union of the stripes and the latest end."""
     found: dict[SegmentID, Wish] = {}
     for needs, end, contract in contents:
         for segment_id, stripes in needs.items():
@@ -239,14 +246,14 @@ def wishes(contents: Iterable[tuple[Needs, int, bytes]]) -> dict[SegmentID, Wish
     return found
 
 
-# -- what it costs, and what comes back -------------------------------------------------------------------------------------
+# -- costs and refunds ------------------------------------------------------------------------------------------------------
 
 
 def month_rents(books: Books, contents: Sequence[Needs]) -> list[int]:
-    """What each content costs in 30 days, fee included, base units.
+    """Each object's cost for 30 days, in base units and including the fee.
 
-    A stripe that several need is split among them, and one that is paid but needed by none (a sponsorship never shrinks) among
-    all that need its segment: the sum is what is paid.
+    A shared stripe is split among its objects. A paid stripe that none needs (a sponsorship never shrinks) is split among all
+    objects in its segment, so the costs add up to what is paid.
     """
     users: dict[SegmentID, list[int]] = {}
     for at, needs in enumerate(contents):
@@ -270,12 +277,12 @@ def month_rents(books: Books, contents: Sequence[Needs]) -> list[int]:
 
 
 def last_epoch_end(books: Books, entry: SponsorEntry) -> int:
-    """Where a sponsorship that is ended now ends: with the present epoch, or its first one."""
+    """The end epoch of a sponsorship that is cancelled now: it still pays for the present epoch, or for its first one."""
     return min(entry.end_epoch, max(entry.start_epoch, books.epoch) + 1)
 
 
 def refund(books: Books, segment: Segment, entry: SponsorEntry) -> int:
-    """About what comes back of a sponsorship that is ended now, base units: what its last epochs cost is taken off in full."""
+    """The estimated refund for cancelling a sponsorship now, in base units; its last epochs are charged in full."""
     size = rent.sponsored_bytes(segment.stripes, entry.stripes)
     due = rent.rent(size, entry.price, max(0, last_epoch_end(books, entry) - settled_before(segment, entry)))
     return max(0, entry.prepaid - due) + entry.reserve

@@ -14,13 +14,13 @@ from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS
 from dds.primitives.units import SLOT_BYTES_MIN
 from dds.protocol.popularity import DAY_MS, READ, idle_ms_min
 
-BACK_READS: Final = 3 * READ  # whole reads, faded, that bring content back from the archive
-ARCHIVED_BYTES_MIN: Final = ARCHIVE.k * SLOT_BYTES_MIN  # smaller data would be kept as 17 whole copies
+BACK_READS: Final = 3 * READ  # the decayed read count that restores content from the archive
+ARCHIVED_BYTES_MIN: Final = ARCHIVE.k * SLOT_BYTES_MIN  # smaller data would be stored as 17 full copies
 
 
 @dataclass(frozen=True, slots=True)
 class Tier:
-    """A class, and where its name does not say it, the geometry."""
+    """A class, with its geometry if the name does not imply one."""
 
     class_name: str
     k: int | None = None
@@ -35,14 +35,14 @@ STANDARD: Final = Tier("standard")
 
 @dataclass(frozen=True, slots=True)
 class Patience:
-    """How long content may lie unread before it goes to the archive."""
+    """How long content may stay unread before it is archived."""
 
-    days: int  # 0: for ever
-    by: str  # whose word that is
+    days: int  # 0: never archived
+    by: str  # the source of this setting
 
 
 def patience(rule_days: int | None, home_days: int) -> Patience:
-    """A rule of the class policy knows the content, so its word comes before the home's."""
+    """A rule of the class policy is specific to the content, so it overrides the home's setting."""
     if rule_days is not None:
         return Patience(rule_days, "its policy rule")
     return Patience(home_days, "config.toml")
@@ -50,7 +50,7 @@ def patience(rule_days: int | None, home_days: int) -> Patience:
 
 @dataclass(frozen=True, slots=True)
 class Recommendation:
-    """`to` is the present class where nothing is to be done; `k` and `m` where its name does not say them."""
+    """`to` is the current class if no move is needed; `k` and `m` are set if its name does not imply them."""
 
     to: str
     reason: str
@@ -59,13 +59,13 @@ class Recommendation:
 
 
 def idle_days(reads: int | None, since_ms: int, now_ms: int) -> int:
-    """Whole days since the last whole read, at least; since `since_ms` (put or moved) where that is later, or none is known."""
+    """A lower bound on the days since the last full read, capped at the days since `since_ms` (the put or the last move)."""
     known_ms = max(0, now_ms - since_ms)
     return min(known_ms, known_ms if reads is None else idle_ms_min(reads)) // DAY_MS
 
 
 def wants_move(reads: int, held_ms: int, after_ms: int, *, is_archived: bool) -> bool:
-    """A holder's vote, from its own count: it knows nothing of the time before it got its share."""
+    """A holder's vote, from its own read count, which starts when it got its share."""
     if is_archived:
         return reads >= BACK_READS
     return held_ms >= after_ms and idle_ms_min(reads) >= min(after_ms, idle_ms_min(0))
@@ -74,11 +74,12 @@ def wants_move(reads: int, held_ms: int, after_ms: int, *, is_archived: bool) ->
 def recommend(
     class_name: str, size_bytes: int, reads: int | None, idle: int, wait: Patience, before: Tier | None = None
 ) -> Recommendation:
-    """
+    """Recommend a class.
+
     Args:
-        reads: thousandths of reads, faded; None: nobody could be asked.
-        idle: days, as `idle_days` says.
-        before: what archived content was before; None: not known, or it was put there.
+        reads: the decayed count in thousandths of a read; None if no holder answered.
+        idle: days, from `idle_days`.
+        before: the class of archived content before it was moved; None if unknown, or if it was put there directly.
     """
     if reads is None:
         return Recommendation(class_name, "no holder reports its read count")

@@ -1,21 +1,20 @@
-"""One segment's upload, sans I/O: which fragment goes to which node, when to replace a node, when it is done.
+"""One segment's upload, sans I/O: which fragment goes to which node, when to replace a node, and when it is done.
 
-Every fragment index has one *lane*: the node that currently takes all of that index's fragments. A lane sends stripe after
-stripe, then commits; the upload is finished when all n lanes have committed (durable receipts). A lane whose node refuses,
-vanishes or straggles is given to the next spare, which takes the unsettled stripes first (they hold up the others, and are
-still encoded in memory), then those that it missed. No node stands for two indices of a segment; one that was replaced while
-it committed may hold that index unknown to us, so it comes back for another index only when nobody else is left.
+Every fragment index has one *lane*: the node that currently receives all of that index's fragments. A lane sends stripe after
+stripe, then commits; the upload is finished when all n lanes have committed (durable receipts). If a lane's node refuses, fails
+or straggles, the next spare takes over. It first gets the unsettled stripes, which hold up the others and are still in memory,
+then those that it missed. No node serves two indices of a segment. A node replaced during its commit may hold that index after
+all, so it gets another index only as a last resort.
 
-Nobody is given up for being slow: a straggler waits in reserve behind the fresh spares, so a busy machine does not use up a
-small network. A node that could not be reached or did not answer in time gets one more chance, after everybody else. When
-nobody is left but nodes that had theirs too, each gets a last one, after a pause: they may all have been slow to accept a
-connection for one and the same passing reason. One that refused or broke the protocol gets none.
+A slow node is never dropped: it waits behind the unused spares, so that a busy machine does not exhaust a small network. A node
+that was unreachable or timed out is retried once, after all others. If only such retried nodes are left, each gets a last try
+after a pause, since one transient cause may have hit them all. A node that refused or broke the protocol is not retried.
 
-The machine does not know bytes, sockets or clocks: the host performs `Send`, `Commit` and `Abandon` at once, reports back, and
-calls `tick` with its clock about every 50 ms. After `Abandon` it reports nothing more of that lane's requests; after `Failed`
-it drops whatever is in flight. A request without progress must time out and be reported as a failure: that is what
-moves a lane whose node hangs while no spare is left. The machine decides nothing about receipts' validity: an invalid one is
-reported as a failure. A batch of stripes (`stripes_per_batch`) is one stripe to the machine, numbered like its first.
+The host performs `Send`, `Commit` and `Abandon` at once, reports the results, and calls `tick` about every 50 ms. After
+`Abandon` it reports nothing more about that lane's requests; after `Failed` it drops everything in flight. It must report a
+request without progress as a failure after a timeout, or a hung node would block its lane when no spare is left. It also
+verifies receipts, and reports an invalid one as a failure. A batch of stripes (`stripes_per_batch`) counts as one stripe here,
+numbered like its first.
 """
 
 from __future__ import annotations
@@ -33,26 +32,26 @@ from dds.primitives.units import MIB
 from dds.wire.api import FRAME_BODY_BYTES_MAX
 
 SENDS_PER_LANE_MAX: Final = 2
-PIPELINED_S_MAX: Final = 2.0  # where requests take longer, a second one in the same lane only makes both later
+PIPELINED_S_MAX: Final = 2.0  # if requests take longer, a second one in the same lane only delays both
 STRAGGLER_FACTOR: Final = 6.0  # times the median of recent requests
-STRAGGLER_FACTOR_MIN: Final = 3.0  # holds beyond STRAGGLER_S_MAX, on a link so slow that every request takes longer
+STRAGGLER_FACTOR_MIN: Final = 3.0  # may exceed STRAGGLER_S_MAX, on a link so slow that every request takes longer
 STRAGGLER_S_MIN: Final = 1.5
 STRAGGLER_S_MAX: Final = 10.0
 DRAG_FACTOR: Final = 2.0  # a lane this many times slower than the median may not keep most of the others waiting
-SECOND_CHANCES_MAX: Final = 2  # how often a straggler may be put in another straggler's place
-FAILURES_MAX: Final = 3  # requests of one node that fail before it is asked no more
-LAST_CHANCE_FAILURES: Final = 2  # who failed so often is asked once more, after LAST_CHANCE_PAUSE_S, when nobody else is left
+SECOND_CHANCES_MAX: Final = 2  # how often a straggler may replace another straggler
+FAILURES_MAX: Final = 3  # failed requests after which a node is no longer used
+LAST_CHANCE_FAILURES: Final = 2  # after this many, a node is retried only as a last resort, after LAST_CHANCE_PAUSE_S
 LAST_CHANCE_PAUSE_S: Final = 3.0
 RECENT_MAX: Final = 64
 BATCH_BYTES_MAX: Final = 64 * MIB  # of all lanes together
 WINDOW_STRIPES_MIN: Final = 3  # 16 MiB each at 10+6
-BATCH_S_MAX: Final = 2.0  # that a batch takes on the link, and that it waits to be filled
+BATCH_S_MAX: Final = 2.0  # the longest that a batch takes to send, or waits to be filled
 
 
 class Failure(Enum):
     """Why a request to a node failed."""
 
-    REFUSED = "refused"  # it said no (full, not allowed): not asked again for this segment
+    REFUSED = "refused"  # full or not allowed; the node is not asked again for this segment
     UNREACHABLE = "unreachable"
     SLOW = "slow"
     BROKEN = "broke the protocol"
@@ -75,7 +74,7 @@ class Commit:
 
 @dataclass(frozen=True, slots=True)
 class Abandon:
-    """Cancel what is in flight to `node` for `index`; it may be told to forget what it staged."""
+    """Cancel the requests to `node` for `index`; the host may tell it to discard what it staged."""
 
     index: int
     node: NodeID
@@ -84,17 +83,16 @@ class Abandon:
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """Every lane that must have this stripe has it: its fragments need not be kept in memory (who comes late has them
-    encoded again)."""
+    """Enough lanes have this stripe, so its fragments can be freed. They are encoded again for a late lane."""
 
     stripe: int
 
 
 @dataclass(frozen=True, slots=True)
 class Enough:
-    """As many lanes as `--ack fast` waits for have committed; the others go on. Comes once, before `Finished`."""
+    """Enough lanes for `--ack fast` have committed; the others continue. Emitted once, before `Finished`."""
 
-    holders: tuple[NodeID, ...]  # that have committed, by index
+    holders: tuple[NodeID, ...]  # the nodes that have committed, in index order
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +117,7 @@ def enough_receipts(width: int, m: int) -> int:
 
 
 def stripes_per_batch(width: int, slot_bytes: int, link_bytes_per_s: float) -> int:
-    """How many stripes the host sends as one: each lane gets their fragments in a single request.
+    """How many stripes the host sends as one batch, in a single request per lane.
 
     A request costs a node more than a fragment's bytes do. But an interruption loses what is in flight, so a slow link sends
     stripes one by one.
@@ -138,7 +136,7 @@ class _Lane:
     index: int
     node: NodeID
     waiting: deque[int] = field(default_factory=deque)
-    missed: deque[int] = field(default_factory=deque)  # settled before this node took the lane: they hold up nobody
+    missed: deque[int] = field(default_factory=deque)  # settled before this node took the lane, so they block nothing
     flying: dict[int, float] = field(default_factory=dict)  # stripe -> when sent
     done: set[int] = field(default_factory=set)
     committing_since: float | None = None
@@ -146,8 +144,8 @@ class _Lane:
     answers: int = 0
     answers_s: float = 0.0  # sum of their durations
     answered_sent: float | None = None  # when the latest answered request was sent
-    held_s: float = 0.0  # for how long most others had nothing to do while this lane had
-    given_up: bool = False  # no node is left for it, and the others go on without it
+    held_s: float = 0.0  # how long this lane was busy while most others were idle
+    given_up: bool = False  # no node is left for it; the others continue without it
     rests_until: float = -inf  # its node failed repeatedly: nothing is sent before this instant
 
     def oldest(self) -> float | None:
@@ -177,7 +175,7 @@ class _Lane:
         self.committing_since = None
 
     def vouches(self, since: float) -> bool:
-        """Whether our own link was fit after `since`: it answered what was sent then, or has nothing left to answer."""
+        """Whether this lane shows that our own link worked after `since`: it answered a later request, or is idle."""
         if self.given_up:
             return False
         return self.answered_sent is not None and (self.answered_sent >= since or self.idle())
@@ -186,17 +184,17 @@ class _Lane:
 class SegmentUpload:
     """The lanes of one segment. Methods are events; each returns the effects to perform, in order.
 
-    With `enough`, `Enough` is told at that many commits, and as many lanes as may then still be missing hold up nothing: their
-    stripes settle without them, and while no node is left for them the others finish before the upload fails.
+    With `enough`, `Enough` is emitted after that many commits. The remaining number of lanes may lag without blocking: stripes
+    settle without them, and if no node is left for them, the others finish before the upload fails.
     """
 
     def __init__(self, chosen: Sequence[NodeID], spares: Sequence[NodeID], enough: int | None = None) -> None:
         assert len({*chosen, *spares}) == len(chosen) + len(spares), "a node may stand in the list once"
         self._lanes = [_Lane(index, node) for index, node in enumerate(chosen)]
-        self._reserve = list(spares)  # in the order they are to be asked
-        self._cuts: Counter[NodeID] = Counter()  # replaced as a straggler
+        self._reserve = list(spares)  # in order of preference
+        self._cuts: Counter[NodeID] = Counter()  # times replaced as a straggler
         self._failures: Counter[NodeID] = Counter()
-        self._bound: dict[NodeID, int] = {}  # asked to commit this index, so it may hold it whatever became of the answer
+        self._bound: dict[NodeID, int] = {}  # was asked to commit this index, so it may hold it even without an answer
         self._reasons: dict[NodeID, Failure] = {}
         self._widths: dict[int, int] = {}  # stripe -> number of fragments to stage
         self._settled: set[int] = set()
@@ -246,14 +244,14 @@ class SegmentUpload:
         return [*self._settle(stripe), *self._advance(lane, now)]
 
     def committed_by(self, index: int, node: NodeID, now: float) -> list[Effect]:
-        """A valid receipt arrived."""
+        """Record a valid receipt."""
         lane = self._lane(index, node)
         if lane is None or lane.committing_since is None or lane.committed:
             return []
         self._answered(lane, lane.committing_since, now)
         lane.committed = True
         effects: list[Effect] = []
-        if self.committed() == self._enough:  # a commit is never taken back, so the count passes here once
+        if self.committed() == self._enough:  # commits are never undone, so this happens once
             effects.append(Enough(tuple(each.node for each in self._lanes if each.committed)))
         return effects + self._ended()
 
@@ -273,9 +271,9 @@ class SegmentUpload:
         return [Abandon(index, node, why), *self._ended()]
 
     def tick(self, now: float, on_time: Collection[int] = ()) -> list[Effect]:
-        """Replace stragglers while there is anyone better to replace them with.
+        """Replace stragglers while better nodes are available.
 
-        `on_time`: indices whose node is not lagging (scheduling.py). Whatever they have waited for was on our side.
+        `on_time`: indices whose node is not lagging (scheduling.py), so that any delay was on our side.
         """
         if self._over:
             return []
@@ -306,12 +304,12 @@ class SegmentUpload:
     # -- decisions ------------------------------------------------------------------------------------------------------
 
     def _lane(self, index: int, node: NodeID) -> _Lane | None:
-        """The lane if that node still has it; late news of a replaced node is ignored."""
+        """The lane, if it still belongs to this node; late reports from a replaced node are ignored."""
         lane = self._lanes[index]
         return lane if lane.node == node and not self._over and not lane.given_up else None
 
     def _ended(self) -> list[Effect]:
-        """The end, if this is it: every lane has committed, or no node is left for more lanes than may be missing."""
+        """End the upload if every lane has committed or failed, or if more lanes have failed than may be missing."""
         missing = tuple(lane.index for lane in self._lanes if lane.given_up)
         going_on = len(missing) <= self._lacking_max and not all(lane.committed or lane.given_up for lane in self._lanes)
         if going_on:
@@ -370,11 +368,11 @@ class SegmentUpload:
         return sum(each.vouches(oldest) for each in self._lanes if each is not lane) >= len(self._lanes) // 3
 
     def _spare_for(self, lane: _Lane, nodes: Sequence[NodeID]) -> NodeID | None:
-        """The best of `nodes` for the lane: not committed to another index, the least failed, the least slow, the first."""
+        """Choose a spare: first not bound to another index, then by fewest failures, fewest replacements, and order."""
         return min(nodes, key=lambda n: (self._is_bound(n, lane), self._failures[n], self._cuts[n]), default=None)
 
     def _may_relieve(self, node: NodeID, lane: _Lane) -> bool:
-        """Whether the node may take a straggler's lane, which still has somebody."""
+        """Whether the node is good enough to replace a straggler that still works."""
         return not self._failures[node] and self._cuts[node] <= SECOND_CHANCES_MAX and not self._is_bound(node, lane)
 
     def _is_bound(self, node: NodeID, lane: _Lane) -> bool:

@@ -17,12 +17,12 @@ from typing import Final
 
 from dds.primitives.units import KIB, MIB
 
-BURST_BYTES: Final = 256 * MIB  # an account holds no more, and begins with it
+BURST_BYTES: Final = 256 * MIB  # an account's initial and maximum balance
 FETCHED_PER_SERVED: Final = 4
 REFILL_BYTES_PER_S: Final = 256 * KIB
-READERS_SHARE: Final = 4  # a reader's own burst and refill are those of all, divided by this
-READERS_MAX: Final = 1024  # accounts; beyond them the one that was used least recently is forgotten
-IPV6_PREFIX_BITS: Final = 64  # what one subscriber has
+READERS_SHARE: Final = 4  # a reader gets 1/4 of the total burst and refill
+READERS_MAX: Final = 1024  # accounts; beyond this, the least recently used is dropped
+IPV6_PREFIX_BITS: Final = 64  # the prefix of one subscriber
 
 
 @dataclass(slots=True)
@@ -41,7 +41,7 @@ class _Account:
 
 
 class WarmingBudget:
-    """One edge's. Readers are named by `account_of`."""
+    """One edge's budget. Readers are identified by `account_of`."""
 
     def __init__(self) -> None:
         self._all = _Account(BURST_BYTES, REFILL_BYTES_PER_S, BURST_BYTES, 0.0)
@@ -49,17 +49,17 @@ class WarmingBudget:
 
     @property
     def left_bytes(self) -> int:
-        """Of all readers together, when it was last looked at; below 0 where blocks were larger than thought."""
+        """The total balance at the last update; negative if blocks were larger than estimated."""
         return int(self._all.level)
 
     def served(self, reader: str, byte_count: int, now_s: float) -> None:
-        """A reader got bytes: for that the edge is there, and may fetch more."""
+        """Credit the budget for bytes served to a reader."""
         for account in (self._all, self._account(reader, now_s)):
             account.refill(now_s)
             account.add(FETCHED_PER_SERVED * byte_count)
 
     def spend(self, readers: Iterable[str], byte_count: int, now_s: float) -> str | None:
-        """Take bytes from the first of these readers whose account has them, and from that of all; None: they cannot be had."""
+        """Debit the total and the first of these readers that can afford it; return that reader, or None."""
         self._all.refill(now_s)
         if self._all.level < byte_count:
             return None
@@ -73,7 +73,7 @@ class WarmingBudget:
         return None
 
     def settle(self, reader: str, byte_count: int, now_s: float) -> None:
-        """Give back what was spent and not needed; a negative number takes what was needed beyond it."""
+        """Refund unused bytes; a negative count debits an overrun."""
         for account in (self._all, self._account(reader, now_s)):
             account.add(byte_count)
 
@@ -89,7 +89,7 @@ class WarmingBudget:
 
 
 def account_of(address: str) -> str:
-    """Who a reader is to the budget: where its connection comes from. Keys cost nothing, so they are not what is counted."""
+    """Identify a reader by its source address, since keys are free to create."""
     try:
         found = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:

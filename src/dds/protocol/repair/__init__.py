@@ -1,1 +1,1 @@
-"""Every repair decision, without I/O: who is absent, what is due, whose turn it is, and in which order to work."""
+"""Repair decisions, without I/O: which nodes are absent, which segments are due, who repairs them, and in which order."""

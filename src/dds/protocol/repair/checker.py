@@ -1,9 +1,9 @@
-"""The checker: which of the segments that a node holds it is to repair in this epoch.
+"""The checker: finds the segments that a node must repair in this epoch, among those that it holds.
 
     rows (who holds each segment) + absences (who is gone, the brake) -> health -> due? -> this node's turn? -> the queue
 
-A node and the simulator run this same code. One pass over the rows; memory grows only with what is queued. Does not read the
-ledger, and repairs nothing. Source: docs/spec/repair.md, "Automatic repair".
+Nodes and the simulator run the same code. It makes one pass over the rows, and its memory grows only with the queue. It neither
+reads the ledger nor repairs. Source: docs/spec/repair.md, "Automatic repair".
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dds.protocol.repair.health import judge
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.protocol.repair.queue import RepairQueue
 
-HOPELESS_LISTED_MAX: Final = 4096  # in the queue, for reports; all are counted
+HOPELESS_LISTED_MAX: Final = 4096  # unavailable segments queued for reports; all are counted
 
 
 class Task(NamedTuple):
@@ -31,12 +31,12 @@ class Task(NamedTuple):
     urgency: Urgency
     risk: tuple[int, int]
     missed_epochs: int = 0  # by the holder that has been gone longest
-    occasion: int = 0  # changes with the holders, with who of them is gone, and with the turn
+    occasion: int = 0  # changes with the holders, their absences, and the turn
 
 
 @dataclass(slots=True)
 class Findings:
-    """Of one pass."""
+    """The results of one pass."""
 
     health: Counter[Urgency] = field(default_factory=Counter)
     tasks: dict[SegmentID, Task] = field(default_factory=dict)
@@ -44,14 +44,13 @@ class Findings:
 
 @dataclass(slots=True)
 class Checker:
-    """`check` once an epoch. A worker takes an entry from `queue`, asks `is_due` with the ledger's present row, and calls
-    `finish`."""
+    """Call `check` once per epoch. A worker takes an entry from `queue`, checks `is_due` on a fresh row, and calls `finish`."""
 
     node_id: NodeID
     absences: Absences = field(default_factory=Absences)
     queue: RepairQueue = field(default_factory=RepairQueue)
-    findings: Findings = field(default_factory=Findings)  # the last
-    _finished: dict[SegmentID, int] = field(default_factory=dict)  # on which occasion
+    findings: Findings = field(default_factory=Findings)  # of the last pass
+    _finished: dict[SegmentID, int] = field(default_factory=dict)  # the `occasion` of each finished task
 
     def check(self, rows: Iterable[Row], epoch: int, now_ms: int) -> list[Task]:
         """`select` and `enqueue` in one step."""
@@ -72,10 +71,10 @@ class Checker:
         return found
 
     def enqueue(self, found: Findings, now_ms: int) -> list[Task]:
-        """Make the queue what was found; returns the repairs that are new in it.
+        """Update the queue to match the findings; return the newly queued repairs.
 
-        A segment that was finished stays out until its occasion changes. Where holders miss audits only because the ledger is
-        overloaded, inspecting all their segments in every epoch would keep it overloaded.
+        A finished segment stays out until its occasion changes. If holders miss audits only because the ledger is overloaded,
+        inspecting all their segments in every epoch would keep it overloaded.
         """
         self.findings, tasks = found, found.tasks
         self._finished = {each: was for each, was in self._finished.items() if each in tasks and tasks[each].occasion == was}
@@ -90,13 +89,13 @@ class Checker:
         return new
 
     def is_due(self, row: Row | None) -> bool:
-        """Whether a segment with these holders is worth a repair now. Rows age: another node may have repaired it since."""
+        """Whether a segment with these holders needs repair now. Another node may have repaired it since it was queued."""
         if row is None:
             return False
         return self._verdict(row.k, len(row.holders), len(self._lost(row)))[1]
 
     def finish(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
-        """A worker has finished the entry that it took. `problem`: why the segment still needs repair, if it does."""
+        """Report on a taken entry. `problem` says why the segment still needs repair, or is empty."""
         if problem:
             self.queue.failed(segment_id, problem, now_ms)
             return
@@ -116,7 +115,7 @@ class Checker:
         return health, self.absences.policy.is_due(health, missing, self.absences.silent_ppm)
 
     def _own_task(self, row: Row, epoch: int) -> Task | None:
-        """None too for a row that names a node whose entry has not been read yet: the next check has it."""
+        """None if it is another node's turn, or if a node's entry has not been read yet; the next check will have it."""
         members, missed = self.absences.members, self.absences.silent
         if not members.keys() >= row.named:
             return None

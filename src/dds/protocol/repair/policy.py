@@ -1,11 +1,11 @@
 """When a segment that lost fragments is repaired, and which one first.
 
-Moving data costs a network more than waiting, so a segment waits until several fragments are missing: one read of k fragments
-then restores all of them. How long it may wait follows from how many more it could lose. When much of the network falls silent
-at once, an outage is likelier than so many failed disks: then only endangered segments are repaired (the brake).
+Repair is lazy: a segment waits until several fragments are missing, so that one read of k fragments restores them all. How long
+it may wait depends on how many more it can lose. If much of the network goes offline at once, an outage is likelier than that
+many failed disks, and only endangered segments are repaired (the brake).
 
-Decides from counts alone, so that nodes, a home's daemon, the simulator and `dds plan` agree. Does not decide who is gone
-(absence.py) or whose turn it is (health.py). Source: docs/spec/repair.md, "When" and "The outage brake".
+Decides from counts alone, so that nodes, a home's daemon, the simulator and `dds plan` agree. absence.py decides which nodes
+are gone, and health.py picks the repairer. Source: docs/spec/repair.md, "When" and "The outage brake".
 """
 
 from __future__ import annotations
@@ -20,32 +20,32 @@ from dds.ledger.params import Params
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 
-MASS_PPM: Final = 100_000  # of the live nodes, recently silent: more than ever fail independently
+MASS_PPM: Final = 100_000  # of live nodes recently offline: more than ever fail independently
 MASS_NODES_MIN: Final = 3  # fewer are no outage, however small the network
-BRAKE_PERIODS: Final = 3  # times `down_epochs`: for so long a silent node counts for the brake
-PUBLISHER_WAIT_MS: Final = 4 * 3_600_000  # of a home, where nobody pays: a silent holder may return
-PUBLISHER_WAIT_EPOCHS: Final = 24  # of a home, on a ledger: the nodes repair it meanwhile
+BRAKE_PERIODS: Final = 3  # an offline node counts toward the brake for this many times `down_epochs`
+PUBLISHER_WAIT_MS: Final = 4 * 3_600_000  # a home's wait without a ledger: an unreachable holder may return
+PUBLISHER_WAIT_EPOCHS: Final = 24  # a home's wait with a ledger: the nodes repair meanwhile
 
 
 class Urgency(IntEnum):
-    """The higher the sooner."""
+    """Higher values are repaired sooner."""
 
     WHOLE = 0  # nothing is missing
-    WAITING = 1  # something is, and it is not worth moving data yet
-    DUE = 2  # enough is missing that one repair gives much back
-    URGENT = 3  # before all that is only due, and also while much of the network is silent
-    AT_ONCE = 4  # the next loss but one could be the last
-    HOPELESS = 5  # too few are left; it comes back when its holders do
+    WAITING = 1  # too little is missing to be worth a repair
+    DUE = 2  # enough is missing to be worth a repair
+    URGENT = 3  # repaired before DUE, and also during an outage
+    AT_ONCE = 4  # two more losses could destroy the segment
+    HOPELESS = 5  # unavailable until holders return
 
     @property
     def text(self) -> str:
-        """As people, metrics and JSON have it: `at-once`."""
+        """The name in messages, metrics and JSON: `at-once`."""
         return self.name.lower().replace("_", "-")
 
 
 @dataclass(frozen=True, slots=True)
 class Levels:
-    """How many fragments are left, at most, when a segment is due, urgent, and to be repaired at once."""
+    """The numbers of remaining fragments at which a segment becomes due, urgent, and to be repaired at once."""
 
     due: int
     urgent: int
@@ -61,7 +61,7 @@ def levels(k: int, m: int) -> Levels:
 
 
 def urgency(k: int, m: int, there: int) -> Urgency:
-    """Of a segment that has `there` different fragments left, of k + m."""
+    """The urgency of a segment with `there` distinct fragments left, out of k + m."""
     if there >= k + m:
         return Urgency.WHOLE
     if there < k:
@@ -75,8 +75,7 @@ def urgency(k: int, m: int, there: int) -> Urgency:
 
 
 def is_worth_it(found: Urgency, silent_ppm: int, *, eager: bool = False) -> bool:
-    """Whether to repair now. `silent_ppm`: how many of the live nodes fell silent recently. `eager`: do not wait for more
-    losses."""
+    """Whether to repair now. `silent_ppm`: the share of live nodes recently offline. `eager`: do not wait for more losses."""
     if found in (Urgency.WHOLE, Urgency.HOPELESS):
         return False
     if silent_ppm >= MASS_PPM:
@@ -86,16 +85,16 @@ def is_worth_it(found: Urgency, silent_ppm: int, *, eager: bool = False) -> bool
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """What an operator may set: `repair_after_losses` and `repair_brake_periods` of node.toml."""
+    """The operator's settings `repair_after_losses` and `repair_brake_periods` in node.toml."""
 
-    after_losses: int = 0  # so many missing fragments make a segment due at the latest; 0: as `levels` says
+    after_losses: int = 0  # this many missing fragments always make a segment due; 0: use `levels`
     brake_periods: int = BRAKE_PERIODS  # 0: no brake
 
     def is_due(self, found: Urgency, missing: int, silent_ppm: int) -> bool:
         return is_worth_it(found, silent_ppm, eager=0 < self.after_losses <= missing)
 
     def brake_epochs(self, params: Params) -> int:
-        """A node that has missed more epochs in a row is a loss like any other, and no sign of an outage."""
+        """A node that has missed more epochs in a row than this is an ordinary loss, not a sign of an outage."""
         return self.brake_periods * params.down_epochs
 
 
@@ -106,8 +105,10 @@ def publisher_repairs(found: Urgency, lacking_ms: int, epoch_ms: int | None, sil
 
 
 def risk(k: int, there: int, places: Iterable[Hashable]) -> tuple[int, int]:
-    """To sort by, the most endangered first: what is left after the worst single blow to one place (a region, an operator, a
-    subnet), then what is left now. `places`: one for each fragment that is there, of each kind of place."""
+    """A sort key, most endangered first: the spare fragments after losing the worst single place, then the spare ones now.
+
+    `places` lists the region, operator and subnet of each remaining fragment.
+    """
     counts = Counter(places)
     worst = max(counts.values(), default=0)
     return there - worst - k, there - k

@@ -1,8 +1,8 @@
-"""The segments that one repairer has to work on: the most endangered first, failed ones after a delay, unavailable ones apart.
+"""One repairer's queue: the most endangered segments first, failed ones after a delay, and unavailable ones set aside.
 
-Every entry is filed in one of four places: ready (by priority, of which there are few), delayed (a heap by time), taken, or
-hopeless. So no operation looks through the queue. Does not decide whether a segment needs repair (checker.py).
-Time is passed in. Source: docs/spec/repair.md, "The queue".
+Every entry is in one of four places: ready (one FIFO per priority, of which there are few), delayed (a heap by time), taken, or
+unavailable. So no operation scans the queue. checker.py decides whether a segment needs repair. Time is passed in.
+Source: docs/spec/repair.md, "The queue".
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from dds.protocol.repair.policy import Urgency
 
 RETRY_MS_MIN: Final = 30_000
 RETRY_MS_MAX: Final = 6 * 3_600_000
-ENTRIES_MAX: Final = 1 << 18  # beyond them the least endangered are left to the next check
+ENTRIES_MAX: Final = 1 << 18  # beyond this, the least endangered wait for the next check
 
 Priority = tuple[int, tuple[int, int]]  # the lowest comes first
 
 
 @dataclass(slots=True)
 class Entry:
-    """One segment. `risk`: as `policy.risk` gives it. Only the queue changes an entry."""
+    """One segment; `risk` comes from `policy.risk`. Only the queue changes an entry."""
 
     segment_id: SegmentID
     urgency: Urgency
@@ -41,7 +41,7 @@ class Entry:
 
     @property
     def rank(self) -> tuple[int, tuple[int, int], int, bytes]:
-        """For listing."""
+        """The sort key for listings."""
         return -self.urgency, self.risk, self.since_ms, self.segment_id
 
 
@@ -50,7 +50,7 @@ Line = OrderedDict[SegmentID, Entry]  # unlike a dict, it finds its first item a
 
 @dataclass(slots=True)
 class RepairQueue:
-    """`see` whatever a check found; `take` an entry and, when its repair is over, call `done` or `failed`."""
+    """`see` each result of a check; `take` an entry and, after its repair, call `done` or `failed`."""
 
     retry_ms_min: int = RETRY_MS_MIN
     entries: dict[SegmentID, Entry] = field(default_factory=dict)
@@ -58,11 +58,11 @@ class RepairQueue:
     _ready: dict[Priority, Line] = field(default_factory=dict)  # no line is empty
     _hopeless: Line = field(default_factory=OrderedDict)
     _delayed: Line = field(default_factory=OrderedDict)
-    _alarms: list[tuple[int, SegmentID]] = field(default_factory=list)  # heap over the delayed; may have outdated items
+    _alarms: list[tuple[int, SegmentID]] = field(default_factory=list)  # a heap of delayed entries; some may be stale
     _latest_ms: int = 0  # no delayed entry waits longer
 
     def see(self, segment_id: SegmentID, urgency: Urgency, risk: tuple[int, int], now_ms: int) -> None:
-        """What is known of a segment now. One that needs no repair leaves the queue; one that was hopeless may return."""
+        """Update a segment's state. One that needs no repair leaves the queue; an unavailable one may become ready again."""
         found = self.entries.get(segment_id)
         if urgency <= Urgency.WAITING:
             self._remove(segment_id)
@@ -81,7 +81,7 @@ class RepairQueue:
             self._file(found)
 
     def take(self, now_ms: int) -> Entry | None:
-        """The next one to repair; it is not given out again until it is done or has failed."""
+        """The next entry to repair; it is not returned again until `done` or `failed` is called."""
         self._wake(now_ms)
         if not self._ready:
             return None
@@ -91,11 +91,11 @@ class RepairQueue:
         return found
 
     def next_ms(self) -> int | None:
-        """When the next one may be taken; None if none waits."""
+        """When the next entry can be taken; None if none is waiting."""
         return 0 if self._ready else self._next_alarm_ms()
 
     def is_busy(self, now_ms: int) -> bool:
-        """Whether something is being repaired, or could be."""
+        """Whether a repair is running or ready."""
         self._wake(now_ms)
         return bool(self._taken or self._ready)
 
@@ -104,7 +104,7 @@ class RepairQueue:
         self._taken.discard(segment_id)
 
     def failed(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
-        """It is tried again later; the delay doubles with each failure."""
+        """Schedule a retry; the delay doubles with each failure."""
         self._taken.discard(segment_id)
         found = self.entries.get(segment_id)
         if found is not None:
@@ -114,7 +114,7 @@ class RepairQueue:
             self._file(found)
 
     def hopeless(self) -> list[Entry]:
-        """What nobody can repair now."""
+        """The unavailable segments, which cannot be repaired now."""
         return sorted(self._hopeless.values(), key=lambda each: each.rank)
 
     def head(self, count: int) -> list[Entry]:
@@ -167,7 +167,7 @@ class RepairQueue:
         return None
 
     def _wake(self, now_ms: int) -> None:
-        """Delayed entries whose time has come are ready, and so are those that a clock which was ahead has put off."""
+        """Move due entries to ready, and also those that were delayed while the clock was ahead."""
         while (at_ms := self._next_alarm_ms()) is not None and at_ms <= now_ms:
             self._make_ready(self._delayed.pop(heappop(self._alarms)[1]))
         if self._latest_ms > now_ms + RETRY_MS_MAX:
@@ -176,7 +176,7 @@ class RepairQueue:
                 self._make_ready(self._delayed.pop(entry.segment_id))
 
     def _drop_least(self) -> None:
-        """A hopeless entry only serves a report, so it never displaces one that can be repaired."""
+        """An unavailable entry only serves reports, so it never displaces one that can be repaired."""
         line = self._hopeless or (self._ready[max(self._ready)] if self._ready else self._delayed)
         if line:
             self._remove(next(reversed(line)))
