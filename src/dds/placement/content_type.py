@@ -2,7 +2,7 @@
 
 Decides the same on every machine and with every version of Python: no system's table is asked, and no byte of the file is
 read. What the table does not know is `application/octet-stream`. Does not decide what follows from a type (policy.py).
-Source: docs/spec/policy.md, "Content types".
+Source: docs/manual/configuration.md, "policy.toml".
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Defines the syntax of policy files, the rule order, and the explanation for rules that did not match. Classes are defined in
 erasure/geometry.py; callers gather the facts and load the file. The built-in rules are in policy.toml next to this file. An
 explicitly chosen class bypasses the policy.
-Source: docs/spec/policy.md.
+Source: docs/manual/configuration.md, "policy.toml".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The node role for each class: archive nodes store the archive class, and storage nodes all others.
 
 Also words the errors for a network that is too small for a class. erasure/geometry.py defines how many nodes a class needs.
-Source: docs/spec/placement.md, "Who may be drawn".
+Source: docs/spec/placement.md, "Candidates".
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 This is the only place where "auto" becomes a class. It also explains the choice without storing anything (`dds put --explain`).
 The rules are in placement/policy.py and storage/homes/policy_file.py.
-Source: docs/spec/policy.md.
+Source: docs/manual/classes.md, "Choosing by policy".
 """
 
 from __future__ import annotations

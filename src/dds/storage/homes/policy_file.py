@@ -1,7 +1,7 @@
 """Loads the class policy: the home's policy.toml, or else the built-in one.
 
 placement/policy.py defines the rules.
-Source: docs/spec/policy.md.
+Source: docs/manual/configuration.md, "policy.toml".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Inspects a local source before it is read: its name, type and size for the class policy, and warnings for the user.
 
 A directory's type and size are those of the files that a put would include. Files that report their size are not read.
-Source: docs/spec/policy.md, "Facts".
+Source: docs/manual/configuration.md, "policy.toml".
 """
 
 from __future__ import annotations
