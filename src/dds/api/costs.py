@@ -13,8 +13,9 @@ from dds.storage.homes.home import Home
 
 @contextmanager
 def accepting(home: Home, max_cost: str | int | None, what: str) -> Iterator[Callable[[Priced], bool]]:
-    """Yields a callback that accepts a quote, or raises an error that states the price. `max_cost` also limits the block as a
-    whole, however many quotes it accepts."""
+    """Yield a callback that accepts a quote, or raises an error that states the price. `max_cost` also limits the total of all
+    quotes accepted inside the block.
+    """
     if isinstance(max_cost, bool) or not isinstance(max_cost, str | int | None):
         raise InputError("max_cost must be a string or an integer", hint='max_cost="0.5" (tokens), or max_cost=quote.cost')
     limit = parse_tokens(max_cost) if isinstance(max_cost, str) else max_cost

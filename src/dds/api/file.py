@@ -16,7 +16,7 @@ WHENCE: Final = (io.SEEK_SET, io.SEEK_CUR, io.SEEK_END)
 
 
 class File:
-    """What `Client.open` returns. Calls of `read_range` may run concurrently; `read` and `seek` share one position.
+    """The file returned by `Client.open`. Calls of `read_range` may run concurrently; `read` and `seek` share one position.
 
     Attributes:
         kind: "file", "directory" or "symlink".

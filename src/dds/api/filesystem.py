@@ -99,7 +99,7 @@ class _Session:
         return rows
 
     async def _target(self, path: str) -> File | None:
-        """What a symbolic link is listed as; None for a directory above it, which would make a recursive listing endless."""
+        """Return a symbolic link's target. None for a parent directory, which would make a recursive listing endless."""
         target = await self.lookup(path)
         if target.kind == "directory":
             link = parse_path(await self._resolve(path))

@@ -33,7 +33,7 @@ Source = str | os.PathLike[str] | bytes | bytearray | memoryview | BinaryIO | As
 
 
 def local_path(given: str | os.PathLike[str]) -> Path:
-    """With a leading `~` expanded, unless the current directory has an entry of that very name."""
+    """Expand a leading `~`, unless the current directory has an entry of that exact name."""
     path = Path(given)
     return path if path.parts and os.path.lexists(path.parts[0]) else Path(os.path.expanduser(path))
 

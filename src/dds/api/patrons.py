@@ -83,7 +83,7 @@ async def endow(client: ClientSession, target: CID | str, amount: object) -> End
 async def renew(
     client: ClientSession, targets: Sequence[CID | str], term: str, confirm: Callable[[RenewalOffer], bool]
 ) -> RenewalResult:
-    """`targets`: as of `endow`."""
+    """`targets`: as in `endow`."""
     from dds.client.sites.by_address import renew_with_sites
 
     contents, addresses = (

@@ -124,28 +124,28 @@ class Renewed:
 
 @dataclass(frozen=True, slots=True)
 class Sponsorship:
-    """What this account pays for everybody's reads of one object."""
+    """This account's sponsorship of everybody's reads of one object."""
 
     content: str
     given: int
     spent: int  # claimed by nodes
     left: int
-    available: int  # of what is left: released already, so nodes can claim it now
-    returned: int  # to the account
-    operator_share_max: int  # the most that the present nodes of one operator can still claim
+    available: int  # the part of `left` that is released, so that nodes can claim it now
+    returned: int  # refunded to the account
+    operator_share_max: int  # the most that one operator's current nodes can still claim
     state: str  # "running", "stopped" or "closed"
-    refund_epoch: int | None = None  # of a stopped one: from when on the rest can be taken back
+    refund_epoch: int | None = None  # once stopped: the epoch from which the rest can be refunded
 
 
 @dataclass(frozen=True, slots=True)
 class Endowed:
-    """The endowment of one object, with the gifts of everybody."""
+    """The endowment of one object, including everybody's gifts."""
 
     content: str
     contract: str
     given: int
     spent: int
-    pool: int  # what is left
+    pool: int  # the remaining funds
 
 
 @dataclass(frozen=True, slots=True)

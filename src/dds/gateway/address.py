@@ -1,11 +1,11 @@
-"""From the address that was asked for to a content and a path in it.
+"""Maps a request's URL to an object and a path in it.
 
-    http://127.0.0.1:8080/ipfs/CID/path          all contents share one origin
-    http://CID.ipfs.localhost:8080/path          each content is an origin of its own
-    http://localhost:8080/ipfs/CID/path          leads there
-    /ipns/NAME/path, NAME.ipns.localhost         the same by a name (names.py)
+    http://127.0.0.1:8080/ipfs/CID/path          all objects share one origin
+    http://CID.ipfs.localhost:8080/path          each object has its own origin
+    http://localhost:8080/ipfs/CID/path          redirects there
+    /ipns/NAME/path, NAME.ipns.localhost         the same by name (names.py)
 
-Decides what a request means and where it is sent on to. Does not decide what is answered (server.py) nor read anything.
+Decides what a request means and where it is redirected. It reads nothing; server.py responds.
 Source: the IPFS specifications of the path gateway and the subdomain gateway.
 """
 
@@ -24,45 +24,46 @@ from dds.primitives.errors import InputError
 from dds.primitives.foreign_cid import cid_in_text, read_spelled_cid
 from dds.primitives.ipns_names import label_of, read_name
 
-LABEL_CHARS_MAX: Final = 63  # of one part of a host's name
+LABEL_CHARS_MAX: Final = 63  # for one label of a host name
 PATH_NAMES_MAX: Final = 512
 _PATH_SAFE: Final = "!$&'()*+,;=:@"  # besides letters, digits and -._~
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A content and a path in it. `prefix`: what stands before the path in addresses here, "/ipfs/CID" or nothing.
-    `parent`: scheme-less address of the gateway that a subdomain belongs to, for links to other contents."""
+    """An object and a path in it. `prefix` precedes the path in URLs: "/ipfs/CID" or empty. `parent`: the address, without a
+    scheme, of the gateway that a subdomain belongs to, for links to other objects.
+    """
 
     root: CID
-    spelled: bytes  # the same as it was asked for, perhaps of version 0
+    spelled: bytes  # the CID as requested, possibly version 0
     names: tuple[bytes, ...]
     has_slash: bool
     prefix: str = ""
     parent: str = ""
-    name: str = ""  # under /ipns/, that it was asked for by
-    base: tuple[bytes, ...] = ()  # the path in the content that the name stands for: `names` begin there
-    ttl_s: int = 0  # for how long the name's word may be kept
+    name: str = ""  # the /ipns/ name in the request
+    base: tuple[bytes, ...] = ()  # the path that the name points to; `names` are relative to it
+    ttl_s: int = 0  # how long the name's value may be cached
 
     @property
     def is_isolated(self) -> bool:
-        """Whether the content has its origin for itself."""
+        """Whether the object has its own origin."""
         return not self.prefix
 
     @property
     def shown(self) -> str:
-        """The content path, as it is told in headers."""
+        """The content path for response headers."""
         top = f"/ipns/{self.name}" if self.name else f"/ipfs/{cid_in_text(self.spelled)}"
         return top + path_text(self.names, has_slash=self.has_slash)
 
     def address(self, names: Sequence[bytes], *, has_slash: bool = False) -> str:
-        """Of another path in the same content."""
+        """Return the URL path of another path in the same object."""
         return self.prefix + path_text(names, has_slash=has_slash)
 
 
 @dataclass(frozen=True, slots=True)
 class Named:
-    """A Place whose content is yet to be found out."""
+    """A Place whose name is not resolved yet."""
 
     name: str
     names: tuple[bytes, ...]
@@ -73,7 +74,7 @@ class Named:
 
 @dataclass(frozen=True, slots=True)
 class Elsewhere:
-    """The address to go to instead."""
+    """A redirect."""
 
     location: str
     status: int = 301
@@ -91,12 +92,12 @@ def path_text(names: Sequence[bytes], *, has_slash: bool = False) -> str:
 
 
 def is_of_content(host: str, domains: Collection[str]) -> bool:
-    """Whether a host's name is the origin of one content."""
+    """Whether a host name is the origin of one object."""
     return _subdomain(split_host(host)[0], domains) is not None
 
 
 def _subdomain(name: str, domains: Collection[str]) -> tuple[str, str, str] | None:
-    """Of `LABEL.KIND.DOMAIN`, these three."""
+    """Split `LABEL.KIND.DOMAIN` into its three parts."""
     for kind in ("ipfs", "ipns"):
         if f".{kind}." in name:
             for domain in domains:
@@ -106,21 +107,17 @@ def _subdomain(name: str, domains: Collection[str]) -> tuple[str, str, str] | No
 
 
 def at_own_origin(name: str, target: str, parent: str) -> Named:
-    """What is asked for of a host that stands for a name.
-
-    Raises:
-        Refusal: it is no path.
-    """
+    """Parse a request to a host that stands for a name. Raises Refusal if the path is invalid."""
     path = target.partition("?")[0]
     names = names_of(path)
     return Named(name, names, path.endswith("/") or not names, parent=parent)
 
 
 def read_address(target: str, host: str, domains: Collection[str], scheme: str = "http") -> Place | Named | Elsewhere | Front:
-    """`target`: path and query as they came; `host`: with its port. Below `domains` contents have names of their own.
+    """Parse a request. `target`: the raw path and query. `host` includes the port. Objects get subdomains of `domains`.
 
     Raises:
-        Refusal: it leads to no content.
+        Refusal: the URL names no content.
     """
     path, _, query = target.partition("?")
     name, port = split_host(host)
@@ -160,7 +157,7 @@ def _of_subdomain(label: str, kind: str, path: str, query: str, parent: str, sch
             return _moved(f"{scheme}://{_label(called)}.ipns.{parent}", names, path, query)
         return at_own_origin(called, path, parent)
     cid, spelled = _content(label, f"/ipfs/{label}", is_label=True)
-    if label != cid_text(cid):  # one content has one origin, however it is spelled
+    if label != cid_text(cid):  # one origin per object, however its CID is spelled
         return _moved(f"{scheme}://{cid_text(cid)}.ipfs.{parent}", names, path, query)
     return Place(cid, spelled, names, path.endswith("/") or not names, parent=parent)
 
@@ -185,7 +182,7 @@ def _label(name: str) -> str:
 
 
 def _of_uri(uri: str) -> Elsewhere:
-    """What a browser hands over that was told to open ipfs:// here, or a person typed."""
+    """Redirect a URI that a browser's ipfs:// handler passed on, or that a user typed."""
     if named := re.match(r"(?:ipns://|/ipns/)([^/?#]*)([^?#]*)", uri):
         return Elsewhere(f"/ipns/{_name(named[1])}{path_text(names_of(named[2]))}")
     try:
@@ -193,7 +190,7 @@ def _of_uri(uri: str) -> Elsewhere:
     except InputError as error:
         raise Refusal(400, error.message, error.hint or "") from None
     path = link.path.encode("utf-8", "surrogateescape")
-    spelled = re.match(r"(?:ipfs://)?(Qm\w{44})(?=[/?#]|$)", uri)  # as whoever asks knows it
+    spelled = re.match(r"(?:ipfs://)?(Qm\w{44})(?=[/?#]|$)", uri)  # keep the requester's spelling
     name = spelled[1] if spelled else cid_text(link.cid)
     return Elsewhere(f"/ipfs/{name}{path_text(path.split(b'/') if path else ())}")
 
@@ -219,10 +216,7 @@ def _too_long() -> Refusal:
 
 
 def names_of(path: str) -> tuple[bytes, ...]:
-    """
-    Raises:
-        Refusal: it would lead out, or has no end.
-    """
+    """Split a path into names. Raises Refusal if it contains "." or "..", or too many names."""
     names = tuple(name for name in unquote_to_bytes(path).split(b"/") if name)
     if b"." in names or b".." in names:
         raise Refusal(400, "a path must not contain '.' or '..'")
@@ -232,7 +226,7 @@ def names_of(path: str) -> tuple[bytes, ...]:
 
 
 def split_host(host: str) -> tuple[str, str]:
-    """The name in small letters, and the port with its colon."""
+    """Return the lowercase name, and the port with its colon."""
     name, colon, port = host.rpartition(":")
     if colon and port.isascii() and port.isdecimal():
         return name.lower().rstrip("."), f":{port}"

@@ -21,7 +21,7 @@ from dds.primitives.units import KIB, MIB
 
 JOINED_BYTES: Final = 64 * KIB
 TAR_WINDOW: Final = Window(bytes_max=8 * MIB, requests_max=64)
-CROWD_WINDOW: Final = Window(bytes_max=MIB, requests_max=64)  # a slow reader holds all that was fetched ahead
+CROWD_WINDOW: Final = Window(bytes_max=MIB, requests_max=64)  # smaller, because a slow reader holds all read-ahead in memory
 
 
 async def raw_block(asked: Asked, reading: Reading, found: Found) -> Answer:
@@ -32,10 +32,7 @@ async def raw_block(asked: Asked, reading: Reading, found: Found) -> Answer:
 
 
 def car(asked: Asked, reading: Reading, found: Found) -> Answer:
-    """
-    Raises:
-        Refusal: the CAR parameters are invalid.
-    """
+    """Respond with a CAR. Raises Refusal if the CAR parameters are invalid."""
     wanted = read_car(asked.fields, asked.wanted.parameters)
     etag = f'W/"{found.steps[0].text}.{found.end.text}.{wanted.tag}"'
     made = _saved(asked, found, etag, wanted.type, "car") | {"Accept-Ranges": "none"}

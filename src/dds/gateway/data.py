@@ -27,10 +27,7 @@ _FORMS: Final = {
 
 
 async def data_block(asked: Asked, reading: Reading, found: Found) -> Answer:
-    """
-    Raises:
-        Refusal: another codec was requested.
-    """
+    """Respond with a data block. Raises Refusal if another codec was requested."""
     asked.wanted.require_known()
     block = await reading.block(found.end.ref)
     codec = DAG_JSON if found.end.codec == DAG_CBOR and is_json(block) else found.end.codec

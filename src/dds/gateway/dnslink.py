@@ -1,6 +1,6 @@
-"""DNSLink: the path that the TXT record of `_dnslink.NAME` names.
+"""Resolves DNSLink names: the path in the TXT record of `_dnslink.NAME`.
 
-Decides whom to ask, how patiently, and for how long an answer is kept. The resolver is believed: DNSSEC is its business.
+Chooses the resolver, the timeout and the cache time. The resolver is trusted, and is responsible for DNSSEC.
 Source: the IPFS specification of the DNSLink gateway.
 """
 
@@ -27,27 +27,24 @@ ASK_S: Final = 10.0
 ASKED_AT_ONCE: Final = 32
 KEPT_MAX: Final = 4096
 KEPT_S_MAX: Final = 3600
-ABSENT_S: Final = 30  # for so long a name without a link is not asked for again
+ABSENT_S: Final = 30  # how long a missing link is cached
 PATH_BYTES_MAX: Final = 2048
 _MARK: Final = b"dnslink="
 
 
 class DnsLinks:
     def __init__(self, server: str, clock_ms: Callable[[], int] = wall_clock_ms) -> None:
-        """`server`: "system", or a resolver's IP address, with a port or without.
+        """`server`: "system", or a resolver's IP address with an optional port.
 
         Raises:
-            ConfigError: it is neither, or the system names none.
+            ConfigError: it is neither, or the system has no resolver.
         """
         self._resolver, self._clock_ms = _resolver(server), clock_ms
         self._room = asyncio.Semaphore(ASKED_AT_ONCE)
-        self._kept: dict[str, tuple[str, int]] = {}  # the path or nothing, and until when; the oldest first
+        self._kept: dict[str, tuple[str, int]] = {}  # the path (or empty) and its expiry, oldest first
 
     async def find(self, name: str) -> Pointer | None:
-        """
-        Raises:
-            Refusal: the resolver does not say whether there is one.
-        """
+        """Return the name's link, or None if it has none. Raises Refusal if the lookup fails."""
         now_s = self._clock_ms() // 1000
         path, until_s = self._kept.get(name, ("", now_s))
         if not 0 < until_s - now_s <= KEPT_S_MAX:

@@ -70,7 +70,7 @@ async def _file(asked: Asked, opened: OpenedContent, found: Found, name: bytes) 
 
 
 async def _type_of(opened: OpenedContent, name: str) -> str:
-    """By the name, else by the first bytes."""
+    """Determine the media type from the name, or else from the first bytes."""
     type_ = type_by_name(name)
     if type_ is not None and not type_.startswith("text/"):
         return type_
@@ -82,7 +82,7 @@ async def _type_of(opened: OpenedContent, name: str) -> str:
 
 
 async def _start_of(opened: OpenedContent) -> bytes:
-    """At least SNIFFED_BYTES, and as much more as the same blocks hold, up to CHARSET_BYTES_MAX."""
+    """Read at least SNIFFED_BYTES, plus the rest of the same blocks, up to CHARSET_BYTES_MAX."""
     start = b""
     async with contextlib.aclosing(opened.read_range(0, CHARSET_BYTES_MAX, sure=0)) as pieces:
         async for piece in pieces:

@@ -49,7 +49,7 @@ class Wanted:
     parameters: Mapping[str, str] = field(default_factory=dict)
     is_named: bool = True
     takes_any: bool = True  # another format is acceptable if this one is unavailable
-    unknown: str = ""  # a value of `?format=` that is not ours; websites use it too, as in photo.jpg?format=webp
+    unknown: str = ""  # an unknown `?format=` value; websites use the parameter too, as in photo.jpg?format=webp
 
     @property
     def takes_file(self) -> bool:
@@ -59,11 +59,7 @@ class Wanted:
         return self.form in (Form.PLAIN, Form.JSON, Form.CBOR)
 
     def require_known(self) -> None:
-        """For responses that are no file of a website.
-
-        Raises:
-            Refusal: the format is unknown.
-        """
+        """Raise Refusal if the format is unknown. For responses other than a website's files."""
         if self.unknown:
             known = ", ".join(each.value for each in Form if each.value)
             raise Refusal(400, f"unknown format {self.unknown[:40]!r}", f"supported formats: {known}")
@@ -71,7 +67,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class CarWanted:
-    """`scope`: "block", "entity" or "all". `entity_bytes`: first and last byte as they were asked for; None: the end."""
+    """`scope`: "block", "entity" or "all". `entity_bytes`: the first and last byte requested; None is the end."""
 
     scope: str = "all"
     entity_bytes: tuple[int, int | None] | None = None
@@ -83,7 +79,7 @@ class CarWanted:
 
     @property
     def tag(self) -> str:
-        """What tells it from other CARs of the same content."""
+        """Distinguishes this CAR from others of the same content in an ETag."""
         span = "" if self.entity_bytes is None else f".{self.entity_bytes[0]}-{_last_text(self.entity_bytes[1])}"
         return f"car.{self.scope}{span}.{'y' if self.has_repeats else 'n'}"
 
@@ -100,13 +96,13 @@ def read_form(fields: Mapping[str, str], accept: str) -> Wanted:
     for type_, parameters in types.items():
         if type_ in _FORMS:
             return Wanted(_FORMS[type_], parameters, is_named=False, takes_any="*/*" in types or "text/html" in types)
-        if type_ == "text/html":  # a browser, whatever else it would take
+        if type_ == "text/html":  # a browser, whatever else it accepts
             break
     return Wanted()
 
 
 def _accepted(accept: str) -> dict[str, dict[str, str]]:
-    """Types with their parameters, the most wanted first."""
+    """Parse Accept into types and their parameters, most preferred first."""
     found: list[tuple[float, str, dict[str, str]]] = []
     for part in accept.split(",")[:ACCEPT_TYPES_MAX]:
         type_, *rest = (each.strip() for each in part.split(";"))
@@ -128,10 +124,7 @@ def _weight(text: str) -> float:
 
 
 def read_car(fields: Mapping[str, str], parameters: Mapping[str, str]) -> CarWanted:
-    """
-    Raises:
-        Refusal: a parameter is invalid.
-    """
+    """Parse the CAR parameters. Raises Refusal if one is invalid."""
 
     def chosen(name: str, known: tuple[str, ...], usual: str) -> str:
         value = fields.get(f"car-{name}") or parameters.get(name) or usual
@@ -165,7 +158,7 @@ def _last_text(last: int | None) -> str:
 
 
 def span_of(entity_bytes: tuple[int, int | None], size: int) -> tuple[int, int]:
-    """The bytes [start, stop) of a file of `size` that are meant; empty where none are."""
+    """Convert `entity_bytes` to a range [start, stop) in a file of `size` bytes, which may be empty."""
     first, last = entity_bytes
     start = max(0, size + first) if first < 0 else first
     stop = size if last is None else (size + last if last < 0 else last) + 1

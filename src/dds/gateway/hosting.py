@@ -25,22 +25,22 @@ from dds.storage.homes.home import Home
 from dds.storage.node_state.refused import RefusedList
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
 
-OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + REQUESTS_MAX + STREAMS_MAX  # a connection each, and a temporary file
+OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + REQUESTS_MAX + STREAMS_MAX  # a connection and a temporary file each
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
     host: str = "127.0.0.1"
-    ports: Sequence[int] = (0,)  # the first that is free is taken
-    domains: Sequence[str] = ()  # that lead here, besides localhost
-    dns: str = ""  # who is asked for DNSLink names: "system", or an address; empty: nobody
+    ports: Sequence[int] = (0,)  # the first free one is used
+    domains: Sequence[str] = ()  # the gateway's domains, besides localhost
+    dns: str = ""  # the DNSLink resolver: "system" or an address; empty disables DNSLink
     trusted_proxies: Sequence[str] = LOOPBACK  # addresses and networks whose X-Forwarded headers count
-    drain_s: float = 0  # for requests under way at the end
+    drain_s: float = 0  # how long shutdown waits for requests in progress
 
 
 @asynccontextmanager
 async def hosting(client: ClientSession, home: Home, settings: Settings) -> AsyncIterator[int]:
-    """Serve what `client` reads; gives the port.
+    """Serve the content that `client` can read, and yield the port.
 
     Raises:
         ConfigError: the address cannot be bound, or the DNS resolver or a trusted proxy is invalid.
@@ -67,7 +67,7 @@ async def hosting(client: ClientSession, home: Home, settings: Settings) -> Asyn
             proxies=proxies,
         )
         async with serving(gateway, settings.host, *settings.ports, drain_s=settings.drain_s) as port:
-            await client.network.dht()  # joined before the first reader waits for that
+            await client.network.dht()  # join now, so that the first reader does not wait
             await client.network.connections.open()
             yield port
 
@@ -75,11 +75,11 @@ async def hosting(client: ClientSession, home: Home, settings: Settings) -> Asyn
 def _names(client: ClientSession, home: Home, dns: str) -> Names:
     if not dns:
         return Names(home.names_dir, heads=client.heads.names.record)
-    from dds.gateway.dnslink import DnsLinks  # its library is loaded only for who asks the DNS
+    from dds.gateway.dnslink import DnsLinks  # its library is loaded only if DNSLink is on
 
     return Names(home.names_dir, DnsLinks(dns).find, heads=client.heads.names.record)
 
 
 def _peer(identity: SigningKey) -> bytes:
-    """What IPFS programs know the gateway by: the same at each start, and no hint at the home's account."""
+    """Derive the gateway's IPFS peer ID, which is stable across restarts and does not reveal the home's account."""
     return ed25519_key(SigningKey(tagged_hash(b"dds/gateway-peer/v1", identity.seed)).public)

@@ -10,11 +10,11 @@ from dds.primitives.units import KIB, MIB
 
 SMALL_BYTES_MAX: Final = 128 * KIB
 KEPT_BYTES_MAX: Final = 16 * MIB
-ANSWER_BYTES: Final = 4 * KIB  # about what one takes besides its body
+ANSWER_BYTES: Final = 4 * KIB  # estimated size of an entry besides its body
 
 
 class Request(NamedTuple):
-    """All that the answer depends on."""
+    """Everything that a response depends on."""
 
     target: str
     host: str
@@ -25,7 +25,7 @@ class Request(NamedTuple):
 class KeptAnswers:
     def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._bytes_max, self._bytes = bytes_max, 0
-        self._answers: dict[Request, Answer] = {}  # asked for last at the end
+        self._answers: dict[Request, Answer] = {}  # most recently used last
 
     def get(self, request: Request) -> Answer | None:
         answer = self._answers.pop(request, None)

@@ -33,11 +33,11 @@ from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.homes.home import Home
 
-KUBO_VERSION: Final = "0.40.1"  # whose calls these are; clients choose their encoding by it
+KUBO_VERSION: Final = "0.40.1"  # the emulated version; clients choose their encoding by it
 IMPORTS_AT_ONCE_MAX: Final = 8
 FILES_MAX: Final = 10_000  # in one request
-NAME_CHARS_MAX: Final = 60  # of a file's name; at four bytes each they fit any file system
-KEEP_ALIVE_S: Final = 20.0  # between blank lines while an import runs, so that no proxy gives up
+NAME_CHARS_MAX: Final = 60  # characters; at four bytes each, a name fits any file system
+KEEP_ALIVE_S: Final = 20.0  # between blank lines during an import, so that proxies do not time out
 _HEADERS: Final = {"Content-Type": "application/json", "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 Event = dict[str, object]
@@ -86,7 +86,7 @@ class KuboRpc:
             await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
     async def _store(self, files: list[Path], *, with_stats: bool) -> list[Event]:
-        """An event for each root. An error after the first root is the last event, since what came before it is paid for."""
+        """Return an event for each root. A later error is appended as the last event, since the earlier roots are paid for."""
         events: list[Event] = []
         blocks = size = 0
         try:
@@ -115,7 +115,7 @@ class KuboRpc:
 
 
 async def _receive(request: web.BaseRequest, scratch: Path) -> list[Path]:
-    """The files of a request, each under its own name, which the catalog will show."""
+    """Save the request's files under their own names, which the catalog will show."""
     if request.content_type != "multipart/form-data":
         raise Refusal(400, "CAR files must be sent as multipart/form-data", "with curl: -F file=@site.car")
     files: list[Path] = []
@@ -132,7 +132,7 @@ async def _receive(request: web.BaseRequest, scratch: Path) -> list[Path]:
         HttpProcessingError,
         ConnectionError,
         TimeoutError,
-    ):  # aiohttp asserts at a cut
+    ):  # aiohttp asserts on a truncated body
         raise Refusal(400, "the upload is malformed or incomplete; nothing was stored") from None
     if not files:
         raise Refusal(400, "the request has no CAR file")

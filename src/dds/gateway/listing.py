@@ -1,7 +1,7 @@
-"""One page of a directory's entries, as its own blocks tell them: no entry is opened for it, so a large one opens as fast.
+"""Reads one page of a directory's entries from the directory's own blocks, so that large entries cost nothing extra.
 
-Sizes are those of the DAGs below, as links say them. Whether an entry is a directory is looked up where a moment is enough for
-that. Decides what a page has, and its order; how it looks: pages.py.
+Sizes are those recorded in the links. Whether an entry is a directory is looked up only as far as a short timeout allows.
+Decides a page's entries and their order; pages.py renders it.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from dds.primitives.foreign_cid import inline_block, why_unreadable
 from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all
 
-ROWS_MAX: Final = 1000  # on a page
+ROWS_MAX: Final = 1000  # per page
 PAGES_MAX: Final = 1000
 KINDS_PATIENCE_S: Final = 1.0
 KINDS_AT_ONCE: Final = 32
-KINDS_MAX: Final = 256  # that are looked up for one page
+KINDS_MAX: Final = 256  # entries looked up per page
 _WINDOW: Final = Window(bytes_max=4 * MIB, requests_max=64)
 
 
@@ -36,7 +36,7 @@ _WINDOW: Final = Window(bytes_max=4 * MIB, requests_max=64)
 class Row:
     name: bytes
     cid: CID
-    size: int | None  # of all blocks below; None: no link says it
+    size: int | None  # of all blocks below; None if the link does not record it
     is_directory: bool
 
 
@@ -49,7 +49,7 @@ class Page:
 
 
 async def read_page(directory: Ref, number: int, fetch: Fetch) -> Page:
-    """Directories first, then by name.
+    """Read one page, sorted with directories first and then by name.
 
     Raises:
         Whatever `fetch` raises, and FormatError.
@@ -72,7 +72,7 @@ async def read_page(directory: Ref, number: int, fetch: Fetch) -> Page:
 
 
 async def _directories(refs: Sequence[Ref], fetch: Fetch) -> set[CID]:
-    """Which of them are directories, as far as that is found out within KINDS_PATIENCE_S."""
+    """Return the refs that are found to be directories within KINDS_PATIENCE_S."""
     found: set[CID] = set()
     room = asyncio.Semaphore(KINDS_AT_ONCE)
 

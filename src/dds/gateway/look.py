@@ -1,4 +1,4 @@
-"""How the gateway's own pages look. No scripts, no fonts and no pictures: one answer is all that a browser needs."""
+"""The style of the gateway's own pages. They use no scripts, fonts or images, so a browser needs only one request."""
 
 from __future__ import annotations
 

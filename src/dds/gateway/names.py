@@ -1,9 +1,9 @@
-"""Resolves names under /ipns/: by the operator's files first, then keys by their heads and domains by the DNS.
+"""Resolves names under /ipns/: first from the operator's files, then keys through their heads and domains through the DNS.
 
     names/example.org           a line of text: /ipfs/CID/path, /ipns/NAME/path or a ContentID
     names/KEY.ipns-record       a signed record
 
-Files are read for each request, so a change applies at once. Decides the order of these sources, how far names may lead to
+Files are read for each request, so a change applies at once. Decides the order of these sources, the length of a chain of
 names, and how long the result may be cached.
 """
 
@@ -23,22 +23,22 @@ from dds.primitives.ipns_names import ed25519_public, key_text, peer_text, read_
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ipns import RECORD_BYTES_MAX, Record, open_record
 
-STEPS_MAX: Final = 8  # names, one leading to the next
-USUAL_TTL_S: Final = 60  # where nobody says
+STEPS_MAX: Final = 8  # names in a chain
+USUAL_TTL_S: Final = 60  # if the source gives no TTL
 TTL_S_MAX: Final = 86_400
 RECORD_ENDING: Final = ".ipns-record"
 _ELSE: Final = "resolve it with 'ipfs name resolve' and open the /ipfs/ path"
 
 
 class Pointer(NamedTuple):
-    """What a name says, and for how long that may be kept."""
+    """A name's value, and how long it may be cached."""
 
     path: str
     ttl_s: int
 
 
 class Names:
-    """`directory`: of the operator's files. `dns` looks up a DNSLink, and `heads` the record of a key on the network."""
+    """`directory` holds the operator's files. `dns` looks up a DNSLink, and `heads` a key's record on the network."""
 
     def __init__(
         self,
@@ -50,10 +50,7 @@ class Names:
         self._directory, self._dns, self._clock_ms, self._heads = directory, dns, clock_ms, heads
 
     async def place(self, named: Named) -> Place:
-        """
-        Raises:
-            Refusal: the name is not known, or leads nowhere.
-        """
+        """Resolve a name. Raises Refusal if it is unknown or does not lead to content."""
         name, base, ttl_s = named.name, tuple[bytes, ...](), TTL_S_MAX
         for _ in range(STEPS_MAX):
             pointer = await self._pointer(name)
@@ -72,21 +69,17 @@ class Names:
         raise Refusal(502, f"{named.name} leads through more than {STEPS_MAX} names")
 
     async def link(self, name: str) -> Pointer | None:
-        """Of a DNS name in its one spelling; None: it has none.
-
-        Raises:
-            Refusal: that cannot be found out.
-        """
+        """Return the link of a normalized DNS name, or None if it has none. Raises Refusal if the lookup fails."""
         if (raw := self._read(name)) is not None:
             path = decode_lenient(raw).strip().removeprefix("dnslink=")
             return Pointer(path if path.startswith("/") else f"/ipfs/{path}", USUAL_TTL_S)
         return None if self._dns is None else await self._dns(name)
 
     async def record(self, key: bytes) -> Record:
-        """A verified record that has not expired. Its `ttl_s` ends with its validity at the latest.
+        """Return a verified, unexpired record, with its `ttl_s` capped at its remaining validity.
 
         Raises:
-            Refusal: there is none, or with status 503 that is not known now.
+            Refusal: there is no such record or, with status 503, the lookup failed.
         """
         name = key_text(key)
         raw = self._read(name + RECORD_ENDING) or self._read(peer_text(key) + RECORD_ENDING)

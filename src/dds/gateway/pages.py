@@ -1,7 +1,7 @@
-"""The pages that the gateway writes out itself: a directory's entries, a block of data, an error.
+"""The pages that the gateway generates: a directory listing, a data block, an error.
 
-Everything that others named is text here, never markup. No scripts, no requests to anybody: one page, light or dark as the
-reader's system is, for a phone and for the keyboard. Does not decide what is listed (listing.py).
+All foreign names are escaped. A page has no scripts and makes no requests, follows the system's light or dark theme, and works
+on a phone and with a keyboard. listing.py decides what is listed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.text import printable, printable_lines
 from dds.primitives.units import KIB, human_bytes
 
-SHOWN_BYTES_MAX: Final = 256 * KIB  # of a block of data
+SHOWN_BYTES_MAX: Final = 256 * KIB  # of a data block
 SHOWN_LINKS_MAX: Final = 1000
 MARKUP_REVISION: Final = 2  # increase it when the markup below changes
 
@@ -30,7 +30,7 @@ def _page(title: str, body: Iterable[str]) -> bytes:
 
 
 def _text(words: str) -> str:
-    """As it is seen: nothing in it is markup, and no character turns the direction of what follows."""
+    """Escape markup, and characters that would change the direction of the text."""
     return escape(printable(words))
 
 
@@ -43,7 +43,7 @@ def _link(address: str, words: str, attributes: str = "") -> str:
 
 
 def listing_page(place: Place, page: Page) -> bytes:
-    """A directory: where it is, what it has, and its other forms."""
+    """Render a directory's path, its entries and its download links."""
     here = _path_words(place)
     body = [f"<h1>Index of {here}</h1>", "<table><thead><tr><th>Name<th class=h>ContentID<th class=s>Size</thead><tbody>"]
     if place.names:
@@ -74,7 +74,7 @@ def _title(place: Place) -> str:
 
 
 def _path_words(place: Place) -> str:
-    """`/ipfs/CID/a/b`, each part a link to it. On a subdomain they lead over the gateway, which sends them back here."""
+    """Render `/ipfs/CID/a/b` with each part linked. On a subdomain the links go through the gateway, which redirects back."""
     root = cid_text(place.root)
     start = f"//{place.parent}/ipfs/{root}" if place.is_isolated else place.prefix
     parts = [_link(start, root)]
@@ -95,7 +95,7 @@ def _row(place: Place, row: Row) -> str:
 
 
 def data_page(place: Place, block: bytes, form: str, links: Sequence[str]) -> bytes:
-    """A block of data, for people: its text where it is JSON, and what it links to."""
+    """Render a data block: its text if it is JSON, and its links."""
     body = [f"<h1>{_path_words(place)}</h1>"]
     if form.endswith("json"):
         text = block[:SHOWN_BYTES_MAX].decode("utf-8", "replace")

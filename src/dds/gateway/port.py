@@ -35,7 +35,7 @@ Refused = Callable[[CID], tuple[int, str] | None]
 
 
 def refused_by(denylist: RefusedList) -> Refused:
-    """Checks against the file's current state, and warns about its invalid lines once."""
+    """Return a check against the denylist file's current state, which warns once about invalid lines."""
     reported: tuple[str, ...] = ()
 
     def listed() -> frozenset[CID]:

@@ -1,4 +1,4 @@
-"""A name's signed record as an answer, for programs that check it. Source: the IPFS specification of the trustless gateway."""
+"""Responds with a name's signed record, for clients that verify it. Source: the IPFS trustless gateway specification."""
 
 from __future__ import annotations
 
@@ -12,10 +12,7 @@ from dds.primitives.ipns_names import read_key
 
 
 async def record_answer(names: Names, name: str, if_none_match: str, filename: str = "") -> Answer:
-    """
-    Raises:
-        Refusal: it is no key's name, or has no record that holds.
-    """
+    """Raises Refusal if the name is not a key, or has no valid record."""
     key = read_key(name)
     if key is None:
         raise Refusal(400, "only key names have an IPNS record; DNS names do not")

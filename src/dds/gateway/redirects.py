@@ -20,7 +20,7 @@ _SAFE: Final = "!$&'()*+,;=:@/?#%-._~[]"
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """`to`: a percent-encoded URL or path."""
+    """A redirect target. `to` is a percent-encoded URL or path."""
 
     to: str
     status: int

@@ -33,7 +33,7 @@ _BY_KIND: Final = (  # the first match wins
 
 
 class Refusal(Exception):
-    """Ends a request."""
+    """An error response that ends a request."""
 
     def __init__(self, status: int, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -41,12 +41,12 @@ class Refusal(Exception):
 
     @property
     def is_passing(self) -> bool:
-        """Whether the same request may be answered soon."""
+        """Whether the same request may soon succeed."""
         return self.status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 
 
 def refusal_of(error: DDSError) -> Refusal:
     """The response for a failed read. Errors of other kinds are invalid input: 400."""
     status = next((status for kind, status in _BY_KIND if isinstance(error, kind)), HTTPStatus.BAD_REQUEST)
-    hint = "" if isinstance(error, NoEntryError) else error.hint or ""  # that one is for the command line
+    hint = "" if isinstance(error, NoEntryError) else error.hint or ""  # that hint is for the command line
     return Refusal(status, error.message, hint)

@@ -31,8 +31,8 @@ from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, linked_cid, read_spel
 from dds.primitives.ipns_names import peer_text, read_key
 from dds.runtime.proxies import Origin
 
-LOOK_S: Final = 20.0  # for a content's first block
-FOUND_S: Final = 300  # how long an answer may be kept
+LOOK_S: Final = 20.0  # to fetch an object's first block
+FOUND_S: Final = 300  # how long a response may be cached
 ABSENT_S: Final = 15
 PROTOCOL: Final = "transport-ipfs-gateway-http"
 NDJSON: Final = "application/x-ndjson"
@@ -41,7 +41,7 @@ _HOST: Final = re.compile(r"[a-z0-9._-]{1,253}")
 
 
 class Routing:
-    """A Door. `peer`: the multihash that the gateway goes by; nothing is signed with it, as askers check each block."""
+    """A `Door`. `peer`: the gateway's peer ID as a multihash. It signs nothing, because clients verify each block."""
 
     def __init__(self, contents: Contents, refused: Refused, names: Names, peer: bytes) -> None:
         self._contents, self._refused, self._names, self._peer = contents, refused, names, peer
@@ -64,11 +64,11 @@ class Routing:
                 raise Refusal(400, f"unknown routing request: {request.path[:200]}", "try /routing/v1/providers/CONTENTID")
 
     async def _has(self, text: str) -> bool:
-        """Whether the block comes: it is in memory then, for the request that follows."""
+        """Whether the block can be fetched. It is then cached for the request that follows."""
         try:
             cid, spelled = read_spelled_cid(text)
         except InputError as error:
-            if _is_cid(text):  # of a kind that DDS does not keep
+            if _is_cid(text):  # a kind of CID that DDS does not store
                 return False
             raise Refusal(422, error.message, error.hint or "") from None
         if self._refused(cid) is not None:
@@ -97,8 +97,8 @@ class Routing:
             raise Refusal(406, "IPNS records are available in one format only", f"send Accept: {type_}")
         try:
             found = await record_answer(self._names, name, request.headers.get("If-None-Match", ""))
-        except Refusal as refusal:  # any other type says that there is none
-            if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE:  # nobody knows whether there is one
+        except Refusal as refusal:  # any other content type means "no record"
+            if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE:  # the lookup failed, so a record may exist
                 raise
             return web.Response(text=refusal.message + "\n", headers=_headers(ABSENT_S))
         return web.Response(status=found.status, body=found.body, headers=_headers(FOUND_S) | found.headers)
@@ -121,7 +121,7 @@ def _headers(keep_s: int) -> dict[str, str]:
 
 def _multiaddr(origin: Origin, peer: str | None) -> str:
     (name, port), scheme = split_host(origin.host), origin.scheme
-    if (name, scheme) == ("localhost", "http"):  # without TLS boxo dials numbers only
+    if (name, scheme) == ("localhost", "http"):  # without TLS, boxo dials only IP addresses
         name = "::1" if peer == "::1" else "127.0.0.1"
     try:
         number = ip_address(name.strip("[]"))
@@ -134,7 +134,7 @@ def _multiaddr(origin: Origin, peer: str | None) -> str:
 
 
 def _passes(address: str, fields: dict[str, str]) -> bool:
-    """Whether the asker's filters leave it in."""
+    """Whether the address passes the client's filters."""
     protocols, kinds = (set(fields.get(name, "").lower().split(",")) - {""} for name in ("filter-protocols", "filter-addrs"))
     has = set(address.split("/")[1::2])
     if "https" in has:  # short for /tls/http

@@ -1,6 +1,6 @@
-"""Which blocks make up the CAR of a path: those that lead there, then what was asked for of those below.
+"""Selects the blocks of a path's CAR: those that lead to the path, then the requested ones below it.
 
-Decides what `dag-scope` and `entity-bytes` mean. The walk itself, and what is fetched ahead: client/read/dag_export.py.
+Implements `dag-scope` and `entity-bytes`. client/read/dag_export.py does the traversal and read-ahead.
 Source: the IPFS specification of the trustless gateway.
 """
 
@@ -19,16 +19,16 @@ from dds.primitives.cid import DAG_PB, codec_of
 from dds.primitives.errors import LimitError
 from dds.primitives.foreign_cid import kept_cid
 
-DISTINCT_MAX: Final = 1_000_000  # blocks of a CAR without repeats: each is remembered
+DISTINCT_MAX: Final = 1_000_000  # blocks in a CAR without duplicates, since each is remembered
 
 
 async def car_blocks(
     found: Found, wanted: CarWanted, fetch: Fetch, window_bytes: int | None = None
 ) -> AsyncGenerator[tuple[bytes, bytes], None]:
-    """The blocks in their order; those that lie in their CIDs are left out.
+    """Yield the blocks in order, omitting those that are inlined in their CIDs.
 
     Raises:
-        LimitError: it has more than DISTINCT_MAX, and was asked for without repeats. As `walk_dag`.
+        LimitError: a CAR without duplicates has more than DISTINCT_MAX blocks. Otherwise as `walk_dag`.
     """
     for cid, block in found.proof:
         if kept_cid(cid) is not None:
@@ -46,13 +46,13 @@ async def car_blocks(
 
 
 def _below(wanted: CarWanted, root: Wanted) -> Below:
-    """What is followed from each block."""
+    """Return the function that selects which links to follow from each block."""
 
     def entity(at: Wanted, block: bytes) -> Iterable[Wanted]:
         if codec_of(at.ref.cid) != DAG_PB:
             return ()
         node = parse_node(at.ref.cid, block)
-        if isinstance(node, ShardNode):  # its entries are named, and not followed
+        if isinstance(node, ShardNode):  # follow sub-shards, but not the named entries
             return [link for link, name in zip(all_links(at, block), node.names, strict=True) if not name]
         if not isinstance(node, FileNode):
             return ()
@@ -65,7 +65,7 @@ def _below(wanted: CarWanted, root: Wanted) -> Below:
 
 
 def _parts(at: Wanted, block: bytes, node: FileNode, start: int, stop: int) -> Iterator[Wanted]:
-    """The parts of a file that have bytes of the span."""
+    """Yield the children of a file node that overlap the range."""
     place = len(node.inline)
     for link, size in zip(all_links(at, block), node.sizes, strict=True):
         if place >= stop:

@@ -24,10 +24,10 @@ from dds.runtime.tasks import gather_all
 from dds.storage.node_state.refused import RefusedList
 
 RETRY_S: Final = 60.0  # after a denied DAG could not be read
-FOREIGN_RETRY_S: Final = 3600.0  # the same where the home did not store it: it may not be on this network at all
+FOREIGN_RETRY_S: Final = 3600.0  # the same for content that the home did not store, which may not be on this network
 WALKS_PER_REQUEST_MAX: Final = 64
 WALKS_AT_ONCE: Final = 16
-LOOKUP_KEPT_S: Final = 60.0  # whether a CID is a part of indexed content
+LOOKUP_KEPT_S: Final = 60.0  # cache time for whether a CID is part of indexed content
 LOOKUPS_KEPT_MAX: Final = 4096
 
 _log: Final = logging.getLogger(__name__)
@@ -38,10 +38,10 @@ class ServedContents:
 
     def __init__(self, contents: Contents, denylist: RefusedList, is_indexed: Callable[[CID], Awaitable[bool]]) -> None:
         self._contents, self._denylist, self._is_indexed = contents, denylist, is_indexed
-        self._lookups: dict[CID, tuple[bool, float]] = {}  # with the loop's time of their end
-        self._own: set[CID] = set()  # of the listed ones
+        self._lookups: dict[CID, tuple[bool, float]] = {}  # with the expiry in event loop time
+        self._own: set[CID] = set()  # denied objects that this home stored
         self._listed: frozenset[CID] = frozenset()
-        self._unwalked: dict[CID, float] = {}  # with the loop's time of the next attempt
+        self._unwalked: dict[CID, float] = {}  # with the next attempt in event loop time
         self._parts: set[CID] = set()
         self._lock = asyncio.Lock()
 

@@ -47,33 +47,34 @@ from dds.runtime.file_streams import FileStreams
 from dds.runtime.http_server import listening
 from dds.runtime.proxies import Origin, Proxies
 
-REQUESTS_MAX: Final = 3072  # under way at once; more are told to come back
-STREAMS_MAX: Final = 2048  # of them, that are too long to be sent in one piece
-HELD_MAX: Final = 256  # of those, that are no files: blocks and archives stay in memory while their readers are slow
-CROWD: Final = 16  # requests under way; for further ones little of an archive is fetched ahead
-UNSENT_BYTES_MAX: Final = 64 * KIB  # in the kernel for one reader among many; by itself it takes some MiB
+REQUESTS_MAX: Final = 3072  # concurrent requests; more get a 503
+STREAMS_MAX: Final = 2048  # those too long to send in one piece
+HELD_MAX: Final = 256  # streams other than files: blocks and archives stay in memory while their readers are slow
+CROWD: Final = 16  # above this many requests, archives use little read-ahead
+UNSENT_BYTES_MAX: Final = 64 * KIB  # kernel buffer per reader under load; the default is several MiB
 ANSWER_S: Final = 120.0  # until the first byte
-STALLED_S: Final = 60.0  # without taking a byte
+STALLED_S: Final = 60.0  # before a client that reads nothing is disconnected
 HOSTS_KEPT_MAX: Final = 64
 SPECIAL: Final = ("Range", "If-Match", "If-None-Match", "Cache-Control", "Service-Worker")  # these bypass the response cache
-CHECKED: Final = (Form.RAW, Form.CAR, Form.IPNS_RECORD)  # by programs; no browser runs them
-DOMAINS: Final = ("localhost",)  # browsers lead each name below it to this machine
+CHECKED: Final = (Form.RAW, Form.CAR, Form.IPNS_RECORD)  # verified by programs; no browser executes them
+DOMAINS: Final = ("localhost",)  # browsers resolve all its subdomains to this machine
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
 class Times:
-    """How long anybody may take, in seconds."""
+    """Timeouts in seconds."""
 
     answer_s: float = ANSWER_S
     stalled_s: float = STALLED_S
 
 
 class Gateway:
-    """`domains`: names below which each content has its own origin. `doors`: other routes, by the first component of the path;
-    they are never served in a content's origin. `names`: resolves /ipns/. `revision`: changes whenever the answers of
-    `refused` do."""
+    """`domains`: names under which each object has its own origin. `doors`: other routes, by the first component of the path;
+    they are never served in an object's origin. `names`: resolves /ipns/. `revision`: changes whenever the answers of `refused`
+    do.
+    """
 
     def __init__(
         self,
@@ -144,7 +145,7 @@ class Gateway:
         return origin._replace(host=host) if is_public or await self._site(host) else origin
 
     async def _site(self, host: str) -> str:
-        """The host's name, where that stands for a content by a DNSLink; else nothing."""
+        """Return the host name if it has a DNSLink, otherwise an empty string."""
         name = _foreign_name(host, self._domains)
         if not name:
             return ""
@@ -257,7 +258,7 @@ class _Patience:
 
 
 async def _begun(pieces: Pieces) -> Pieces:
-    """The same, with its first piece there."""
+    """Return the same stream with its first piece already fetched."""
 
     async def all_() -> Pieces:
         async with contextlib.aclosing(pieces):
@@ -274,7 +275,7 @@ async def _begun(pieces: Pieces) -> Pieces:
 
 @lru_cache(HOSTS_KEPT_MAX)
 def _foreign_name(host: str, domains: tuple[str, ...]) -> str:
-    """The host's name in the DNS, unless it is one of the gateway's own."""
+    """Return the host's DNS name, unless it is one of the gateway's own."""
     name = split_host(host)[0]
     return name if name not in domains and is_dns_name(name) and not is_of_content(name, domains) else ""
 
@@ -323,5 +324,5 @@ def _refused(request: web.BaseRequest, refusal: Refusal) -> web.Response:
 
 
 def serving(gateway: Gateway, host: str, *ports: int, drain_s: float = 0) -> contextlib.AbstractAsyncContextManager[int]:
-    """Serve on the first of the ports that is free; gives it."""
+    """Serve on the first free port, and yield it."""
     return listening(gateway.handle, host, ports, drain_s)

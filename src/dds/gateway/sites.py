@@ -24,7 +24,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import NoEntryError
 
 NOT_FOUND_PAGE: Final = b"404.html"
-NOT_FOUND_DEPTH_MAX: Final = 8  # directories below the root in which that page is looked for
+NOT_FOUND_DEPTH_MAX: Final = 8  # the deepest directory level searched for that page
 
 
 async def site_answer(asked: Asked, reading: Reading) -> Answer | Elsewhere:

@@ -1,6 +1,6 @@
-"""A directory or file as a tar archive, written while it is read. Source: POSIX.1-2001 pax, as Python's tarfile writes it.
+"""Streams a directory or file as a tar archive. Source: POSIX.1-2001 pax, as Python's tarfile writes it.
 
-Names have passed the content reader: none leads out of the archive. Symbolic links stay links; what is no file is left out.
+The content reader has validated the names, so none escapes the archive. Symbolic links stay links; other non-files are omitted.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ _END: Final = bytes(2 * tarfile.BLOCKSIZE)
 
 
 async def tar_pieces(events: AsyncIterator[Event], name: str) -> AsyncGenerator[bytes, None]:
-    """`events`: of a whole tree (content/reader.py, `read_tree`); `name`: what it is called in the archive."""
+    """Yield the archive. `events`: a whole tree, from `read_tree` in content/reader.py. `name`: its name in the archive."""
     above: list[str] = []
-    left: int | None = None  # bytes to fill up the file that is being written
+    left: int | None = None  # padding bytes due after the current file
     async for event in events:
         match event:
             case OpenDirectory():

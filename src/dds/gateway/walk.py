@@ -33,7 +33,7 @@ SYMLINK_BLOCK_BYTES_MAX: Final = 8192  # a larger block is not parsed to see whe
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A CID on the way, as whoever linked to it spelled it, and where its block is."""
+    """A CID on the path, as its link spelled it, and the location of its block."""
 
     spelled: bytes
     ref: Ref
@@ -49,8 +49,9 @@ class Step:
 
 @dataclass(slots=True)
 class Found:
-    """What a path leads to. `steps`: the root, then what each name leads to. `proof`: every block that was needed to get there,
-    in order, without the one at the end."""
+    """A resolved path. `steps`: the root, then the target of each name. `proof`: every block needed to resolve it, in order,
+    except the final one.
+    """
 
     steps: list[Step]
     proof: list[tuple[bytes, bytes]] = field(default_factory=list)
@@ -65,14 +66,14 @@ class Found:
 
 
 class Reading:
-    """One content for one request, restricted by the denylist. Implements `Held` (client/read/opened.py)."""
+    """One object for one request, restricted by the denylist. Implements `Held` (client/read/opened.py)."""
 
     def __init__(self, held: ContentHandle, root: Step, refused: Refused, saw: Callable[[CID, Ref, bytes], None]) -> None:
         self.root, self.shelf = held.root, held.shelf
         self._held, self._root, self._refused, self._saw = held, root, refused, saw
 
     def at(self, step: Step) -> Reading:
-        """The same, with paths that start at `step`."""
+        """Return a Reading whose paths start at `step`."""
         return Reading(self._held, step, self._refused, self._saw)
 
     def is_served(self, cid: CID) -> bool:
@@ -131,9 +132,10 @@ class Reading:
         return node.target if isinstance(node, SymlinkNode) else None
 
     async def find(self, names: Sequence[bytes]) -> Found:
-        """
+        """Resolve a path.
+
         Raises:
-            NoEntryError: there is no such path. Refusal: something on it is not served, or it ends inside a block of data.
+            NoEntryError: the path does not exist. Refusal: part of it is denied, or it ends inside a data block.
             Whatever fetching raises.
         """
         self._check(self._root.ref.cid)
@@ -148,11 +150,11 @@ class Reading:
         return found
 
     async def open(self, step: Step, name: str = "") -> OpenedContent:
-        """What lies there, to be read."""
+        """Open the file or directory at `step`."""
         return await open_ref(self, step.ref, name)
 
     async def block(self, ref: Ref) -> bytes:
-        """Of a CID that may carry its block inside itself. Whoever gets it may go on to what it links to."""
+        """Return a block, which may be inlined in its CID. Its links are remembered, since the client may request them next."""
         held = b"" if ref.cid == EMPTY_BLOCK else inline_block(ref.cid)
         if held is not None:
             return held
@@ -161,7 +163,7 @@ class Reading:
         return block
 
     async def _enter(self, found: Found, name: bytes) -> None:
-        """One name further in a directory."""
+        """Advance by one name in a directory."""
         steps, block = resolve(found.end.ref, [name]), None
         while True:
             try:
@@ -174,7 +176,7 @@ class Reading:
         found.steps.append(_step(_spelled(ref.cid, found.proof, None), ref))
 
     async def _follow_data(self, found: Found, names: tuple[bytes, ...]) -> tuple[bytes, ...]:
-        """To the next link in a block of data; what remains of the path."""
+        """Advance to the next link in a data block, and return the rest of the path."""
         block = await self.block(found.end.ref)
         link, rest = follow(block, names)
         if link is None:
@@ -196,7 +198,7 @@ def _step(spelled: bytes, ref: Ref) -> Step:
 
 
 def _spelled(cid: CID, proof: Sequence[tuple[bytes, bytes]], end: Step | None) -> bytes:
-    """A CID as the last block has it: one of version 0 is read as version 1."""
+    """Return a CID as the last block spells it, since version 0 is parsed as version 1."""
     if end is not None and cid == end.ref.cid:
         return end.spelled
     if codec_of(cid) != DAG_PB or not proof:
@@ -206,5 +208,5 @@ def _spelled(cid: CID, proof: Sequence[tuple[bytes, bytes]], end: Step | None) -
 
 
 def is_data(step: Step) -> bool:
-    """Whether it is a block of a codec for data, and no file or directory."""
+    """Whether it is an IPLD data block rather than a file or directory."""
     return step.codec not in (RAW, DAG_PB)

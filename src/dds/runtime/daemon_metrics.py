@@ -12,14 +12,14 @@ from dds.transport.limits import ServerCounters
 
 
 def add_process_metrics(metrics: Registry) -> None:
-    """What every daemon of ours says of itself."""
+    """Add the version, CPU time and memory of this process."""
     metrics.gauges("dds_build_info", "Version of the software.", "version", lambda: {__version__: 1})
     metrics.gauge("dds_process_cpu_seconds", "CPU time used since the start.", time.process_time)
     metrics.gauge("dds_process_resident_bytes", "Resident memory.", _resident_bytes)
 
 
 def add_request_metrics(metrics: Registry, counters: ServerCounters) -> None:
-    """What a peer server counts."""
+    """Add a peer server's counters."""
     metrics.totals(
         "dds_requests_total",
         "Requests answered.",
@@ -51,7 +51,7 @@ def add_request_metrics(metrics: Registry, counters: ServerCounters) -> None:
 
 
 def _resident_bytes() -> float | None:
-    """Linux only (proc(5)); nothing to say elsewhere."""
+    """Linux only (proc(5)); None elsewhere."""
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
     except (OSError, ValueError, IndexError):

@@ -5,20 +5,19 @@ from __future__ import annotations
 from datetime import UTC, datetime, tzinfo
 from typing import Final
 
-LAST_MS: Final = 253_402_300_799_000 - 86_400_000  # the end of the year 9999, in any zone: what is later is told as this
-LAST_YEAR_TOLD: Final = 2200  # of an estimate
-HOURS_TOLD_MS: Final = 2 * 86_400_000  # of an estimate that is nearer than this
+LAST_MS: Final = 253_402_300_799_000 - 86_400_000  # the end of the year 9999 in any zone; later times are clamped to it
+LAST_YEAR_TOLD: Final = 2200  # for estimates
+HOURS_TOLD_MS: Final = 2 * 86_400_000  # a nearer estimate includes the time of day
 DAYS_TOLD_MS: Final = 90 * 86_400_000
 
 
 def date_text(time_ms: int, zone: tzinfo | None = None) -> str:
-    """`2027-01-16 14:05 CET`. `zone`: another than this machine's."""
+    """Format as `2027-01-16 14:05 CET`. `zone` defaults to this machine's."""
     return _moment(time_ms).astimezone(zone).strftime("%Y-%m-%d %H:%M %Z")
 
 
 def about_date(time_ms: int, now_ms: int, zone: tzinfo | None = None) -> str:
-    """An estimate, no more exact than it is: `about 2031-05`; the day where it is near; `after the year 2200`, where a
-    year would say more than anybody can know."""
+    """Format an estimate without false precision: `about 2031-05`, the day if it is near, or `after the year 2200`."""
     ahead_ms, moment = time_ms - now_ms, _moment(time_ms).astimezone(zone)
     if moment.year > LAST_YEAR_TOLD:
         return f"after the year {LAST_YEAR_TOLD}"

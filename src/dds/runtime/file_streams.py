@@ -1,8 +1,8 @@
-"""Long files on their way to readers, who may be many and slow.
+"""Streams long files to many, possibly slow, readers in bounded memory.
 
-A stream holds the block that it is at, the nodes above that, and what is read ahead. Only the first readers get one. For each
-further reader a portion of the file is laid into a temporary file and sent from there in small pieces: that takes next to no
-memory, and nothing is fetched, or paid for, twice. Decides who is served which way; a reader moves up when there is room.
+An in-memory stream holds its current block, the DAG nodes above it, and its read-ahead, so only the first readers get one. For
+each further reader, a portion of the file is buffered in a temporary file and sent from there in small pieces. That takes
+almost no memory, and nothing is fetched or paid for twice. A reader switches to an in-memory stream when one is free.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dds.primitives.units import KIB, MIB
 from dds.storage.disk.fileops import disk_errors
 
 IN_MEMORY_MAX: Final = 32
-FILLING_MAX: Final = 16  # portions that are being fetched at once
+FILLING_MAX: Final = 16  # portions fetched concurrently
 PORTION_BYTES_FIRST: Final = MIB  # portions end at multiples of it, as the blocks of most files do
 PORTION_BYTES_MAX: Final = 4 * MIB
 PIECE_BYTES: Final = 32 * KIB
@@ -43,10 +43,7 @@ class FileStreams:
         return self._in_memory >= IN_MEMORY_MAX
 
     async def pieces(self, span: Span) -> Pieces:
-        """
-        Raises:
-            StorageError: there is no room for a portion. Whatever reading raises.
-        """
+        """Yield the span's bytes. Raises StorageError if a portion cannot be buffered, and whatever reading raises."""
         at, portion = span.start, PORTION_BYTES_FIRST
         while self.is_crowded:
             until = min(span.stop, at - at % PORTION_BYTES_FIRST + portion)

@@ -16,12 +16,12 @@ from dds.primitives.units import KIB
 from dds.runtime.logs import TOLD
 
 BACKLOG: Final = 1024  # connections that wait to be accepted
-IDLE_S: Final = 75.0  # of a connection without a request
+IDLE_S: Final = 75.0  # before an idle connection is closed
 LINE_BYTES_MAX: Final = 8 * KIB
 HEADERS_MAX: Final = 100
-DRAIN_S: Final = 25.0  # for requests under way when a server stops; systemd and Kubernetes units kill it after 30 s or more
+DRAIN_S: Final = 25.0  # for requests in progress at shutdown; systemd and Kubernetes kill a server after 30 s or more
 
-_QUIET_LOG: Final = logging.getLogger(__name__)  # malformed requests of strangers, with tracebacks
+_QUIET_LOG: Final = logging.getLogger(__name__)  # would log a traceback for each malformed request
 _QUIET_LOG.setLevel(logging.CRITICAL)
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
@@ -29,8 +29,8 @@ Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 @asynccontextmanager
 async def listening(handle: Handler, host: str, ports: Sequence[int], drain_s: float = 0) -> AsyncIterator[int]:
-    """Serve on the first of the ports that is free; gives it. At the end it frees the port, and then waits up to `drain_s` for
-    requests under way; a cancellation ends that wait.
+    """Serve on the first free port, and yield it. On exit, release the port and then wait up to `drain_s` for requests in
+    progress; cancellation ends that wait.
 
     Raises:
         ConfigError: the address cannot be bound.
@@ -60,7 +60,7 @@ async def listening(handle: Handler, host: str, ports: Sequence[int], drain_s: f
 
 
 class _Requests:
-    """Those under way. aiohttp's own shutdown waits for them too, but stops reading their bodies first."""
+    """Tracks requests in progress. aiohttp's own shutdown waits for them too, but stops reading their bodies first."""
 
     def __init__(self, handle: Handler) -> None:
         self._handle, self._tasks, self._is_draining = handle, set[asyncio.Task[object]](), False

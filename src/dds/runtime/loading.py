@@ -1,4 +1,4 @@
-"""Keeps the garbage collector away from a program's modules. They are never garbage, and it would scan them again and again."""
+"""Keeps the garbage collector from repeatedly scanning a program's modules, which are never garbage."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def loading_modules() -> Iterator[None]:
-    """Around large imports, once a process: nothing that exists at the end is ever collected. The collector is left on or off,
-    as it was."""
+    """Wrap large imports, once per process. Objects alive at the end are never collected. Restores the collector's state."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

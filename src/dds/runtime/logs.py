@@ -21,7 +21,7 @@ from dds.primitives.text import printable, printable_lines
 
 LOG_BYTES_MAX = 8 << 20
 LOG_FILES_KEPT = 3
-FIELD_CHARS_MAX = 512  # what a stranger can make one field of a line grow to
+FIELD_CHARS_MAX = 512  # bounds fields that a peer can influence
 TRACEBACK_CHARS_MAX = 8192
 LEVELS = ("debug", "info", "warning", "error")
 
@@ -43,11 +43,11 @@ class JsonLines(logging.Formatter):
         return json.dumps(line, ensure_ascii=True)
 
 
-TOLD: Final = "dds.told"  # the log of what people must know though their command fails: shown without --verbose too
+TOLD: Final = "dds.told"  # the logger for messages that the user must see, even without --verbose
 
 
 class PlainLines(logging.Formatter):
-    """For a terminal: messages hold what other nodes and users wrote, and none of it may steer it."""
+    """Formats for a terminal, escaping control characters in text from other nodes and users."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         return printable(super().formatMessage(record))
@@ -57,7 +57,7 @@ class PlainLines(logging.Formatter):
 
 
 def _private_file(path: Path) -> logging.Handler:
-    """Rotated as usual; only its owner can read it, like all else in a node's directory."""
+    """Return a rotating log file that only its owner can read, like everything in a node's directory."""
     from logging.handlers import RotatingFileHandler  # commands log to no file, and start faster without it
 
     class PrivateFile(RotatingFileHandler):
@@ -99,7 +99,7 @@ def stop_logging(handler: logging.Handler, logger: str = _ROOT) -> None:
 
 @contextmanager
 def logging_to_file(path: Path, logger: str) -> Iterator[None]:
-    """The events of one logger. Raises as `log_to_file`."""
+    """Send one logger's events to `path`. Raises as `log_to_file`."""
     level, handler = logging.getLogger(logger).level, log_to_file(path, "info", logger)
     try:
         yield

@@ -42,8 +42,7 @@ class Counter:
 
 
 class Sampled:
-    """Values that something else keeps, read at the scrape: one per combination of label values, none where there is nothing
-    to say."""
+    """Values kept elsewhere and read at scrape time, one per combination of label values. Missing values are omitted."""
 
     def __init__(
         self, kind: str, name: str, help_text: str, labels: Sequence[str], read: Callable[[], Mapping[tuple[str, ...], float]]
@@ -96,7 +95,7 @@ class Registry:
         return self._add(Histogram(name, help_text, bounds))
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float | None]) -> None:
-        """A value read at the scrape; None while there is nothing to say."""
+        """Add a value that is read at scrape time, and omitted while it is None."""
 
         def sample() -> dict[tuple[str, ...], float]:
             value = read()
@@ -132,8 +131,9 @@ class Registry:
 
 
 def read_page(text: str) -> dict[str, float]:
-    """The samples of such a page by name and labels, as they are written there. Whoever wrote it may be a stranger: what is no
-    finite number is left out."""
+    """Parse a metrics page into samples, keyed by name and labels as written. The page is untrusted, so anything but a finite
+    number is skipped.
+    """
     found = {}
     for line in text.splitlines():
         name, _, value = line.rpartition(" ")

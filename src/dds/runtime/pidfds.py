@@ -1,6 +1,6 @@
-"""Linux's process descriptors. Some builds of Python lack the functions for them, such as conda-forge's since 3.13.
+"""Linux process descriptors. Some builds of Python lack the functions for them, such as conda-forge's since 3.13.
 
-apps/cli/start.py imports this for every command, so it imports nothing until it must.
+apps/cli/start.py imports this for every command, so its own imports are lazy.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from dds.primitives.errors import UnavailableError
 PORT_MIN: Final = 10_240
 PORT_TRIES_MAX: Final = 10_000
 CONNECT_TIMEOUT_S: Final = 0.1
-EPHEMERAL_PORT_MIN: Final = 32_768  # where the system does not say
+EPHEMERAL_PORT_MIN: Final = 32_768  # if the system does not report it
 
 
 def free_ports(count: int) -> list[int]:
@@ -51,7 +51,7 @@ def _reserve(port: int) -> bool:
             tcp.bind(("127.0.0.1", port))
         except OSError:
             return False
-        with suppress(OSError):  # a firewall may forbid it, and the port is free all the same
+        with suppress(OSError):  # a firewall may block this, though the port is free
             tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # the connection inherits it
             tcp.settimeout(CONNECT_TIMEOUT_S)
             caller.settimeout(CONNECT_TIMEOUT_S)

@@ -1,12 +1,11 @@
-"""Node processes as the operating system sees them: started detached, found again, signalled, waited for.
+"""Starts detached node processes, finds them again, signals them and waits for them.
 
-A process is recognised by its own command line and our user id: `-m dds.node... --home ROOT` is a node or a ledger's host,
-`... start --home ROOT` a CometBFT validator, `... --config ROOT/nats.conf` a NATS server. They are read from the process table
-each time, so there is no pid file to go stale and nothing is lost when a starter dies between starting a process and noting it
-down. Once found, a process is held by (pid, start time): a pid that the system has given to another one is never signalled. A
-zombie has no command line and counts as gone.
+A process is recognized by its command line and our user ID: `-m dds.node... --home ROOT` is a node or a ledger host, `... start
+--home ROOT` a CometBFT validator, and `... --config ROOT/nats.conf` a NATS server. The process table is read each time, so no
+pid file can go stale and nothing is lost if the parent dies right after a start. A found process is identified by (pid, start
+time), so a reused pid is never signalled. A zombie has no command line and counts as gone.
 
-Decides nothing about which nodes there are or what they do.
+Callers decide which nodes exist and what they do.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ import psutil
 from dds.engines.nats_net import CONFIG_NAME as NATS_CONFIG_NAME
 from dds.runtime.ready import READY_BYTE, READY_FD
 
-# What the programs of nodes and ledger hosts are called. Such as `dds.runtime.` were started by an older program.
+# The modules of nodes and ledger hosts. Some, such as `dds.runtime.`, are started only by older releases.
 NODE_MODULES: Final = ("dds.node.", "dds.devnet.", "dds.ledger_host.", "dds.runtime.")
 CONSOLE_TAIL_BYTES_MAX: Final = 2048
-POLL_S: Final = 0.02  # the system tells of nobody's end but a child's
+POLL_S: Final = 0.02  # the system notifies a process only of its children's exit
 _DETACH: Final = "import os, sys; os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
 
-RUNNING, STOPPED, PAUSED, STARTING = "running", "stopped", "paused", "starting"  # what people are told that one does
+RUNNING, STOPPED, PAUSED, STARTING = "running", "stopped", "paused", "starting"  # process states shown to users
 
 
 def find(roots: Iterable[Path]) -> dict[Path, psutil.Process]:
@@ -53,7 +52,7 @@ def find(roots: Iterable[Path]) -> dict[Path, psutil.Process]:
 
 
 def _may_name(pid: int, roots: Iterable[bytes]) -> bool:
-    """A first look at a command line, at a tenth of psutil's cost. True if only psutil can tell."""
+    """Pre-check a command line at a tenth of psutil's cost. Returns True if only psutil can tell."""
     try:
         with open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
             line = file.read()
@@ -63,7 +62,7 @@ def _may_name(pid: int, roots: Iterable[bytes]) -> bool:
 
 
 def _home_argument(argv: list[str]) -> str | None:
-    """The home that a command line of ours names; None for any other program."""
+    """Return the home in a DDS command line, or None for any other program."""
     if argv[-3:-1] == ["start", "--home"]:
         return argv[-1]
     if argv[-2:-1] == ["--config"] and argv[-1].endswith("/" + NATS_CONFIG_NAME):
@@ -83,20 +82,20 @@ def is_paused(process: psutil.Process) -> bool:
 
 
 def state_of(process: psutil.Process, serving_pid: int | None) -> str:
-    """What a live process of ours is doing; `serving_pid` is who last wrote down that it serves."""
+    """Return a live process's state. `serving_pid`: the process that last recorded that it is serving."""
     if is_paused(process):
         return PAUSED
     return RUNNING if process.pid == serving_pid else STARTING
 
 
 def send(process: psutil.Process, number: signal.Signals) -> None:
-    """Send a signal; a process that is gone, or whose pid now is another's, is left alone."""
+    """Send a signal, unless the process is gone or its pid has been reused."""
     with suppress(psutil.NoSuchProcess):
         process.send_signal(number)
 
 
 def terminate(processes: Iterable[psutil.Process], *, grace_s: float) -> None:
-    """Ask the processes to end, paused ones too; kill those that have not within `grace_s`; return when all are gone."""
+    """Ask the processes to exit, including paused ones, and kill any that remain after `grace_s`. Returns when all are gone."""
     processes = list(processes)
     for process in processes:
         send(process, signal.SIGTERM)
@@ -113,7 +112,7 @@ def kill(processes: Iterable[psutil.Process]) -> None:
 
 
 def _left_after(processes: Iterable[psutil.Process], patience_s: float) -> list[psutil.Process]:
-    """Those that still run when all have ended or `patience_s` is over. Nobody waits for another's parent to notice the end."""
+    """Wait up to `patience_s` for the processes to exit, and return those still running. Zombies count as exited."""
     deadline = time.monotonic() + patience_s
     left = list(processes)
     while left := [process for process in left if not _has_ended(process)]:
@@ -125,7 +124,7 @@ def _left_after(processes: Iterable[psutil.Process], patience_s: float) -> list[
 
 def _has_ended(process: psutil.Process) -> bool:
     with suppress(psutil.TimeoutExpired):
-        process.wait(0)  # a child of ours is gone with that
+        process.wait(0)  # reaps it if it is our child
         return True
     with suppress(psutil.NoSuchProcess):
         return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
@@ -141,14 +140,14 @@ def is_gone(pid: int) -> bool:
 
 
 def launch(argv: list[str], *, console: Path, environment: Mapping[str, str] | None = None, ready: int | None = None) -> int:
-    """Start a program in a session of its own: no terminal, stdin empty, output appended to `console`. `ready`, if given, is a
-    descriptor that it inherits as READY_FD.
+    """Start a program in its own session, with no terminal, an empty stdin and output appended to `console`. It inherits the
+    descriptor `ready`, if given, as READY_FD.
 
     Returns:
         the pid.
 
     Raises:
-        OSError: it is no program, or the console cannot be written.
+        OSError: the program cannot be run, or the console cannot be written.
     """
     actions: list[tuple[object, ...]] = [
         (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
@@ -184,7 +183,7 @@ def spawn(
 
 
 def launch_telling(argv: list[str], *, console: Path, environment: Mapping[str, str] | None = None) -> tuple[int, int]:
-    """The same for any program that says on READY_FD when it serves."""
+    """Like `spawn`, for any program that signals readiness on READY_FD."""
     ready, told = os.pipe()
     try:
         return launch(argv, console=console, environment=environment, ready=told), ready
@@ -196,10 +195,10 @@ def launch_telling(argv: list[str], *, console: Path, environment: Mapping[str, 
 
 
 def await_ready(pipes: Mapping[str, int], *, timeout_s: float, on_ready: Callable[[str], None]) -> dict[str, str]:
-    """Wait until every named process has said that it serves. Closes the pipes.
+    """Wait until every named process signals readiness. Closes the pipes.
 
     Returns:
-        what went wrong, by name; empty when all are ready. Ends at the first failure: the others may not be ready.
+        the failures by name; empty if all are ready. Returns at the first failure, so the others may not be ready.
     """
     deadline = time.monotonic() + timeout_s
     with selectors.DefaultSelector() as selector:

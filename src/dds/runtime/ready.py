@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import Final
 
 READY_BYTE: Final = b"1"
-READY_FD: Final = 3  # where a process that is started by us finds the descriptor
+READY_FD: Final = 3  # the descriptor's number in a child process
 
 
 def announce(descriptor: int | None) -> None:
-    """Tell whoever started this process that it serves."""
+    """Signal readiness to the parent process."""
     if descriptor is not None:
-        with suppress(OSError):  # the starter has gone: nobody waits
+        with suppress(OSError):  # the parent has exited
             os.write(descriptor, READY_BYTE)
             os.close(descriptor)

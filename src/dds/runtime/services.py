@@ -1,4 +1,4 @@
-"""The long-running processes of a home, its ledger host and its node: starting them in the background, or by systemd.
+"""Runs a home's long-lived processes, its ledger host and its node, in the background or under systemd.
 
 Source: docs/manual/network.md, "Services".
 """
@@ -18,8 +18,8 @@ from dds.runtime import processes
 from dds.storage.homes.home import Home
 
 READY_TIMEOUT_S: Final = 120.0
-STOP_GRACE_S: Final = 30  # requests under way get 8 s
-S3_STOP_GRACE_S: Final = 60  # it saves its keys for up to 20 s, and requests under way get 25 s
+STOP_GRACE_S: Final = 30  # requests in progress get 8 s
+S3_STOP_GRACE_S: Final = 60  # it saves its keys for up to 20 s, and requests in progress get 25 s
 TERMINATED: Final = 143  # the exit status of a command after SIGTERM
 RESTART_PAUSE_S: Final = 10
 OPEN_FILES_MAX: Final = 16_384
@@ -89,7 +89,7 @@ def s3_service(home: Home, options: Sequence[str]) -> Service:
 
 
 def services_of(home: Home) -> list[Service]:
-    """In starting order."""
+    """Return the home's services in starting order."""
     return [service for service in (ledger_service(home), node_service(home)) if service.exists]
 
 

@@ -36,7 +36,7 @@ def stop_requests() -> Iterator[asyncio.Event]:
 
 
 def end_like_ctrl_c() -> None:
-    """SIGTERM and SIGHUP end this program as Ctrl-C does; SIGINT too where it was started behind `&`, which ignores that."""
+    """Make SIGTERM and SIGHUP act like Ctrl-C. Also restore SIGINT, which a shell ignores for jobs started with `&`."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))

@@ -13,7 +13,7 @@ from dds.runtime.logs import event
 
 RESTART_DELAY_S_MIN = 0.5
 RESTART_DELAY_S_MAX = 60.0
-TIMER_SLACK_S = 0.002  # a timer may ring so much too early
+TIMER_SLACK_S = 0.002  # a timer may fire this much too early
 STEADY_S = 120.0  # a task that ran this long before it failed starts over with the shortest delay
 
 _log = logging.getLogger("dds.supervisor")
@@ -47,7 +47,7 @@ async def supervise(
 
 
 async def every(interval_s: float, step: Callable[[], Awaitable[object]], *, first_s: float | None = None) -> None:
-    """Run `step` for ever, `interval_s` after the end of the one before; the first after `first_s`."""
+    """Run `step` forever, pausing `interval_s` between runs and `first_s` before the first."""
     await asyncio.sleep(interval_s if first_s is None else first_s)
     while True:
         await step()
@@ -55,5 +55,5 @@ async def every(interval_s: float, step: Callable[[], Awaitable[object]], *, fir
 
 
 async def next_beat(interval_s: float) -> None:
-    """Sleep for at most `interval_s`, and wake together with all who do so: waking costs an idle node more than looking."""
+    """Sleep until the next multiple of `interval_s`, so that pollers wake together: waking is what costs an idle node."""
     await asyncio.sleep(interval_s - (asyncio.get_running_loop().time() + TIMER_SLACK_S) % interval_s + TIMER_SLACK_S)

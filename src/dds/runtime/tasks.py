@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 async def cancel_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
-    """Cancel tasks and wait until they have ended, however they do."""
+    """Cancel tasks and wait until they have ended, ignoring their outcome."""
     tasks = list(tasks)
     for task in tasks:
         task.cancel()
@@ -26,16 +26,16 @@ async def within(work: Awaitable[T], seconds: float | None) -> T:
 
 
 async def finished(work: Coroutine[Any, Any, T]) -> T:
-    """The result of work that cannot be broken off, such as a thread's: a cancellation is raised when it has ended."""
+    """Await work that cannot be interrupted, such as a thread's. A cancellation is raised only after it has ended."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)
     except asyncio.CancelledError:
-        while not task.done():  # whoever is impatient cancels more than once
+        while not task.done():  # the caller may be cancelled more than once
             with suppress(asyncio.CancelledError):
                 await asyncio.wait((task,))
         if not task.cancelled():
-            task.exception()  # it is known of, and of no interest any more
+            task.exception()  # marks the exception as retrieved
         raise
 
 
@@ -52,6 +52,6 @@ async def gather_all(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
 
 
 async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> None:
-    """Return when it is set, or after `timeout_s`."""
+    """Wait until the event is set, or for `timeout_s`."""
     with suppress(TimeoutError):
         await within(event.wait(), timeout_s)

@@ -54,18 +54,18 @@ class LoopThreads(concurrent.futures.Executor):
     def _serve(self) -> None:
         while (job := self._jobs.get()) is not None:
             future, outcome = job[0], self._outcome(job)
-            del job  # its arguments may be borrowed buffers, which the loop wants to use again
+            del job  # its arguments may be borrowed buffers, which the loop will reuse
             with suppress(RuntimeError):  # the loop is closed
                 future.get_loop().call_soon_threadsafe(self._finish, future, outcome)
             del future, outcome
 
     def _outcome(self, job: _Job) -> tuple[Any, BaseException | None] | None:
-        """None: the job was dropped. Its traceback keeps this frame, which therefore must not refer to the future."""
+        """Run a job; None if it was dropped. A traceback keeps this frame alive, so the frame must not refer to the future."""
         if self._drops_jobs or job[0].cancelled():
             return None
         try:
             return job[1](*job[2], **job[3]), None
-        except BaseException as error:  # whoever awaits the job gets it
+        except BaseException as error:  # raised in the caller that awaits the job
             del job
             return None, error
 

@@ -35,13 +35,13 @@ from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
 
 CHECK_EVERY_S: Final = 1.0  # for changed keys and new warnings
 TAKE_OVER_EVERY_S: Final = 5.0  # between the attempts of a server that is not the writer
-DAMAGED_EVERY_S: Final = 30.0  # the same while the store is damaged: each attempt reads all that is left
+DAMAGED_EVERY_S: Final = 30.0  # the same while the store is damaged: each attempt reads everything that remains
 FOLLOW_EVERY_S: Final = 2.0  # between a replica's polls of the log
 BEHIND_S_MAX: Final = 60.0  # without a successful poll; then a replica fails its health check
 EXPIRE_EVERY_S: Final = 3600.0  # between searches for abandoned uploads
 UPLOAD_IDLE_MS: Final = 7 * 24 * 3600 * 1000  # by default, before an upload counts as abandoned
 TRANSIENT: Final = (RemoteError, UnavailableError)
-LAST_MIRROR_S: Final = 20.0  # that a shutdown waits for the network
+LAST_MIRROR_S: Final = 20.0  # how long a shutdown waits for the network
 OPEN_FILES_WANTED: Final = CLIENT_OPEN_FILES_WANTED + 2 * REQUESTS_MAX  # a connection each, and a temporary file
 
 _log = logging.getLogger(TOLD)
@@ -50,14 +50,14 @@ _log = logging.getLogger(TOLD)
 @dataclass(frozen=True, slots=True)
 class Settings:
     host: str = "127.0.0.1"
-    ports: Sequence[int] = (0,)  # the first that is free is taken
-    domains: Sequence[str] = ()  # below which BUCKET.DOMAIN addresses a bucket, besides localhost
+    ports: Sequence[int] = (0,)  # the first free one is used
+    domains: Sequence[str] = ()  # BUCKET.DOMAIN addresses a bucket; localhost always works
     options: PutOptions | None = None  # class, term and price limit
     room_bytes: int = ROOM_BYTES  # of the store's log
     trusted_proxies: Sequence[str] = LOOPBACK  # addresses and networks whose X-Forwarded headers count
-    drain_s: float = 0  # for requests under way at the end
+    drain_s: float = 0  # how long shutdown waits for requests in progress
     is_replica: bool = False  # it serves reads, and never takes over
-    upload_idle_ms: int | None = UPLOAD_IDLE_MS  # after which a multipart upload is aborted; None: never
+    upload_idle_ms: int | None = UPLOAD_IDLE_MS  # idle time before a multipart upload is aborted; None: never
 
 
 class Stores:
@@ -68,7 +68,7 @@ class Stores:
         self._opening = partial(open_store, client, options=settings.options, room_bytes=settings.room_bytes)
 
     async def first(self) -> tuple[Store, DDSError | None]:
-        """The writer; or a snapshot, and why it is not the writer."""
+        """Opens the store as its writer, or else a snapshot with the reason why that failed."""
         if self.settings.is_replica:
             return await self.snapshot(_no_buckets()), None
         if (obstacle := await _ledger_failure(self._client)) is not None:
@@ -181,7 +181,7 @@ class Hosted:
                 current_at, self.server.is_behind = time.monotonic(), False
 
     async def catch_up(self) -> None:
-        """Of a replica. It keeps a whole snapshot rather than a newer one with parts missing."""
+        """Updates a replica. It keeps a complete snapshot rather than a newer one with parts missing."""
         end = self.store.position
         if not await self.store.catch_up():
             newer = await self.stores.snapshot(_no_buckets())
@@ -220,7 +220,7 @@ class Hosted:
         await self.stores.close(but=store)
 
     async def save_keys(self) -> None:
-        """At the end."""
+        """Mirrors the keys into the store at shutdown."""
         with suppress(DDSError, TimeoutError):
             await within(self.keys.mirror(self.store), LAST_MIRROR_S)
         if unsaved := ", ".join(sorted(self.keys.unsaved())):

@@ -99,12 +99,12 @@ class Keys:
         return key
 
     def unsaved(self) -> set[str]:
-        """The IDs of revoked keys that the network may still take for valid."""
+        """The IDs of revoked keys that the network may still consider valid."""
         return {path.name.removeprefix(_UNSAVED) for path in self._directory.glob(f"{_UNSAVED}{'?' * _ID_LENGTH}")}
 
     @contextmanager
     def served(self) -> Iterator[None]:
-        """While a server runs in this home."""
+        """Marks the home as having a running server."""
         with self._locked(fcntl.LOCK_SH):
             yield
 
@@ -138,12 +138,12 @@ class Keys:
         write_atomic(self._directory / key.id, msgspec.json.encode(key))
 
     def restore(self, store: Store) -> None:
-        """Adds what only the store knows to the files."""
+        """Copies keys and revocations from the store to the files."""
         for key in _news(_stored(store), self._all()):
             self._write(key)
 
     async def mirror(self, store: Store) -> None:
-        """Adds what only the files know to the store."""
+        """Copies keys and revocations from the files to the store."""
         for key in _news(self._all(), _stored(store)):
             await store.set_setting(_SETTING + key.id, msgspec.json.encode(key))
         if unsaved := self.unsaved():

@@ -34,7 +34,7 @@ from dds.s3.keys import Keys
 
 REQUESTS_MAX: Final = 512  # at once; more get SlowDown
 DOCUMENTS_BYTES_MAX: Final = 32 * MIB  # of XML in all requests, beyond the first 64 KiB of each; more gets SlowDown
-STALLED_S: Final = 60.0  # without sending a byte, or without taking WRITE_BYTES_MAX
+STALLED_S: Final = 60.0  # for a client that sends nothing, or does not accept WRITE_BYTES_MAX
 WRITE_BYTES_MAX: Final = 256 * KIB
 HEALTH: Final = "_health"  # not a possible name of a bucket
 REQUESTS_LOG: Final = "dds.s3.requests"
@@ -47,11 +47,11 @@ _MESSAGES: Final = {  # some clients compare these
 }
 
 _log, _requests_log = logging.getLogger(TOLD), logging.getLogger(REQUESTS_LOG)
-_requests_log.setLevel(logging.WARNING)  # until someone asks for it
+_requests_log.setLevel(logging.WARNING)  # off unless the request log is enabled
 
 
 class _Exchange:
-    """The `Exchange` of a call, and what the request log says about it. `active`: those of all requests under way."""
+    """The `Exchange` of a call, and its fields in the request log. `active`: those of all requests in progress."""
 
     def __init__(self, body: RequestBody, keys: Keys, files: FileStreams, active: set[_Exchange]) -> None:
         self._body, self._keys, self._files, self._active = body, keys, files, active
@@ -167,7 +167,7 @@ class S3Server:
         return request, origin.scheme
 
     def _health(self, check: str) -> Reply:
-        """Anyone may ask, so it tells nothing about money or buckets."""
+        """The health check is public, so it reveals nothing about money or buckets."""
         if check not in ("", "writes"):
             raise S3Error("NoSuchKey", f"The health checks are /{HEALTH} and /{HEALTH}/writes.")
         reads = self.store.failure is None and not self.store.missing and not self.is_behind

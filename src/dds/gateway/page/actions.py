@@ -1,6 +1,6 @@
-"""Renewing, removing and rolling back from the page: the commands' client calls, and what a person is told about them.
+"""Renews, removes and rolls back from the page: makes the same client calls as the commands, and words their messages.
 
-Each asks for consent before it changes anything (changes.py).
+Each action asks for consent before it changes anything (changes.py).
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ async def remove(client: ClientSession, content: CID, consent: Consent) -> list[
 
 
 async def remove_site(client: ClientSession, name: str, consent: Consent) -> list[str]:
-    """Its address, and the versions that were stored for it and that no other site keeps."""
+    """Remove the site's address, and the versions that were stored for it and that no other site keeps."""
     every = await own_sites(client)
     own = next((each for each in every if each.name == name), None)
     if own is None:

@@ -1,6 +1,6 @@
-"""The files of web/, put together when first asked for: each page is one file, which works from a disk too.
+"""Assembles the files of web/ on first use. Each page is a single file, which also works when saved to disk.
 
-A page may run its own script and style, known by their hashes, and nothing else; no other site may frame it.
+A page may run only its own script and style, identified by their hashes, and no other site may frame it.
 """
 
 from __future__ import annotations

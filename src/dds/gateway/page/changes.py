@@ -20,12 +20,12 @@ from dds.gateway.refusal import Refusal
 from dds.primitives.errors import DDSError
 from dds.runtime.tasks import cancel_all
 
-CHANGES_MAX: Final = 64  # remembered; the oldest that is not running makes room
+CHANGES_MAX: Final = 64  # changes remembered; the oldest idle one is evicted
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """What a person is asked to confirm."""
+    """The cost and effects that the user is asked to confirm."""
 
     cost: int  # at most, in base units
     effects: list[str]  # the consent holds only while these stay the same
@@ -38,24 +38,24 @@ class _Unconfirmed(Exception):
 
 
 class Consent:
-    """What an action asks before it changes anything, and where it reports progress."""
+    """Lets an action ask for confirmation before it changes anything, and report progress."""
 
     def __init__(self, confirmed: Proposal | None, progress: Callable[[Progress], None]) -> None:
         self._confirmed, self.progress = confirmed, progress
 
     def require(self, proposal: Proposal) -> bool:
-        """True, for a client's `confirm`. Ends the action unless the person has confirmed this."""
+        """Abort the action unless the user has confirmed this proposal. Returns True, to serve as a client's `confirm`."""
         confirmed = self._confirmed
         if confirmed is None or proposal.cost > confirmed.cost or proposal.effects != confirmed.effects:
             raise _Unconfirmed(proposal)
         return True
 
 
-Action = Callable[[Consent], Awaitable[list[str]]]  # returns what it did, in sentences
+Action = Callable[[Consent], Awaitable[list[str]]]  # returns sentences that describe what it did
 
 
 class Change:
-    """`status`: for the page."""
+    """One change. The page shows its `status`."""
 
     def __init__(self, title: str, action: Action) -> None:
         self.id = secrets.token_hex(16)
@@ -69,7 +69,7 @@ class Change:
         return self.status["state"] == "running"
 
     async def attempt(self) -> None:
-        """Raises what the action raises."""
+        """Run the action once, and pass on its errors."""
         try:
             lines = await self._action(Consent(self._proposal, self._report))
         except _Unconfirmed as stopped:
@@ -79,7 +79,7 @@ class Change:
             self._set("done", lines=lines)
 
     def confirm(self, proposal: int | None) -> None:
-        """`proposal`: the number of the one that the person saw. A repeated request never pays twice."""
+        """Start the change. `proposal`: the number of the proposal that the user saw. A repeated request never pays twice."""
         if self.status["state"] != "proposed" or proposal != self._proposals:
             raise Refusal(409, "this was already confirmed, or has changed", "reload the page to see its state")
         self._set("running")
@@ -103,10 +103,10 @@ class Change:
 
 class Changes:
     def __init__(self) -> None:
-        self._known: dict[str, Change] = {}  # the oldest first
+        self._known: dict[str, Change] = {}  # oldest first
 
     async def propose(self, title: str, action: Action) -> Change:
-        """Raises what the action raises before it asks for consent."""
+        """Run the action until it asks for consent, and pass on its errors."""
         change = Change(title, action)
         await change.attempt()
         if len(self._known) >= CHANGES_MAX:
@@ -123,7 +123,7 @@ class Changes:
         return self._known[name]
 
     def confirmed(self) -> list[dict[str, object]]:
-        """Those whose outcome nobody has dismissed, for a page that was opened again."""
+        """Return the confirmed changes that have not been dismissed, for a reopened page."""
         return [change.status for change in self._known.values() if change.task is not None]
 
     def forget(self, name: str) -> None:

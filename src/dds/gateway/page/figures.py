@@ -1,6 +1,6 @@
-"""What the page shows, as JSON: the network, one node's pay, where a content lies, and the home's contents.
+"""The page's data as JSON: the network, one node's earnings, an object's placement, and the home's objects.
 
-Money goes as text: a browser's numbers lose digits. Does not decide who may see what (doors.py).
+Amounts are sent as text, because JavaScript numbers lose digits. routes.py handles access control.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from dds.primitives.ids import id_text
 from dds.primitives.money import about_tokens, format_tokens, largest
 from dds.storage.homes.home import Home
 
-FRESH_S: Final = 4.0  # nodes are asked no more often, however many watch
-SEGMENTS_SHOWN_MAX: Final = 50  # those that are worst off
+FRESH_S: Final = 4.0  # minimum time between polls of the nodes, however many viewers there are
+SEGMENTS_SHOWN_MAX: Final = 50  # the least healthy ones
 EVENTS_READ_MAX: Final = 50_000
 EVENTS_SHOWN_MAX: Final = 30
 
@@ -36,7 +36,7 @@ class Figures:
     def __init__(self, client: ClientSession, home: Home, observer: Observer) -> None:
         self._client, self._home, self._observer = client, home, observer
         self._network: Json = {}
-        self._dating = asyncio.Lock()  # anybody may ask about an object, and its date takes the terms of the whole home
+        self._dating = asyncio.Lock()  # anyone may query an object, and its date needs the terms of the whole home
         self._asking, self._fresh_until_s = asyncio.Lock(), float("-inf")
 
     async def network(self) -> Json:
@@ -51,7 +51,7 @@ class Figures:
         return self._network
 
     async def node(self, node: bytes) -> Json:
-        """What the ledger's events say of it, as `dds explain` tells them."""
+        """Summarize the node's ledger events, as `dds explain` does."""
         address = self._home.client_config().ledger
         if not address:
             raise Refusal(404, "this network has no ledger")

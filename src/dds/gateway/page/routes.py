@@ -1,11 +1,11 @@
-"""Which request of the pages leads where, and who may make it.
+"""The routes of the web interface, and who may use them.
 
     /open/CID/path                        the reader; /open/stream.js lets it play what it decrypts
-    /page/blocks/CONTENT/CID              one block of a content; for pages of any origin, and for the reader on a disk
-    /page/network  nodes/ID  contents/CID what all can know
+    /page/blocks/CONTENT/CID              one block of an object; for pages of any origin, and for a saved reader
+    /page/network  nodes/ID  contents/CID public information
     /page/home/...                        with the token only: the home's list, links and sites; storing and changing
 
-The home's list needs the token because a ContentID is all that it takes to read.
+The home's list needs the token, because a ContentID is enough to read the content.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ from dds.runtime.proxies import Origin
 from dds.runtime.tasks import cancel_all, within
 from dds.storage.homes.home import Home
 
-PATIENCE_S: Final = 120.0  # for an answer, for a block to be taken, for the next bytes of a file
-FIGURES_AT_ONCE: Final = 4  # that strangers have the network asked for
+PATIENCE_S: Final = 120.0  # for a response, for the client to accept a block, or for an upload's next bytes
+FIGURES_AT_ONCE: Final = 4  # concurrent network queries for anonymous visitors
 BLOCKS_AT_ONCE: Final = 128  # in memory on their way to browsers
 TITLE_CHARS_MAX: Final = 300
 _JSON_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
@@ -51,7 +51,7 @@ _BLOCK_HEADERS: Final = {**_JSON_HEADERS, **headers.COMMON, "Cache-Control": hea
 
 @asynccontextmanager
 async def page_doors(client: ClientSession, home: Home, contents: Contents, refused: Refused) -> AsyncIterator[dict[str, Door]]:
-    """By the first name of their paths."""
+    """Yield the routes, keyed by the first component of their paths."""
     uploads, changes = Uploads(client, home.spool_dir), Changes()
     tidying = asyncio.create_task(uploads.run())
     try:
@@ -189,7 +189,7 @@ class _Desk:
         return cid
 
     async def _block(self, request: web.BaseRequest, content: CID, cid: CID) -> web.StreamResponse:
-        """By its position, so that it is found whatever this gateway has seen before."""
+        """Fetch the block by its position, so that it is found regardless of what this gateway has read before."""
         async with asyncio.timeout(PATIENCE_S), self._contents.reading(content) as (held, root):
             start = _number(request, "start") if root.start == 0 else None
             block = (await held.fetch([root if cid == content else Ref(cid, start, _number(request, "size"))]))[0]

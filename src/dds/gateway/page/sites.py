@@ -29,21 +29,18 @@ LOOKUPS_AT_ONCE: Final = 8
 @dataclass(frozen=True, slots=True)
 class OwnSite:
     name: str
-    anchors: list[CID]  # that this home pays for
+    anchors: list[CID]  # those that this home pays for
     stored: list[CID]  # the versions that this home stored for this site only
     found: Site | DDSError
 
     @property
     def kept(self) -> list[CID]:
-        """The newest first; none if the history cannot be read."""
+        """The retained versions, newest first; empty if the history cannot be read."""
         return [CID(each.content) for each in self.found.versions] if isinstance(self.found, Site) else []
 
 
 async def own_site(client: ClientSession, name: str) -> OwnSite:
-    """
-    Raises:
-        InputError: not a name for a site.
-    """
+    """Look up one of the home's sites. Raises InputError if the name is invalid."""
     anchors = await asyncio.to_thread(client.catalog.named, label_of(name) + ANCHOR_ENDING)
     stored = await asyncio.to_thread(client.catalog.named, CATALOG_PREFIX + name)
     found: Site | DDSError
@@ -80,7 +77,7 @@ def site_json(own: OwnSite) -> dict[str, object]:
 
 
 def removal_effects(own: OwnSite, going: Collection[CID]) -> list[str]:
-    """What happens to a site when these objects are removed."""
+    """Describe what happens to a site when these objects are removed."""
     if any(each in going for each in own.anchors):
         return [f"The address of {own.name} stops working when nodes delete it, and so does any domain that points to it."]
     if isinstance(own.found, NotFoundError):
@@ -94,15 +91,16 @@ def removal_effects(own: OwnSite, going: Collection[CID]) -> list[str]:
 
 
 def retention_effects(site: Site) -> list[str]:
-    """What one more version pushes out of the history."""
+    """Describe the versions that a new one pushes out of the history."""
     dropped = site.versions[site.keep - 1 :]
     return [f"Version {each.number} leaves the history and may be deleted: {site.name} keeps {site.keep}." for each in dropped]
 
 
 async def publication_effects(client: ClientSession, name: str) -> list[str]:
-    """
+    """Describe what publishing does to the site.
+
     Raises:
-        InputError: not a name for a site. UnavailableError: its history cannot be read now.
+        InputError: the name is invalid. UnavailableError: its history cannot be read now.
     """
     try:
         site = await show_site(client, name)
@@ -112,7 +110,7 @@ async def publication_effects(client: ClientSession, name: str) -> list[str]:
 
 
 async def address_cost(client: ClientSession, name: str, term: str) -> list[str]:
-    """A rollback's quote leaves the anchor out, so it is quoted here as a put of its own. Nothing on an unpaid network."""
+    """Quote the anchor as a separate put, because a rollback's quote omits it. Empty on an unpaid network."""
     if client.network.configured_ledger() is None:
         return []
     key = client.heads.key(label_of(name))

@@ -1,6 +1,6 @@
 """The token that lets the page and deployment tools act for a home. Without one the gateway only reads.
 
-It comes in a header, never in a cookie: a browser adds nothing by itself to what another site's page sends here.
+It is sent in a header, never in a cookie, so a browser does not attach it to requests from other sites.
 """
 
 from __future__ import annotations
@@ -18,21 +18,18 @@ FILE: Final = "gateway.key"
 
 
 def make_token(home: Home) -> str:
-    """The home's; made if there is none."""
+    """Return the home's token, creating it if needed."""
     return id_text(load_or_create_key(home.root / FILE).seed)
 
 
 def revoke_token(home: Home) -> None:
-    """It opens nothing from the next request on."""
+    """Invalidate the token, starting with the next request."""
     with disk_errors(f"removing {home.root / FILE}"):
         (home.root / FILE).unlink(missing_ok=True)
 
 
 def check_token(home: Home, authorization: str) -> None:
-    """
-    Raises:
-        Refusal: the header has not this home's.
-    """
+    """Raise Refusal unless the header carries this home's token."""
     path, given = home.root / FILE, authorization.encode("utf-8", "replace")
     if not path.exists() or not hmac.compare_digest(given, f"Bearer {id_text(load_key(path).seed)}".encode()):
         raise Refusal(401, "invalid token", "run 'dds gateway token' on the gateway's machine to print it")

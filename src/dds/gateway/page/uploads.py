@@ -1,10 +1,10 @@
-"""Files that a browser sends to be stored: they gather in the home's spool, get a price, and are put once it is accepted.
+"""Uploads from a browser: files are collected in the home's spool, quoted, and put once the quote is accepted.
 
     receiving -> quoted -> storing -> stored
                    ^---------'  the price has risen, or the put failed: the same files can be tried again
 
-With the name of a site, the files become its newest version. A put goes on when its page is closed.
-What nobody has touched for IDLE_S is removed.
+Given the name of a site, the files become its newest version. A put continues after its page is closed.
+Uploads that are idle for IDLE_S are removed.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from dds.storage.disk.scratch import make_scratch
 
 UPLOADS_MAX: Final = 64
 IDLE_S: Final = 3600.0
-FREE_BYTES_MIN: Final = 256 * MIB  # of the home's disk are left to the put itself
+FREE_BYTES_MIN: Final = 256 * MIB  # disk space left free for the put itself
 
 
 class Upload:
-    """One file or directory. `told`: how it stands, for the page."""
+    """One uploaded file or directory. `told`: its status, for the page."""
 
     def __init__(self, client: ClientSession, directory: Path) -> None:
         self.told: dict[str, object] = {"state": "receiving"}
@@ -59,10 +59,10 @@ class Upload:
         return bool(self._coming) or self.told["state"] == "storing"
 
     async def receive(self, names: tuple[bytes, ...], size: int, pieces: AsyncIterable[bytes] | None) -> None:
-        """A file, or without `pieces` a directory. All lie below one name.
+        """Receive a file or, without `pieces`, a directory. All must share one top-level name.
 
         Raises:
-            Refusal: no such name can be here, or there is no room. StorageError
+            Refusal: the name is invalid here, or the disk is full. StorageError
         """
         self._expect("receiving")
         if not names or b"\0" in b"".join(names) or self._top not in (b"", names[0]) or names in self._coming:
@@ -85,10 +85,10 @@ class Upload:
             self._coming.remove(names)
 
     async def quote(self, options: PutOptions, site: str = "") -> None:
-        """Where the options do not say whether it is private, it is if its name was.
+        """Quote the upload. Unless the options say otherwise, it is private if an earlier put of that name was.
 
         Raises:
-            Refusal: files are missing. InputError: about the files or the options, or the home cannot pay.
+            Refusal: files are missing. InputError: the files or options are invalid, or the home cannot pay.
         """
         self._expect("receiving", "quoted")
         if self._cut_off or not self._top:
@@ -119,7 +119,7 @@ class Upload:
             note(found.offer)
 
     def store(self, quote: int | None) -> None:
-        """For no more than was quoted last. `quote`: the number of the one that the person saw."""
+        """Start the put, for at most the last quote. `quote`: the number of the quote that the user saw."""
         self._expect("quoted")
         if quote != self._quotes:
             raise Refusal(409, "this upload was changed in another tab", "reload the page to see its quote")
@@ -187,7 +187,7 @@ class Uploads:
         self._touched: set[str] = set()
 
     def begin(self) -> str:
-        """The name of a new one."""
+        """Create an upload and return its name."""
         if len(self._open) >= UPLOADS_MAX:
             raise Refusal(429, f"{UPLOADS_MAX} uploads are already in progress", "finish or cancel some")
         name = secrets.token_hex(16)
@@ -203,7 +203,7 @@ class Uploads:
         return self._open[name]
 
     def all(self) -> dict[str, object]:
-        """How each stands, for a page that was opened again."""
+        """Return the status of each upload, for a reopened page."""
         return {name: upload.told for name, upload in self._open.items()}
 
     async def end(self, name: str) -> None:
@@ -211,7 +211,7 @@ class Uploads:
             await upload.close()
 
     async def run(self) -> None:
-        """Remove what was left; all, when this is cancelled."""
+        """Remove idle uploads periodically, and all of them on cancellation."""
         try:
             while True:
                 await asyncio.sleep(self._idle_s)

@@ -1,4 +1,4 @@
-"""What a handler gets and returns, and the check of a caller's rights."""
+"""The arguments and result of a handler, and the check of a caller's rights."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Exchange(Protocol):
     """The server's side of one request."""
 
     now_s: int  # when it arrived
-    caller: AccessKey | None  # the last that `secret_of` has found
+    caller: AccessKey | None  # the key that `secret_of` found last
 
     def secret_of(self, key_id: str) -> str | None: ...
 
@@ -82,7 +82,7 @@ class Exchange(Protocol):
     async def form(self) -> Form: ...
 
     def hold(self, size: int) -> None:
-        """Counts so many bytes of a long document until the request ends; raises SlowDown."""
+        """Charges a long document's bytes to the memory limit until the request ends; raises SlowDown."""
 
     def download(self, span: Span) -> Pieces: ...
 
@@ -95,7 +95,7 @@ class Call:
     caller: AccessKey | None
     verifier: ChunkVerifier | None
     exchange: Exchange
-    scheme: str  # that the client used
+    scheme: str  # the one that the client used
 
     @property
     def url(self) -> str:

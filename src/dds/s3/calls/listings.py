@@ -54,7 +54,7 @@ def _objects(call: Call, query: _Query, after: str) -> Page[tuple[str, Object]]:
 
 
 def _entries(name: str, query: _Query, page: Page[tuple[str, Object]], extra: str) -> Iterator[str]:
-    """Without `fields`, which would take most of a listing's time. Only keys can need escaping."""
+    """Avoids `fields`, which would take most of a listing's time. Only keys can need escaping."""
     for key, found in page.items:
         kept = metadata.checksum_of(found.meta)
         checksum = (

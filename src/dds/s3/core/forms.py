@@ -36,7 +36,7 @@ def key_of(fields: Mapping[str, str], filename: str) -> str:
 
 
 def headers_of(fields: Mapping[str, str]) -> dict[str, str]:
-    """Those of the equivalent PutObject."""
+    """The headers of the equivalent PutObject."""
     headers = {name: value for name, value in fields.items() if metadata.is_content(name) or name.startswith("x-amz-")}
     headers |= {"x-amz-acl": fields["acl"]} if "acl" in fields else {}
     headers |= {"content-md5": fields["content-md5"]} if "content-md5" in fields else {}
@@ -77,7 +77,7 @@ def _holds(operator: str, name: str, value: str, expected: str) -> bool:
 
 
 def _parse(encoded: str) -> tuple[float, list[list[Any]]]:
-    """When it expires, and its conditions, each with three items and its operator in lower case."""
+    """Returns the expiry and the conditions, each with three items and its operator in lower case."""
     try:
         root = json.loads(base64.b64decode(encoded))
         expires, conditions = datetime.fromisoformat(root["expiration"]), []
@@ -97,7 +97,7 @@ def _size(value: object) -> int:
 
 
 def redirect_of(fields: Mapping[str, str], bucket: str, key: str, etag: str) -> str | None:
-    """Where the browser goes after the upload. As in S3, a value that is no URL is ignored."""
+    """Where the browser goes after the upload. As in S3, a value that is not a URL is ignored."""
     url = fields.get("success_action_redirect") or fields.get("redirect", "")
     try:
         parts = urlsplit(url)

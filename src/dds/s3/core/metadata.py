@@ -22,7 +22,7 @@ PART_CRC: Final = "default-checksum"  # of a part whose upload named no algorith
 CHECKSUM_SCHEME: Final = "checksum-scheme"  # of a multipart upload, ALGORITHM:TYPE
 STORAGE_CLASS: Final = "x-amz-storage-class"  # absent if STANDARD
 ENCRYPTION: Final = "x-amz-server-side-encryption"  # absent unless the request asked for it
-AES256: Final = "AES256"  # which every piece is encrypted with anyway
+AES256: Final = "AES256"  # every piece is encrypted with it anyway
 
 USER_PREFIX: Final = "x-amz-meta-"
 USER_BYTES_MAX: Final = 2 * KIB

@@ -28,7 +28,7 @@ _EVERYONE: Final = ("*", {"AWS": "*"}, {"AWS": ["*"]})
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """What anyone may do."""
+    """The permissions of anonymous callers."""
 
     operations: frozenset[str] = frozenset()  # on the bucket
     keys: frozenset[str] = frozenset()
