@@ -44,10 +44,10 @@ class Cable:
         await cancel_all(list(self._carried))
 
     async def lay(self, port: int, to: tuple[str, int]) -> int:
-        """Pass on what comes to `port` (0: any free one); which port that is.
+        """Relay connections to `port` (0: any free one), and return the port.
 
         Raises:
-            UnavailableError: it is taken.
+            UnavailableError: the port is taken.
         """
 
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -69,7 +69,7 @@ class Cable:
             yield
         finally:
             self._is_cut = False
-            self._reset()  # what they sent meanwhile is lost
+            self._reset()  # data sent during the cut is lost
 
     def _reset(self) -> None:
         for task, writer in self._carried.items():
@@ -98,8 +98,8 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 @asynccontextmanager
 async def cables(devnet: Devnet, names: Sequence[str]) -> AsyncIterator[dict[str, Cable]]:
-    """Start these nodes anew, each behind a cable. The devnet runs whole and has one ledger host; afterwards it is only good
-    for being taken down.
+    """Restart these nodes, each behind relays. The devnet must be fully running, with one ledger host; afterwards it can only
+    be taken down.
 
     Raises:
         DDSError: one does not start.

@@ -24,7 +24,7 @@ DEVNET: Final = Path("../..")  # a node works in its own directory
 
 
 def doom(devnet_dir: Path, name: str = "") -> None:
-    """One death in each phase: of that node, or of whichever comes there."""
+    """Arrange one crash in each phase, for the given node or for the first to reach it."""
     for phase in PHASES:
         _file(devnet_dir, phase).write_text(name)
 
@@ -51,7 +51,7 @@ def _watch(owner: type, name: str, *, before: str = "", after: str = "") -> None
         if before:
             _reach(before)
         done = await step(*arguments)
-        if after and (done is None or done):  # not where it failed, or had nothing to do
+        if after and (done is None or done):  # not if the phase failed or had nothing to do
             _reach(after)
         return done
 

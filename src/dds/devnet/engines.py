@@ -4,9 +4,9 @@
     nats       nats-0 .. nats-2, then host-0 and host-1
     abci       host-0 .. host-3, then comet-0 .. comet-3, each with the host of its number as its application
 
-Decides which there are, where their files lie (each in a directory of its own name), in which order they start and stop. Nodes
-and clients know every host. What the engines need of each other: engines/nats_net.py, engines/comet_net.py. How processes
-are recognised: runtime/processes.py. Source: docs/manual/devnet.md.
+Each process has a directory of its own name, and they start and stop in order. Nodes and clients know every host.
+engines/nats_net.py and engines/comet_net.py configure the engines, and runtime/processes.py recognizes processes. Source:
+docs/manual/devnet.md.
 """
 
 from __future__ import annotations
@@ -46,16 +46,16 @@ DAEMON: Final = "dds.ledger_host.daemon"
 HOST, NATS, COMET = "host", "nats", "comet"
 HOSTS: Final[Mapping[str, int]] = {"embedded": 1, "nats": 2, "abci": 4}
 NATS_SERVERS: Final = 3
-PORTS_MAX: Final = 16  # of any engine
+PORTS_MAX: Final = 16  # the most that any engine needs
 READY_TIMEOUT_S: Final = 60.0
 STOP_GRACE_S: Final = 10.0
 ANSWER_TIMEOUT_S: Final = 1.0
-POLL_S: Final = 0.05  # between asking other people's programs whether they serve: they tell nobody
+POLL_S: Final = 0.05  # polling interval for third-party programs, which do not signal readiness
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One process: `host-0`, `nats-1`, `comet-2`; its address is where it is asked, host:port."""
+    """One process, such as `host-0`, `nats-1` or `comet-2`, and the host:port at which it is queried."""
 
     name: str
     address: str
@@ -73,7 +73,7 @@ class Part:
 class PartStatus:
     name: str
     pid: int | None
-    state: str  # as of nodes: running | stopped | paused | starting
+    state: str  # as for nodes: running | stopped | paused | starting
     address: str
 
 
@@ -86,14 +86,14 @@ class LedgerStatus:
 
 
 class _Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """layout.json: the parts in the order of their start."""
+    """layout.json: the parts in start order."""
 
     engine: Engine
     parts: tuple[Part, ...]
 
 
 class LedgerProcesses:
-    """The ledger of one devnet, in the directory `root`. Making the object touches nothing."""
+    """The ledger of one devnet, in the directory `root`. The constructor does no I/O."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -101,7 +101,7 @@ class LedgerProcesses:
     # -- laying out ---------------------------------------------------------------------------------------------------------
 
     def lay_out(self, engine: Engine, genesis: Genesis, ports: Sequence[int]) -> str:
-        """Write the files of every part. `ports`: PORTS_MAX free ones, of which it takes what it needs.
+        """Write the files of every part. `ports` are PORTS_MAX free ports, used as needed.
 
         Returns:
             the address of host-0, NODEID@host:port.
@@ -135,7 +135,7 @@ class LedgerProcesses:
         return f"{id_text(keys[0])}@{hosts[0].address}"
 
     def genesis(self) -> Genesis | None:
-        """None where there is no ledger.
+        """Return the genesis, or None if there is no ledger.
 
         Raises:
             ConfigError: the first host's copy cannot be read.
@@ -167,11 +167,11 @@ class LedgerProcesses:
     # -- starting and stopping ----------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start what does not run, and return when the ledger takes transactions. Nothing where there is no ledger.
+        """Start the stopped parts, and return when the ledger accepts transactions. Does nothing without a ledger.
 
         Raises:
-            ConfigError: the engine's program is not here.
-            UnavailableError: a part did not start; others may run then.
+            ConfigError: the engine's program is not installed.
+            UnavailableError: a part did not start; others may be left running.
         """
         layout = self._layout()
         if layout is None:
@@ -194,12 +194,12 @@ class LedgerProcesses:
         order = [self._home(part) for part in layout.parts] if layout is not None else []
         for _, group in groupby(reversed(order), lambda home: home.name.partition("-")[0]):
             stopped += self._stop(processes.find(group))
-        while found := self._processes():  # also what a layout that was never finished knows nothing of
+        while found := self._processes():  # including those of an unfinished layout
             stopped += self._stop(found)
         return stopped
 
     def status(self) -> LedgerStatus | None:
-        """None where there is no ledger."""
+        """Return None if there is no ledger."""
         layout = self._layout()
         if layout is None:
             return None
@@ -209,7 +209,7 @@ class LedgerProcesses:
     def _status(self, part: Part, process: psutil.Process | None) -> PartStatus:
         if process is None:
             return PartStatus(part.name, None, processes.STOPPED, part.address)
-        serving_pid: int | None = process.pid  # programs of others write nothing down
+        serving_pid: int | None = process.pid  # third-party programs write no state file
         if part.kind == HOST:
             written = LedgerHome(self._home(part)).read_state()
             serving_pid = written.pid if written is not None else None

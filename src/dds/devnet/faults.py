@@ -2,10 +2,10 @@
 
     kill    SIGKILL, and started again at the end
     stop    SIGTERM, likewise
-    pause   SIGSTOP: it keeps its connections and says nothing
-    cut     it runs on, but nobody reaches it and it reaches no ledger (cable.py)
-    full    its quota is what it stores already, so that it takes nothing more; it is started anew for that
-    flip    one bit of one fragment's file is turned, while the node runs; nobody undoes that but the network
+    pause   SIGSTOP: it keeps its connections but does not respond
+    cut     it keeps running, but is unreachable and cannot reach the ledger (cable.py)
+    full    it is restarted with a quota equal to its usage, so that it accepts nothing more
+    flip    one bit of one fragment's file is flipped while the node runs; only the network repairs that
 
 harness/soak/plan.py chooses the times and the nodes.
 """
@@ -27,7 +27,7 @@ from dds.storage.fragments.index import OWN_FILE, State
 from dds.storage.homes.home import load_node_config, write_node_config
 
 INDEX_NAME: Final = "index.db"
-FULL_ROOM_BYTES: Final = MIB  # that a full node has left: its journal grows while it gives space back
+FULL_ROOM_BYTES: Final = MIB  # left to a full node: its journal grows while it frees space
 
 
 class Kind(StrEnum):
@@ -41,16 +41,16 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Flip:
-    """One bit that was turned in a file."""
+    """One flipped bit in a file."""
 
     node: str
     file: Path
     offset: int
-    byte: int  # as it was
+    byte: int  # the original value
 
     @property
     def is_open(self) -> bool:
-        """Whether it is still wrong there, in a fragment that the node counts as held."""
+        """Return whether the bit is still wrong, in a fragment that the node counts as held."""
         try:
             with self.file.open("rb") as file:
                 file.seek(self.offset)
@@ -61,17 +61,17 @@ class Flip:
         return self._is_held()
 
     def _is_held(self) -> bool:
-        """The node's index says so; it may be read while the node runs."""
+        """Ask the node's index, which may be read while the node runs."""
         query = "SELECT 1 FROM fragments WHERE home = ? AND place = ? AND state = ?"
         try:
             with closing(self._index()) as index:
                 row = index.execute(query, (OWN_FILE, int(self.file.stem), State.COMMITTED)).fetchone()
-        except sqlite3.Error:  # it is being made anew: look again later
+        except sqlite3.Error:  # it is being rebuilt: check again later
             return True
         return row is not None
 
     def segments(self) -> set[bytes]:
-        """That the fragment belongs to; none where the node's index cannot say so now."""
+        """List the segments that use the fragment; empty if the node's index is unavailable."""
         query = "SELECT segment FROM fragments JOIN refs USING(root) JOIN holds USING(hid) WHERE home = ? AND place = ?"
         try:
             with closing(self._index()) as index:
@@ -84,7 +84,7 @@ class Flip:
 
 
 def flip_bit(devnet: Devnet, name: str, chance: Random) -> Flip | None:
-    """Turn a bit of a stored fragment; None: the node has none that lies in a file of its own."""
+    """Flip a bit of a stored fragment. Returns None if the node has no fragment in a file of its own."""
     files = sorted((devnet.node_home(name).store_dir / "frags").glob("*/*.frag"))
     if not files:
         return None
@@ -96,7 +96,7 @@ def flip_bit(devnet: Devnet, name: str, chance: Random) -> Flip | None:
             byte = file.read(1)[0]
             file.seek(offset)
             file.write(bytes((byte ^ 1 << chance.randrange(8),)))
-    except (FileNotFoundError, ValueError):  # it has just been let go
+    except (FileNotFoundError, ValueError):  # it has just been deleted
         return None
     return Flip(name, chosen, offset, byte)
 
@@ -104,7 +104,7 @@ def flip_bit(devnet: Devnet, name: str, chance: Random) -> Flip | None:
 def begin(devnet: Devnet, kind: Kind, name: str) -> None:
     """
     Raises:
-        DDSError: a node that is to run on does not start.
+        DDSError: the node fails to restart.
     """
     match kind:
         case Kind.KILL:
@@ -124,7 +124,7 @@ def begin(devnet: Devnet, kind: Kind, name: str) -> None:
 
 
 def end(devnet: Devnet, kind: Kind, name: str, capacity_bytes: int) -> None:
-    """Have the node be as it was. `capacity_bytes`: its quota. Raises as `begin` does."""
+    """Undo the fault. `capacity_bytes` is the node's normal quota. Raises like `begin`."""
     if kind == Kind.FULL:
         _restart_with(devnet, name, capacity_bytes)
     else:

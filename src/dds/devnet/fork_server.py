@@ -30,14 +30,20 @@ from dds.runtime.processes import python_command, spawn
 from dds.runtime.ready import READY_FD
 
 NURSERY: Final = "dds.devnet.fork_server"
-NODE_PROGRAM: Final = ("uvloop", "opendht", "encodings.idna", "dds.transport.heap", "dds.proofs.fold")  # beside dds.node
+NODE_PROGRAM: Final = (
+    "uvloop",
+    "opendht",
+    "encodings.idna",
+    "dds.transport.heap",
+    "dds.proofs.fold",
+)  # preloaded in addition to dds.node
 UNUSED_PARTS: Final = ("dds.node.home.", "dds.node.origin.", "dds.node.repair.home", "dds.node.peers.port_keeper")
-MODULE_ARGUMENT, HOME_ARGUMENT = 3, 5  # where they stand in a node's command line
-ARG_START, ARG_END = 45, 46  # fields of /proc/PID/stat behind the program's name
+MODULE_ARGUMENT, HOME_ARGUMENT = 3, 5  # positions in a node's command line
+ARG_START, ARG_END = 45, 46  # fields of /proc/PID/stat after the program's name
 
 
 class Seedling(msgspec.Struct, frozen=True):
-    """One node that is to be: told on the nursery's standard input."""
+    """One node to start, as sent to the fork server's standard input."""
 
     home: str
     console: str
@@ -48,11 +54,11 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
     """Start a node in each home; its output goes to the console named there.
 
     Returns:
-        the read ends of their readiness pipes, in order, which the caller closes. That of a node that did not come to life is
-        at its end.
+        the read ends of their readiness pipes, in order, which the caller closes. A node that failed to start gives
+        end-of-file.
 
     Raises:
-        OSError: nodes may run then.
+        OSError: some nodes may have started.
     """
     if len(consoles) < 2 or sys.platform != "linux":
         return [spawn(daemon.__name__, home, console=console)[1] for home, console in consoles.items()]
@@ -72,8 +78,8 @@ def spawn_nodes(consoles: Mapping[Path, Path], *, timeout_s: float) -> list[int]
 
 
 def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
-    """Run the nursery to its end: then all nodes have processes."""
-    longest = max((each.home for each in seedlings), key=len)  # every node's command line fits into its place
+    """Run the fork server until it has forked every node."""
+    longest = max((each.home for each in seedlings), key=len)  # leaves space for every node's command line
     argv = python_command(NURSERY, "--home", longest, "--ready-fd", str(READY_FD))
     with ExitStack() as stack:
         console = stack.enter_context(open(seedlings[0].console, "ab"))
@@ -88,24 +94,24 @@ def _sow(seedlings: Sequence[Seedling], timeout_s: float) -> None:
             )
         )
         stack.callback(nursery.kill)
-        with suppress(subprocess.TimeoutExpired):  # it is killed, and the nodes that are missing are seen by their pipes
+        with suppress(subprocess.TimeoutExpired):  # it is killed, and the pipes show which nodes are missing
             nursery.communicate(msgspec.json.encode(seedlings), timeout_s)
 
 
 def main() -> int:
-    """The nursery, and then each of the nodes."""
+    """Run the fork server, and then a node in each child."""
     seedlings = msgspec.json.decode(sys.stdin.buffer.read(), type=list[Seedling])
     _load()
     for seedling in seedlings:
         if os.fork() == 0:
             _part(seedling, [each.ready for each in seedlings])
             code = daemon.main(["--home", seedling.home, "--ready-fd", str(READY_FD)])
-            os._exit(code)  # the interpreter's clearing up would copy every page that is shared
+            os._exit(code)  # interpreter cleanup would copy every shared page
     return 0
 
 
 def _load() -> None:
-    """Everything that a node would import or initialize by itself."""
+    """Preload everything that a node would import or initialize."""
     with daemon.loading():
         parts = (each.name for each in pkgutil.walk_packages(node.__path__, f"{node.__name__}."))
         for name in (*NODE_PROGRAM, *(name for name in parts if not name.startswith(UNUSED_PARTS))):
@@ -116,7 +122,7 @@ def _load() -> None:
 
 
 def _part(seedling: Seedling, pipes: Sequence[int]) -> None:
-    """Give this process all that is a node's own."""
+    """Set up this child as a node's own process."""
     _rename(seedling.home)
     os.setsid()
     ready = fcntl.fcntl(seedling.ready, fcntl.F_DUPFD_CLOEXEC, READY_FD + 1)
@@ -133,7 +139,7 @@ def _part(seedling: Seedling, pipes: Sequence[int]) -> None:
 
 
 def _rename(home: str) -> None:
-    """Write a node's command line over the nursery's, where the system reads it."""
+    """Overwrite the fork server's command line with the node's, where the system reads it."""
     argv = Path("/proc/self/cmdline").read_bytes().split(b"\0")[:-1]
     argv[MODULE_ARGUMENT], argv[HOME_ARGUMENT] = os.fsencode(daemon.__name__), os.fsencode(home)
     fields = Path("/proc/self/stat").read_text().rpartition(") ")[2].split()

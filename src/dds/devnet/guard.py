@@ -1,8 +1,8 @@
 """Takes a devnet down when the program that uses it ends, however it ends.
 
 A devnet outlives its starter on purpose. A program that starts one for itself (the demonstration, a test run) holds a guard: a
-small process of its own session that waits for a pipe to close. The system closes it when the program ends, killed or not; then
-the guard does what the program no longer can.
+small process in its own session that waits for a pipe to close. The system closes it when the program ends, killed or not; the
+guard then takes the devnet down.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ from dds.primitives.errors import InputError
 from dds.runtime.processes import python_command
 from dds.storage.homes.home import Home
 
-PATIENCE_S: Final = 90.0  # a command that is just starting nodes is let finish
+PATIENCE_S: Final = 90.0  # lets a command that is starting nodes finish
 RETRY_S: Final = 0.2
 
 
 @contextmanager
 def guard(home: Path, scratch: Path | None = None) -> Iterator[None]:
-    """Until this ends, the devnet of `home` is sure to be taken down; with `scratch`, that directory is removed too. At the
-    normal end it has been when this returns."""
+    """Ensure that the devnet of `home` is taken down when the block ends, and `scratch` removed if given. On a normal exit,
+    both are done before this returns.
+    """
     command = python_command("dds.devnet.guard", str(home), *([str(scratch)] if scratch else []))
     with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as process:
         assert process.stdin is not None
@@ -39,7 +40,7 @@ def guard(home: Path, scratch: Path | None = None) -> Iterator[None]:
 
 
 def main(argv: Sequence[str]) -> int:
-    sys.stdin.buffer.read()  # until nobody holds the other end
+    sys.stdin.buffer.read()  # blocks until the other end is closed
     home = Path(argv[0])
     if home.is_dir():
         take_down(home)
@@ -49,7 +50,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def take_down(home: Path) -> None:
-    """Stop the devnet of `home` and remove it, after whatever command is at work on it."""
+    """Stop and remove the devnet of `home`, waiting for any command that is using it."""
     from dds.devnet.devnet import Devnet
 
     deadline = time.monotonic() + PATIENCE_S

@@ -17,7 +17,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 
 
 class LyingStore(FragmentStore):
-    """A fragment store that alters what it gives out."""
+    """A fragment store that corrupts the data that it returns."""
 
     def read_view(self, root: FragmentRoot, offset: int = 0, length: int | None = None, *, fresh: bool = False) -> bytes:
         return altered(bytes(super().read_view(root, offset, length, fresh=fresh)))

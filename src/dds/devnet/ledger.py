@@ -43,8 +43,9 @@ def make_genesis(
     production: bool = False,
     founders: int | None = None,
 ) -> Genesis:
-    """The first state: a funded creator, bonded operators, and every node with a collateral pool. Makes the keys it names.
-    `founders`: it has only so many of the nodes, and the others are left to `register`."""
+    """Build the initial state: a funded creator, bonded operators, and nodes with collateral pools. Creates the keys that it
+    names. With `founders`, only that many nodes are included, and the others are left to `register`.
+    """
     private_directory(home.wallets_dir)
     names = list(dict.fromkeys(member.operator for member in members))
     accounts = {name: load_or_create_key(home.wallets_dir / f"{name}.key").public for name in names}
@@ -63,7 +64,7 @@ def make_genesis(
 
 
 async def register(home: Home, member: Member, node: NodeHome, ledger: LedgerClient) -> None:
-    """As the genesis would have, by a transaction of its operator. Raises as `LedgerClient.submit`."""
+    """Register a node as the genesis would have, by its operator's transaction. Raises like `LedgerClient.submit`."""
     operator, params = load_or_create_key(home.wallets_dir / f"{member.operator}.key"), await ledger.find(PARAMS, b"")
     assert params is not None
     new = _node(member, operator.public, load_node_config(node.config_file).capacity_bytes, params)
@@ -73,7 +74,7 @@ async def register(home: Home, member: Member, node: NodeHome, ledger: LedgerCli
 
 
 def _node(member: Member, operator: bytes, capacity_bytes: int, params: Params) -> GenesisNode:
-    """It is paid on an account of its own, so that what it earns is seen apart from its operator's other nodes."""
+    """Each node is paid to its own account, so that its earnings can be told from those of its operator's other nodes."""
     node_id = parse_id(member.id)
     return GenesisNode(
         node_id=node_id,

@@ -23,11 +23,11 @@ TRASH_WINDOW_S: Final = 10
 SCRUB_ROUND_S: Final = 60  # so that damage is found soon
 SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s", "probe_period_s")  # durations in node.toml
 SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
-READING_DEPOSIT: Final = TOKEN  # what the home puts into its deposit when reads must be paid
-EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that an edge is soon paid, and that is seen
+READING_DEPOSIT: Final = TOKEN  # added to the home's deposit when reads must be paid
+EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB  # so that payments to an edge are seen soon
 ARCHIVE: Final = "6+6"  # class archive: twelve archive nodes are enough
 
-# Who and where a member is. Every network has its own, so these are not differences.
+# A member's identity and location. Every network has its own, so these are not differences.
 IDENTITY: Final = frozenset({
     "name", "network", "port", "dht_port", "roles", "region", "operator", "subnet", "bootstrap", "dht_bootstrap",
     "ledger", "ledger_hosts", "ledger_genesis", "genesis_ms",
@@ -77,12 +77,12 @@ def home_config(shape: Shape, defaults: ClientConfig) -> ClientConfig:
 
 
 def _scaled(duration: int, epoch_ms: int) -> int:
-    """A duration, in the same unit, that lasts as many epochs of `epoch_ms` as `duration` lasts in production."""
+    """Scale a production duration to the same number of epochs of `epoch_ms`, in the same unit."""
     return -(-duration * epoch_ms // Params().epoch_ms)
 
 
 def differences(params: Params | None, nodes: Mapping[str, NodeConfig], home: ClientConfig | None) -> list[Difference]:
-    """Every parameter that is not at its default. `nodes`: by name."""
+    """List every parameter that is not at its default. `nodes` is keyed by name."""
     found = [] if params is None else list(_compare("ledger", structs.asdict(params), structs.asdict(Params())))
     names: dict[Difference, list[str]] = {}
     for name, config in nodes.items():

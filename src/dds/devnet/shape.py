@@ -1,9 +1,9 @@
-"""What a devnet looks like: which nodes it has, what they are called, where they are and what they do.
+"""A devnet's shape: the names, locations and roles of its nodes.
 
-Decides names, labels and roles from a few numbers; touches nothing. Labels go round robin, for each kind of node anew, so that
+They are derived from a few numbers, without I/O. Labels are assigned round robin, separately for each kind of node, so that
 with the defaults (20 nodes, 5 regions, 10 operators) no region has more than 4 storage nodes and no operator more than 2: any
 16 of them satisfy the placement rules. 12 archive nodes of at least 6 operators in at least 3 regions satisfy those of the
-archive class. What is done with the nodes: devnet/devnet.py.
+archive class. devnet/devnet.py runs the nodes.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from dds.primitives.errors import InputError
 from dds.storage.homes.home import Role
 
 NODES_MAX: Final = 200
-EPOCH_MS: Final = 30_000  # every node proves all that it keeps once an epoch: shorter ones cost a loaded laptop a core
+EPOCH_MS: Final = 30_000  # every node proves all its data each epoch, so shorter ones cost a loaded laptop a core
 EPOCH_MS_MIN: Final = 1_000
 LATENCY_MS_MAX: Final = 10_000
-HOME_REGION: Final = "region-0"  # where the devnet's own home is
+HOME_REGION: Final = "region-0"  # the region of the devnet's own home
 
 Ledger = Literal["embedded", "nats", "abci", "none"]
-RolesOf = tuple[tuple[str, tuple[Role, ...]], ...]  # a node's name, and what it does instead of what its kind does
+RolesOf = tuple[tuple[str, tuple[Role, ...]], ...]  # a node's name, and the roles that replace its default ones
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One node as devnet.json knows it."""
+    """One node's entry in devnet.json."""
 
     name: str
     id: str
@@ -40,16 +40,16 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """How large a devnet is, and what is in it."""
+    """A devnet's size and composition."""
 
-    nodes: int = 20  # that store (ssn)
+    nodes: int = 20  # storage nodes (ssn)
     regions: int = 5
     operators: int = 10
-    ledger: Ledger = "embedded"  # or "none": nobody pays, nobody is paid
-    epoch_ms: int = EPOCH_MS  # of the ledger
-    asn: int = 0  # archive nodes beside them
-    ecn: int = 0  # edge caches beside them
-    latency_ms: int = 0  # of a round trip between two regions, simulated
+    ledger: Ledger = "embedded"  # or "none": storage is unpaid
+    epoch_ms: int = EPOCH_MS  # the ledger's epoch
+    asn: int = 0  # additional archive nodes
+    ecn: int = 0  # additional edge caches
+    latency_ms: int = 0  # simulated round-trip time between two regions
     roles: RolesOf = ()
     production: bool = False  # default parameters throughout; only the clock is scaled (parameters.py)
 
@@ -80,17 +80,17 @@ class Site:
 
 
 def places(shape: Shape) -> list[Site]:
-    """The nodes of a shape: those that store, then archive nodes, then edges. No two share a subnet.
+    """List a shape's nodes: storage nodes, then archive nodes, then edges. No two share a subnet.
 
     Raises:
-        InputError: numbers or roles that cannot be.
+        InputError: the numbers or roles are invalid.
     """
     _check_numbers(shape)
     given = dict(shape.roles)
     made = []
     for index, (name, number, roles) in enumerate(_kinds(shape)):
         chosen = given.pop(name, roles)
-        # the committee stays: a ledger whose witnesses were given another role would pay nobody
+        # witnesses keep their role: without them the ledger would pay nobody
         witness: tuple[Role, ...] = ("witness",) if "witness" in roles and "witness" not in chosen else ()
         region, operator = f"region-{number % shape.regions}", f"operator-{number % shape.operators}"
         made.append(Site(name, region, operator, f"subnet-{index}", (*chosen, *witness)))
@@ -143,7 +143,7 @@ def _check_roles(roles: RolesOf, unknown: Mapping[str, object], made: list[Site]
 
 
 def parse_roles(texts: list[str]) -> RolesOf:
-    """`NAME=ROLE[,ROLE]` each; a name that comes twice has what was said last.
+    """Parse `NAME=ROLE[,ROLE]` items. If a name is repeated, the last one counts.
 
     Raises:
         InputError: not of that form. Whether names and roles exist is checked with the shape.

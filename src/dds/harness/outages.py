@@ -2,9 +2,9 @@
 
 It brings up a network of 30 storage and 12 archive nodes in 6 regions, of 12 operators, on a ledger that pays them; stores
 objects of the standard and the archive class; then takes down every region and every operator in turn, each time reading every
-object with a client that starts anew, and prints what was read. Ends with 1 when an object did not come back byte for byte.
+object with a new client, and prints what was read. Exits with status 1 if an object did not come back byte for byte.
 
-Decides what is stored and what is taken down; nothing about how it survives (docs/spec/placement.md).
+Source: docs/spec/placement.md.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from dds.primitives.units import human_bytes
 from dds.storage.homes.home import Home
 
 OBJECTS: Final = 200
-ARCHIVED: Final = 20  # of them, in the archive class
-LARGE_EVERY: Final = 50  # most content is small; every so manyth object has several MB
+ARCHIVED: Final = 20  # how many of them are in class archive
+LARGE_EVERY: Final = 50  # most objects are small; one in this many has several MB
 LARGE_BYTES: Final = 3_000_000
 SMALL_BYTES_MAX: Final = 30_000
 AT_ONCE: Final = 8
@@ -55,7 +55,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What was read while something was gone."""
+    """The result of reading during one outage."""
 
     gone: str
     nodes: int
@@ -64,7 +64,7 @@ class Outcome:
 
 
 def bytes_of(number: int) -> bytes:
-    """Object `number`: incompressible, its own, the same each time."""
+    """Generate object `number`: incompressible, unique and reproducible."""
     source = random.Random(number)  # noqa: S311 - content to compare with, no secret
     size = LARGE_BYTES + number if number % LARGE_EVERY == 0 else source.randrange(1, SMALL_BYTES_MAX)
     return source.randbytes(size)
@@ -95,7 +95,7 @@ async def put_all(home: Home, classes: Sequence[str], at_once: int = AT_ONCE) ->
 
 
 async def read_all(home: Home, objects: Iterable[Stored]) -> list[str]:
-    """What did not come back byte for byte, and why. The client starts anew: it knows nothing of who was there before."""
+    """List the objects that did not read back byte for byte, with reasons. It uses a new client, which knows no nodes."""
     room = asyncio.Semaphore(AT_ONCE)
 
     async def problem_of(client: ClientSession, stored: Stored) -> str:
@@ -114,7 +114,7 @@ async def read_all(home: Home, objects: Iterable[Stored]) -> list[str]:
 
 
 def outages(devnet: Devnet) -> list[tuple[Label, str]]:
-    """Every region, then every operator."""
+    """List the outages: every region, then every operator."""
     members = devnet.members()
     regions = dict.fromkeys(member.region for member in members)
     operators = dict.fromkeys(member.operator for member in members)

@@ -24,14 +24,14 @@ from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c
 
-LINES_SHOWN_MAX: Final = 12  # of the history of a failure among many seeds
+LINES_SHOWN_MAX: Final = 12  # history lines shown per failure when many seeds run
 PROGRESS_S: Final = 30.0
 SEED_MAX: Final = (1 << 63) - 1
 HASH_SEED: Final = "PYTHONHASHSEED"
 
 
 def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bool:
-    """Whether every promise held. Progress goes to standard error."""
+    """Return whether every promise held. Progress goes to standard error."""
     began_s = told_s = time.monotonic()
     counts, failed, played = Counter[str](), list[int](), 0
     with closing(play_seeds(seeds, options, workers)) as reports:

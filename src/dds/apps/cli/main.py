@@ -21,7 +21,7 @@ from dds.apps.cli.common.session import common_options
 if TYPE_CHECKING:
     import typer
 
-YOUNG_OBJECTS_MAX: Final = 5_000  # between two collections; loading the program makes some 100,000 that stay
+YOUNG_OBJECTS_MAX: Final = 5_000  # allocations between collections; loading the program makes about 100,000 live objects
 _EPILOG: Final = "\n\n".join(
     (
         "Run 'dds COMMAND --help' for details on a command.",
@@ -91,7 +91,7 @@ GROUPS: Final = {
 
 @cache
 def build(wanted: str = "") -> typer.Typer:
-    """The application with the command or group `wanted`, or with all of them if there is none of that name."""
+    """Build the application with only the command or group `wanted`, or with all of them if that name is unknown."""
     from dds.apps.cli.common import parser
 
     app = parser.program(
@@ -107,7 +107,7 @@ def build(wanted: str = "") -> typer.Typer:
 
 @cache
 def prepared(wanted: str) -> Callable[..., object]:
-    """`build`, ready to be run."""
+    """Like `build`, but ready to run."""
     from typer.main import get_command
 
     return get_command(build(wanted))
@@ -130,7 +130,7 @@ def _module(name: str) -> ModuleType:
 
 
 def _wanted(argv: Sequence[str]) -> str:
-    """The command in `argv`, if nothing but the common options stands before it; else nothing."""
+    """Return the command in `argv` if only common options precede it; otherwise nothing."""
     words = iter(argv)
     for word in words:
         if word == "--home":
@@ -157,7 +157,7 @@ def run(argv: Sequence[str]) -> int:
         _drop_output()
         return exits.BROKEN_PIPE
     except Exception as error:
-        if "typer" in sys.modules:  # else the error is none of its own
+        if "typer" in sys.modules:  # otherwise the error cannot be typer's
             import typer
 
             if isinstance(error, typer.Exit):
@@ -187,11 +187,11 @@ def _dispatch(argv: Sequence[str]) -> object:
 
 
 def _usage_error(error: typer.TyperException, as_json: bool) -> int:
-    """A command line that does not parse: the message, and where its help is."""
+    """Report a command line that does not parse, with a pointer to its help."""
     words = getattr(error, "format_message", lambda: str(error))()
     context = getattr(error, "ctx", None)
     path = getattr(context, "command_path", "dds")
-    if words.startswith("Usage:"):  # no command given: the words are its help
+    if words.startswith("Usage:"):  # no command was given, so the message is the help
         print(words, file=sys.stderr)
         return exits.BAD_INPUT
     words = words.replace("\n\t", " ")  # between the choices of an option
@@ -199,15 +199,15 @@ def _usage_error(error: typer.TyperException, as_json: bool) -> int:
 
 
 def _drop_output() -> None:
-    """The reader has gone; the interpreter's own flush at exit must not complain about it."""
+    """Discard standard output after its reader has gone, so that the flush at exit does not fail."""
     with suppress(OSError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def main() -> None:
-    """Run this process's command line, and end."""
+    """Run this process's command line, and exit."""
     for name in ("stdin", "stdout", "stderr"):
-        if getattr(sys, name) is None:  # closed: its number must not go to a file of the home
+        if getattr(sys, name) is None:  # closed: keep a file of the home from getting its descriptor
             setattr(sys, name, open(os.open(os.devnull, os.O_WRONLY), "r+"))  # noqa: SIM115 - reading it fails
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
@@ -216,7 +216,7 @@ def main() -> None:
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     gc.enable()
     code = run(sys.argv[1:])
-    gc.freeze()  # the interpreter would go through all that was loaded before it ends
+    gc.freeze()  # otherwise the collector would scan everything loaded before exiting
     sys.exit(code)
 
 

@@ -4,9 +4,9 @@ Loading the program takes several times as long as a small read, so this file im
 once: any failure before GO runs it in this process, and no failure after GO does.
 
     caller  circumstances, arguments and environment; standard input, output, error and the directory as descriptors
-    warm    READY and the number of the process that would run it; anything else is a no
+    warm    READY and the pid of the process that would run it; anything else is a refusal
     caller  GO
-    warm    ENDED and how
+    warm    ENDED and the exit status
 
 Source: docs/why/architecture.md, "Commands".
 """
@@ -38,7 +38,7 @@ def main() -> None:
     code = hand_over(sys.argv[1:]) if sys.platform == "linux" else None
     if code is None:
         _run_here()
-    elif code < 0:  # so that a shell sees the same end
+    elif code < 0:  # so that the shell sees the same signal
         if code != -signal.SIGKILL:
             signal.signal(-code, signal.SIG_DFL)
         os.kill(os.getpid(), -code)
@@ -63,7 +63,7 @@ def _run_here() -> None:
 
 
 def _exit_at_once(status: list[int]) -> None:
-    """After a success, without taking hundreds of modules apart. These commands end so in the fork server too."""
+    """Exit after a success without tearing down hundreds of modules, as these commands do in the fork server."""
     if status:
         sys.stdout.flush()
         sys.stderr.flush()
@@ -71,7 +71,7 @@ def _exit_at_once(status: list[int]) -> None:
 
 
 def circumstances() -> list[object]:
-    """What two processes must have in common for one to act as the other: program, rights, limits, view of the machine."""
+    """Describe what two processes must share for one to act as the other: program, rights, limits and view of the machine."""
     with open("/proc/self/status", "rb") as status, open("/proc/self/limits", "rb") as limits:
         rights = [line for line in status if line.startswith(_RIGHTS)], limits.read(), os.nice(0)
     view = [os.readlink(f"/proc/self/ns/{kind}") for kind in ("mnt", "net", "pid", "user")], os.stat("/").st_ino
@@ -80,18 +80,20 @@ def circumstances() -> list[object]:
 
 
 def socket_path(directory: int) -> str:
-    """By way of a descriptor of the home, because a socket's path has 107 bytes at most."""
+    """Address the socket through a descriptor of the home, because a socket path is limited to 107 bytes."""
     return f"/proc/self/fd/{directory}/{SOCKET_NAME}"
 
 
 def hand_over(argv: list[str]) -> int | None:
-    """The command's exit code, or minus the signal that ended it; None: it was not begun."""
+    """Run the command in the fork server. Returns its exit status, minus the signal that ended it, or None if it did not
+    start.
+    """
     home = _home_of(argv)
     if home is None:
         return None
     try:
         for standard in range(3):
-            os.fstat(standard)  # the number of one that is closed would become the socket's
+            os.fstat(standard)  # a closed one's number would be reused for the socket
         line = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
     except OSError:
         return None
@@ -113,7 +115,7 @@ def hand_over(argv: list[str]) -> int | None:
 
 
 def _home_of(argv: list[str]) -> str | None:
-    """Where to look for a warm process; the command finds its home by itself. None: it is not to be handed over."""
+    """Return the home whose fork server to try, or None if the command must run here. The command finds its home itself."""
     home, words, rest = os.environ.get("DDS_HOME") or "~/.dds", [], iter(argv)
     for word in rest:
         if word == "--home":
@@ -122,14 +124,14 @@ def _home_of(argv: list[str]) -> str | None:
             home = word.removeprefix("--home=")
         elif not word.startswith("-"):
             words.append(word)
-    is_bound = any(mark in word for word in argv for mark in ("/dev/fd", "/dev/tty", "/proc/"))  # to this very process
+    is_bound = any(mark in word for word in argv for mark in ("/dev/fd", "/dev/tty", "/proc/"))  # it refers to this process
     if is_bound or not words or words[0] not in WARM_COMMANDS or os.environ.get(WARM_VARIABLE) == "0":
         return None
     return os.path.expanduser(home)
 
 
 def _offer(line: _socket.socket, home: str, argv: list[str]) -> int:
-    """A descriptor of the process that waits for GO."""
+    """Send the request, and return a descriptor of the process that waits for GO."""
     line.settimeout(READY_WITHIN_S)
     directory = os.open(home, os.O_PATH)
     try:
@@ -150,7 +152,7 @@ def _offer(line: _socket.socket, home: str, argv: list[str]) -> int:
 
 
 def _hear(line: _socket.socket, word: bytes) -> int:
-    """The number behind it; a ValueError where anything else is said."""
+    """Receive `word` and return the number after it. Raises ValueError on any other message."""
     return int(line.recv(MESSAGE_BYTES_MAX).removeprefix(word))
 
 
@@ -164,13 +166,13 @@ def _pass_signals_on(runner: int) -> None:
     def send(number: int, _frame: object = None) -> None:
         try:
             pidfds.send_signal(runner, number)
-        except ProcessLookupError:  # its end is on the way here
+        except ProcessLookupError:  # it has ended, and its status is on the way
             return
 
     def pause(number: int, _frame: object) -> None:
         send(signal.SIGSTOP)
         signal.signal(number, signal.SIG_DFL)
-        signal.raise_signal(number)  # returns when the shell lets this process go on
+        signal.raise_signal(number)  # returns when the shell resumes this process
         signal.signal(number, pause)
         send(signal.SIGCONT)
 

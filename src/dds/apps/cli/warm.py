@@ -46,7 +46,7 @@ from dds.runtime.pidfds import open_pidfd
 from dds.runtime.ready import READY_FD, announce
 from dds.storage.homes.home import Home
 
-LOADED: Final = (  # by commands only when they run
+LOADED: Final = (  # modules that commands import only when they run
     "uvloop",
     "opendht",
     "importlib.readers",
@@ -72,7 +72,7 @@ PR_SET_PDEATHSIG: Final = 1  # prctl(2)
 
 
 def load(commands: Sequence[str]) -> None:
-    """All that these commands would import and build for a well-formed line. typer's parser would take 10 MB more."""
+    """Preload everything that these commands need for a well-formed line. typer's parser would take 10 MB more."""
     for name in LOADED:
         import_module(name)
     for name in commands:
@@ -88,13 +88,13 @@ def load(commands: Sequence[str]) -> None:
 
 
 class Door:
-    """Where callers come in. `lock`: of the home, held while the door is open."""
+    """The fork server's listening socket. `lock` is the home's, and is held while it listens."""
 
     def __init__(self, lock: int, daemon: int) -> None:
         self._lock, self._daemon = lock, daemon
         self._sources = [str(each.__file__) for name, each in sys.modules.items() if name.partition(".")[0] == "dds"]
         self._written = self._written_now()
-        self._callers: dict[socket.socket, int] = {}  # and a descriptor of the process that runs the command
+        self._callers: dict[socket.socket, int] = {}  # value: a descriptor of the process that runs the command
         self._listening = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._remove()
         self._listening.bind(socket_path(lock))
@@ -105,9 +105,9 @@ class Door:
         self._selector.register(daemon, selectors.EVENT_READ, self._shut)
 
     def serve(self) -> socket.socket | None:
-        """Returns in each new process, with its caller; and here, without one, when all is over."""
+        """Return in each forked child with its caller, and in the server with None when it has finished."""
         while self._selector.get_map():
-            for key, _ in self._selector.select()[:1]:  # one event may void the next
+            for key, _ in self._selector.select()[:1]:  # one event may invalidate the next
                 act: Callable[[], socket.socket | None] = key.data
                 if (caller := act()) is not None:
                     return caller
@@ -160,10 +160,10 @@ class Door:
 
 
 def _become(caller: socket.socket, ours: list[object], home: Path) -> bool:
-    """Take the caller's place; False where it is to run the command itself."""
+    """Take over the caller's streams and environment. Returns False if the caller must run the command itself."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     request, files, flags, _ = socket.recv_fds(caller, MESSAGE_BYTES_MAX, 4)
-    if flags or not request:  # cut short
+    if flags or not request:  # truncated
         return False
     theirs, argv, environment, ignored = marshal.loads(request)  # noqa: S302 - of this user's own process
     if theirs != ours or (os.isatty(files[0]) and _may_read(argv, home)):
@@ -189,7 +189,7 @@ def _become(caller: socket.socket, ours: list[object], home: Path) -> bool:
 
 
 def _may_read(argv: Sequence[str], home: Path) -> bool:
-    """Whether the command may read its input. No shell could stop it here from taking what is typed for others."""
+    """Return whether the command may read its input. Here, no shell could stop it from taking input meant for others."""
     if "-" in argv or any("/dev/stdin" in word for word in argv):
         return True
     try:
@@ -199,7 +199,7 @@ def _may_read(argv: Sequence[str], home: Path) -> bool:
 
 
 def _die_with(caller: socket.socket) -> None:
-    """The caller says nothing more: so whatever happens on its line is its end, and kills this process, be it paused."""
+    """Kill this process, even if paused, on any event on the caller's socket: the caller sends nothing more, so it has died."""
     fcntl.fcntl(caller, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(caller, fcntl.F_SETSIG, signal.SIGKILL)
     fcntl.fcntl(caller, fcntl.F_SETFL, os.O_ASYNC)
@@ -208,12 +208,12 @@ def _die_with(caller: socket.socket) -> None:
 
 
 def _anew(stream: TextIO, mode: Literal["r", "w"]) -> TextIO:
-    """The old one remembers what kind of file it was opened on."""
+    """Reopen a stream, because the old one remembers what kind of file it was opened on."""
     return open(stream.fileno(), mode, 1, stream.encoding, stream.errors, "\n", closefd=False)
 
 
 def _knock(home: int) -> None:
-    """One that runs here notices by this whether its program is outdated, and then makes room."""
+    """Connect to a running server, which makes it check whether its program is outdated, and exit if so."""
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as line:
         line.settimeout(KNOCK_TIMEOUT_S)
         line.connect(socket_path(home))
@@ -222,12 +222,12 @@ def _knock(home: int) -> None:
 
 
 def _run() -> None:
-    """The command, and an end without the interpreter's clearing up, which would copy every page that is shared."""
+    """Run the command, and exit without interpreter cleanup, which would copy every shared page."""
     try:
         program.main()
     except SystemExit as end:
         for stream in (sys.stdout, sys.stderr):
-            with suppress(OSError, ValueError):  # a command that ends well has flushed its output itself
+            with suppress(OSError, ValueError):  # a successful command has already flushed its output
                 stream.flush()
         os._exit(int(end.code or 0))
 
@@ -241,7 +241,7 @@ def main() -> None:
     _knock(lock)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:  # one runs already
+    except BlockingIOError:  # a server is already running
         announce(READY_FD)
         return
     daemon = open_pidfd(arguments.with_pid)

@@ -1,10 +1,10 @@
 """The demonstration: `make demo [DIR=path]`, or `python -m dds.harness.demo [--dir PATH]`.
 
-28 node processes of 14 operators store a real directory and are paid for it. One of them lies, and is named. Then six holders
-are killed, and a reader fetches every byte from those that are left; one of the six comes back with an empty disk, and is not
-paid. The network heals itself, six others are killed, and every byte is fetched again. Everything shown is measured here and
-now, and every claim is checked: the exit code is 0 only if all of them hold. Whatever happens, Ctrl-C and SIGKILL included,
-what was started is taken down.
+28 node processes of 14 operators store a real directory and are paid for it. One of them serves corrupt data, and is
+identified. Then six holders are killed, and a reader fetches every byte from those that are left; one of the six comes back
+with an empty disk, and is not paid. The network repairs itself, six others are killed, and every byte is fetched again.
+Everything shown is measured here and now, and every claim is checked: the exit code is 0 only if all of them hold. Whatever
+happens, Ctrl-C and SIGKILL included, what was started is taken down.
 
 Without DIR the input is the source tree of this Python's own standard library, without its tests, site-packages and caches.
 """
@@ -48,7 +48,7 @@ from dds.storage.homes.home import Home, write_client_config
 RANGE_BYTES: Final = 100
 NODES: Final = 28
 OPERATORS: Final = 14  # each with one witness
-NEXT_READER_S: Final = 1.0  # after one that did not meet the liar
+NEXT_READER_S: Final = 1.0  # pause after a reader that did not contact the liar
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -160,7 +160,7 @@ def fetch_range(scene: Scene, content: CID) -> None:
 
 
 def catch_liar(scene: Scene, stat: ContentStat) -> str:
-    """Turn one holder into a liar, and have somebody who has never seen the content read past it.
+    """Make one holder serve corrupt data, and have a new reader fetch the content despite it.
 
     Returns:
         its name.
@@ -170,11 +170,9 @@ def catch_liar(scene: Scene, stat: ContentStat) -> str:
     scene.devnet.kill([liar])
     scene.devnet.start([liar], module=HOSTILE_DAEMON)
     scene.stage.fact("liar", f"{liar} now serves altered bytes, with its own key and address")
-    is_copied = all(
-        segment.k == 1 for segment in stat.segments
-    )  # each holder has all of it: one is asked, perhaps not the liar
+    is_copied = all(segment.k == 1 for segment in stat.segments)  # every holder has a full copy, so the liar might not be asked
     deadline = time.monotonic() + PATIENCE_S
-    for number in itertools.count():  # a reader does without a node that answers late, such as one that has just started
+    for number in itertools.count():  # a reader skips a slow node, such as one that has just started
         target = scene.new_folder()
         got = with_client(scene.stranger(number), partial(ClientSession.get, content=stat.content, out=target))
         count = compare(scene.source, target)
@@ -202,7 +200,7 @@ def catch_liar(scene: Scene, stat: ContentStat) -> str:
 
 
 def busiest_data_holder(scene: Scene, stat: ContentStat) -> str:
-    """The node that a reader asks first for most: it holds data slots of the largest segments.
+    """Find the node that readers fetch most from: it holds data fragments of the largest segments.
 
     The manifest must name it. Readers decode around a holder that the put replaced, without looking for the replacement.
     """
@@ -218,7 +216,7 @@ def busiest_data_holder(scene: Scene, stat: ContentStat) -> str:
 
 
 async def named_holders(client: ClientSession, content: CID) -> dict[tuple[SegmentID, int], NodeID]:
-    """By segment and fragment index, as the root of the content's manifest lists them."""
+    """Return the holders by segment and fragment index, as the root of the manifest lists them."""
     with contextlib.closing(Resolver(client.network)) as resolver:
         async with contextlib.aclosing(resolver.manifests(content)) as manifests:
             manifest = (await anext(manifests)).manifest

@@ -1,4 +1,4 @@
-"""The files that the demonstration stores: which, and whether they came back byte for byte."""
+"""Selects the files that the demonstration stores, and checks that they come back byte for byte."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dds.harness.demo.stage import claim
 from dds.primitives.errors import InputError
 
 PIECE_BYTES: Final = 1 << 20
-LEFT_OUT: Final = ("site-packages", "dist-packages", "__pycache__", "test", "tests", "config-*")  # that: for C programs
+LEFT_OUT: Final = ("site-packages", "dist-packages", "__pycache__", "test", "tests", "config-*")  # the last is for C programs
 
 
 def checked(path: Path) -> Path:
@@ -33,7 +33,7 @@ def copy_standard_library(target: Path) -> Path:
 
 
 def entries(root: Path) -> Iterator[Path]:
-    """Everything below `root` that a put takes, relative; a file is itself."""
+    """List the relative paths below `root` that a put includes. A file lists only itself."""
     if not root.is_dir():
         yield Path()
     for directory, names, files in os.walk(root):

@@ -1,8 +1,8 @@
-"""The demonstration's part about money: a quote, what was charged, who was paid for what he proved, and who was not.
+"""The demonstration's payment steps: the quote, the charge, and which nodes were paid for their proofs.
 
-Everything is read from the ledger with its proofs, and every claim is checked: a node whose disk was emptied proves no share
-from then on and is paid for no epoch after; what an account earned is the sum of its events; all blocks applied anew give the
-same root, and no unit of money is lost or made.
+Everything is read from the ledger with proofs, and every claim is checked: a node whose disk was emptied proves no share and is
+not paid afterwards; an account's earnings are the sum of its events; replaying all blocks gives the same root; and no money is
+lost or created.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ from dds.storage.fragments.store_identity import accept_next_store
 from dds.wire.ledger_api import BlockReply
 from dds.wire.origin import Payment
 
-EPOCH_MS: Final = 5_000  # in which the nodes prove what they hold, on a machine that counts as fast as COUNTED_S says
+EPOCH_MS: Final = 5_000  # enough for the nodes' proofs, on a machine as fast as COUNTED_S assumes
 EPOCH_MS_MAX: Final = 15_000
 COUNTED: Final = 1_000_000
 COUNTED_S: Final = 0.15
-EPOCHS_WATCHED: Final = 2  # whole ones, judged, after the disk was emptied
+EPOCHS_WATCHED: Final = 2  # full, judged epochs after the disk was emptied
 CLOSED_AFTER: Final = 2  # an epoch's audits are reported in the next one, and closed at its end
 READS_MAX: Final = 10
 
 
 @cache
 def epoch_ms() -> int:
-    """How long an epoch lasts here: longer on a slow or busy machine, whose nodes would come too late with every proof."""
+    """Choose the epoch length: longer on a slow or busy machine, whose nodes would miss every proof's deadline."""
     started = time.perf_counter()
     for _ in range(COUNTED):
         pass
@@ -63,7 +63,7 @@ class Earner:
     name: str
     number: int
     account: bytes
-    passed: int  # epochs, of those watched
+    passed: int  # watched epochs that it passed
     balance: int
 
 
@@ -96,11 +96,11 @@ class Emptied:
     """A node that has lost what it stored."""
 
     name: str
-    epoch: int  # the first whole one after that
+    epoch: int  # the first full epoch after the loss
 
 
 def come_back_empty(scene: Scene, name: str) -> Emptied:
-    """Start a killed node without what it stored."""
+    """Restart a killed node with an empty store."""
     scene.stage.step("One of the killed nodes comes back, with an empty disk")
     store = scene.devnet.node_home(name).store_dir
     held_bytes = _size_of(store)
@@ -116,7 +116,7 @@ def _size_of(directory: Path) -> int:
 
 
 async def _holds_shares(client: ClientSession, node: NodeID) -> bool:
-    """Of any segment, also of a room, which has no fragments: a node is paid for whatever it proves."""
+    """Rooms count too, although they have no fragments: a node is paid for whatever it proves."""
     page = await client.network.client.get(node, "/metrics", max_bytes=PAGE_BYTES_MAX, timeout_s=PATIENCE_S)
     return bool(read_page(page.decode())["dds_store_holds"])
 
@@ -128,7 +128,7 @@ async def _last_replaced(scene: Scene, number: int) -> int:
 
 
 def watch_pay(scene: Scene, busiest: Emptied) -> None:
-    """Wait until audits were judged, and compare what the ledger says of everybody."""
+    """Wait until audits are judged, and compare the nodes' pay on the ledger."""
     scene.stage.step("Nodes that prove their storage are paid; the node with the empty disk is not")
     first, last, rows = asyncio.run(_watch(scene, busiest.epoch))
     scene.stage.fact("audits", f"of epochs {first} to {last} ({epoch_ms() / 1000:.0f} s each), judged by a quorum of witnesses")
@@ -146,7 +146,7 @@ def watch_pay(scene: Scene, busiest: Emptied) -> None:
 
 
 def audit_the_ledger(scene: Scene) -> None:
-    """Apply every block anew, and explain every account."""
+    """Replay every block, and explain every account."""
     scene.stage.step("Verify the ledger: replay every block and account for every token")
     problems, lines, explained = asyncio.run(_audit(scene))
     for name, value in lines:
@@ -166,9 +166,9 @@ async def _epoch(scene: Scene) -> int:
 
 
 async def _watch(scene: Scene, first: int) -> tuple[int, int, list[Earner]]:
-    """The first and last epoch watched, and how everybody did.
+    """Return the first and last epoch watched, and every node's results.
 
-    Until EPOCHS_WATCHED of them were judged and paid: an epoch that finds no quorum, on a busy machine say, counts for nobody.
+    Waits until EPOCHS_WATCHED epochs were judged and paid. An epoch without a quorum, as on a busy machine, does not count.
     """
     async with _ledger(scene) as ledger:
         clock = EpochClock(ledger)
@@ -223,7 +223,7 @@ async def _audit(scene: Scene) -> tuple[list[str], list[tuple[str, str]], int]:
 
 
 async def _adds_up(ledger: LedgerClient, account: bytes) -> bool:
-    """Whether the account's events sum to its balance; the ledger goes on meanwhile, so both are read between equal looks."""
+    """Check that the account's events sum to its balance. The ledger keeps running, so the balance is read before and after."""
     for _ in range(READS_MAX):
         before = await ledger.find(ACCOUNTS, account)
         explanation = explain_account([row.event async for row in ledger.all_events(account=account)], account)

@@ -1,7 +1,7 @@
-"""The demonstration's part about loss: six holders are killed, the network heals itself, and six others are killed.
+"""The demonstration's repair steps: six holders are killed, the network repairs itself, and six others are killed.
 
-What is there is counted by asking the holders that the ledger counts on, as `dds repair explain` does; nobody repairs anything
-by hand. Decides who is lost and what is shown meanwhile; nothing about how nodes repair (docs/spec/repair.md).
+Fragments are counted by querying the holders that the ledger assigns, as `dds repair explain` does. The nodes do all repairs
+themselves (docs/spec/repair.md).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ BAR_CELLS: Final = 32
 
 
 def kill_six(scene: Scene, stat: ContentStat, liar: str) -> list[str]:
-    """Six of those that hold the content, chosen at random whatever their roles, and the liar is one of them.
+    """Kill six holders of the content: the liar, and others at random whatever their roles.
 
     Returns:
         their names.
@@ -52,7 +52,7 @@ def _kill(scene: Scene, names: Sequence[str]) -> None:
 
 
 async def holders(scene: Scene, stat: ContentStat) -> list[str]:
-    """The names of those that the ledger pays for holding the content's segments now."""
+    """Return the names of the nodes that the ledger now pays for the content's segments."""
     config, members = scene.creator.client_config(), scene.devnet.members()  # registered by genesis, in this order
     async with open_ledger(config.ledger_access, network=config.network) as ledger:
         found = await ledger.find_many([(SEGMENTS, segment.segment) for segment in stat.segments])
@@ -61,7 +61,7 @@ async def holders(scene: Scene, stat: ContentStat) -> list[str]:
 
 
 def fetch_everything(scene: Scene, content: CID, title: str) -> None:
-    """Into a new folder, compared byte by byte."""
+    """Download into a new folder, and compare byte by byte."""
     scene.stage.step(title)
     target = scene.new_folder()
     got = with_client(scene.reader, lambda client: client.get(content, target))
@@ -71,7 +71,7 @@ def fetch_everything(scene: Scene, content: CID, title: str) -> None:
 
 
 def watch_healing(scene: Scene, stat: ContentStat, lost: Sequence[str], lost_at_s: float) -> None:
-    """Show the fragments come back, and wait until others than those `lost` could go. `lost_at_s`: on the monotonic clock."""
+    """Show the repairs, and wait until the content could survive further losses. `lost_at_s` is on the monotonic clock."""
     scene.stage.step("The network repairs the content automatically")
     seconds, least, most = asyncio.run(_watch(scene, [segment.segment for segment in stat.segments], lost_at_s))
     scene.stage.good(f"from {least} to {most} of {most} fragments, {seconds:.0f} s after the nodes were killed")
@@ -79,7 +79,7 @@ def watch_healing(scene: Scene, stat: ContentStat, lost: Sequence[str], lost_at_
 
 
 async def _watch(scene: Scene, segments: Sequence[SegmentID], lost_at_s: float) -> tuple[float, int, int]:
-    """Seconds until nothing was missing, the fewest fragments seen, and how many there are to be."""
+    """Return the seconds until no fragment was missing, the fewest fragments seen, and the full count."""
     least = None
     async with open_client(scene.reader) as client:
         with scene.stage.live() as show:
@@ -95,7 +95,7 @@ async def _watch(scene: Scene, segments: Sequence[SegmentID], lost_at_s: float) 
 
 
 async def _wait_for_manifests(scene: Scene, stat: ContentStat, lost: Sequence[str]) -> None:
-    """New holders get the content's manifest after the repairs: until enough have it, six more may not go."""
+    """Wait until enough new holders have the manifest, which they get after the repairs, for six more nodes to fail."""
     deadline = time.monotonic() + PATIENCE_S
     async with open_client(scene.reader) as client:
         while True:
@@ -118,7 +118,7 @@ async def _keeps_manifest(client: ClientSession, node: NodeID, content: CID) -> 
 
 
 async def fragments(client: ClientSession, segments: Sequence[SegmentID]) -> tuple[int, int]:
-    """How many of the segments' fragments are with holders that are counted on for them, of how many."""
+    """Count the segments' fragments that their assigned holders have, and the full number."""
     rows = await client.explain_repair([], segments)
     wanted = sum(row.fragments or 0 for row in rows)
     claim(wanted > 0, "; ".join(row.why for row in rows))

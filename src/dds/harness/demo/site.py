@@ -1,4 +1,4 @@
-"""The demonstration's part about names: a site is published twice, and a stranger reads it by its address."""
+"""The demonstration's site steps: a site is published twice, and a new reader fetches it by its address."""
 
 from __future__ import annotations
 

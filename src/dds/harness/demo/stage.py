@@ -1,4 +1,4 @@
-"""What the demonstration is told with: numbered steps, facts, and claims that end it when they do not hold."""
+"""The demonstration's output: numbered steps, facts, and claims that end it if they are false."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dds.devnet.devnet import Devnet
 from dds.primitives.text import printable
 from dds.storage.homes.home import Home, write_client_config
 
-PATIENCE_S: Final = 300.0  # for what must come on any machine: a few epochs, or reads, take seconds
+PATIENCE_S: Final = 300.0  # generous for any machine: a few epochs or reads take seconds
 T = TypeVar("T")
 
 
@@ -28,7 +28,7 @@ class ClaimFailed(Exception):
 
 
 class Show(Protocol):
-    """Tells how something stands now. `clock` is what changes all the time: alone it is no news where lines stay."""
+    """Shows the current status. A change of `clock` alone prints no new line when the output is not a terminal."""
 
     def __call__(self, text: str, clock: str = "") -> None: ...
 
@@ -46,7 +46,7 @@ class Stage:
         self._console.print(f"\n[bold cyan]{self._step}. {_as_typed(title)}[/]")
 
     def fact(self, name: str, value: str, *, loud: str = "") -> None:
-        """`loud` comes before the value, and stands out."""
+        """Print a fact. `loud` is highlighted, before the value."""
         self._console.print(f"   [dim]{_as_typed(f'{name:<14}')}[/] [bold]{_as_typed(loud)}[/]{_as_typed(value)}")
 
     def good(self, text: str) -> None:
@@ -57,7 +57,7 @@ class Stage:
 
     @contextmanager
     def live(self) -> Iterator[Show]:
-        """One line that is written anew while something goes on; where there is no terminal, a line for each change."""
+        """Provide a status line that is rewritten in place; without a terminal, each change is a new line."""
         said = ""
 
         def add_line(text: str, clock: str = "") -> None:
@@ -81,13 +81,13 @@ class Stage:
 
 
 def _as_typed(text: str) -> str:
-    """Names of files and answers of nodes are no markup, and steer no terminal."""
+    """Escape file names and node replies, so that they act neither as markup nor as terminal controls."""
     return escape(printable(text))
 
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """What the steps work with."""
+    """The state that the steps share."""
 
     stage: Stage
     devnet: Devnet
@@ -98,11 +98,11 @@ class Scene:
     work: Path
 
     def new_folder(self) -> Path:
-        """Where something can be fetched to: there is nothing yet."""
+        """Return an unused path to download to."""
         return self.work / f"fetched-{sum(1 for _ in self.work.glob('fetched-*')) + 1}"
 
     def stranger(self, number: int) -> Home:
-        """A reader who has never seen the content."""
+        """Create a reader that has never seen the content."""
         home = Home.open(self.work / f"stranger-{number}")
         write_client_config(home.config_file, self.creator.client_config())
         return home

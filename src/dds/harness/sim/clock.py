@@ -13,7 +13,7 @@ from itertools import count
 
 @dataclass(order=True, slots=True)
 class Timer:
-    """A planned action; `cancel` makes it never happen."""
+    """A scheduled action; `cancel` prevents it."""
 
     at: float
     order: int
@@ -32,7 +32,7 @@ class Clock:
         self._orders = count()
 
     def at(self, when: float, action: Callable[[], None]) -> Timer:
-        """Plan `action`; an instant that is already past means now."""
+        """Schedule `action`. A time in the past means now."""
         timer = Timer(max(when, self.now), next(self._orders), action)
         heapq.heappush(self._heap, timer)
         return timer

@@ -1,12 +1,12 @@
-"""Hosting `StripeRead` in the simulator, as the client's asyncio host does, with checks at every effect.
+"""Runs `StripeRead` in the simulator, as the client's asyncio host does, with checks at every effect.
 
 A reader reads stripe after stripe and remembers its nodes in a real `NodeRanking`: avoided holders become doubtful, slow and
-failed ones are struck, and the hedge delay follows what was measured. Wrong bytes are found by their hash when they arrive.
-A broken promise raises `Violation`.
+failed ones are struck, and the hedge delay follows what was measured. Wrong bytes are found by their hash when they arrive. A
+broken promise raises `Violation`.
 
-What is checked: `Ready` names requests that arrived whole and cover what is wanted, k distinct fragments where decoding is
-needed; `Stuck` comes only when fewer than k fragments can be had, and names every holder; requests stay within bounds; open
-requests are cancelled, and nothing follows the end.
+What is checked: `Ready` names requests that completed and cover what is wanted, k distinct fragments where decoding is needed;
+`Stuck` comes only when fewer than k fragments can be had, and names every holder; requests stay within bounds; open requests
+are cancelled, and nothing follows the end.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dds.protocol.download import Cancel, Effect, Fetch, Ready, StripeRead, Stuc
 from dds.protocol.ranking import NodeRanking
 
 READ_S_MAX: Final = 3600.0
-AT_HAND: Final = NodeID(b"\xff" * ID_BYTES)  # where bytes came from that are here already
+AT_HAND: Final = NodeID(b"\xff" * ID_BYTES)  # the source of bytes that are already here
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +34,8 @@ class ReadPlan:
     k: int = 10
     m: int = 6
     slot_bytes: int = 1 << 20
-    timeout_s: float = 30.0  # of one request
-    hedge_s: float | None = None  # None: as the ranking measures
+    timeout_s: float = 30.0  # per request
+    hedge_s: float | None = None  # None: use the ranking's measurement
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +43,11 @@ class ReadReport:
     outcome: Ready | Stuck
     seconds: float
     requests: int
-    sources: Mapping[int, NodeID]  # by fragment index, whose bytes the outcome names
+    sources: Mapping[int, NodeID]  # by fragment index, the source of the bytes that the outcome names
 
 
 class Reader:
-    """Reads of stripes whose fragments lie at the same holders; what is learnt in one read serves the next."""
+    """Reads stripes that have the same holders, carrying what it learns from one read to the next."""
 
     def __init__(self, nodes: Mapping[NodeID, SimNode], holders: Mapping[int, Sequence[NodeID]], plan: ReadPlan) -> None:
         self.clock, self.ranking, self.plan = Clock(), NodeRanking(), plan
@@ -213,13 +213,13 @@ class StripeRun:
         return any(f.index == index and f.lo <= lo and hi <= f.hi for f in fetches)
 
     def _failed_everywhere(self, index: int) -> bool:
-        """Whether each holder of the index failed, and its fault excuses that."""
+        """Return whether each holder of the index failed, and its fault explains that."""
         holders = self._reader.holders.get(index, ())
         return all((index, node) in self._failed and self._reader.nodes[node].fault is not Fault.NONE for node in holders)
 
 
 def holders_of(rng: Random, nodes: Sequence[SimNode], indices: int, extra: float = 0.0) -> dict[int, list[NodeID]]:
-    """One holder an index, and with chance `extra` a second one (a repair, a cache)."""
+    """Assign one holder per index, and with chance `extra` a second one (a repair, a cache)."""
     order = rng.sample(nodes, len(nodes))
     holders = {index: [order[index].node_id] for index in range(indices)}
     for index, row in holders.items():

@@ -80,7 +80,7 @@ class Ledger:
         return self._state.find(table, identifier)
 
     def told(self, segment_id: bytes) -> Segment | None:
-        """A segment with its ends in epochs, as a light client has it."""
+        """Return a segment with its ends in epochs, as a light client sees it."""
         found, clock = self.find(SEGMENTS, segment_id), self.find(RENT) or Rent()
         return None if found is None else told_in_epochs(found, self.epoch, clock.clock)
 
@@ -104,7 +104,7 @@ class Ledger:
         return 0 if record is None else int.from_bytes(record.audited, "little")
 
     def problems(self) -> list[str]:
-        """What is wrong with the money or the counters. Reads every entry."""
+        """List any inconsistencies in the money or the counters. Reads every entry."""
         self.commit()
         return check_state(self._entries())
 
@@ -119,7 +119,7 @@ class Ledger:
         return apply_tx(self._state, Tx(self._sent.to_bytes(32, "big"), sender, account.nonce if account else 0, body))
 
     def turn(self, time_ms: int) -> tuple[Event, ...]:
-        """An empty block at this time: the epochs that are over end."""
+        """Apply an empty block at this time, which closes the epochs that are over."""
         self.height += 1
         return begin_block(self._state, Context(self.height, time_ms, genesis=self._genesis_hash))
 
@@ -139,7 +139,7 @@ class Ledger:
         return Backup(self.height, dict(self._base))
 
     def restore(self, backup: Backup) -> None:
-        """Everything since the backup is undone."""
+        """Undo everything since the backup."""
         self.height, self._base = backup.height, dict(backup.entries)
         self._state = State(self._base)
 

@@ -1,7 +1,7 @@
 """A client's own link, shared equally by the transfers on it: what makes every node look slow at once.
 
-Fluid model: n active transfers each progress at rate / n; whenever one starts, ends or is cancelled the next end is planned
-again.
+Fluid model: n active transfers each progress at rate / n; whenever one starts, ends or is cancelled the next end is
+rescheduled.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class SharedLink:
         self._plan()
 
     def outage(self, from_s: float, until_s: float) -> None:
-        """Nothing moves between the two instants."""
+        """Stop all traffic between the two instants."""
         self._clock.at(from_s, lambda: self._set_down(True))
         self._clock.at(until_s, lambda: self._set_down(False))
 

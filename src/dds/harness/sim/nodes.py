@@ -1,8 +1,8 @@
 """Simulated storage nodes: how long they take, what is wrong with them, and what they really hold.
 
-A node answers a request with an instant and an outcome, both decided when the request reaches it. The outcome is the truth;
-what the host under test makes of it is the host's business. A node that never answers gives an infinite instant: only the
-host's hard timeout ends that request.
+A node answers a request with an instant and an outcome, both decided when the request reaches it. The outcome is what really
+happened; the host under test must interpret it. A node that never answers gives an infinite instant: only the host's hard
+timeout ends that request.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 from dds.primitives.ids import ID_BYTES, NodeID
 
 CONNECT_S: Final = 0.002  # how long a refused connection takes
-CONNECT_TIMEOUT_S: Final = 5.0  # how long one takes that nobody accepts
+CONNECT_TIMEOUT_S: Final = 5.0  # how long an unanswered connection attempt takes
 DRIP_BYTES_PER_S: Final = 1.0
 
 
@@ -65,7 +65,7 @@ class Answer:
 
 @dataclass(slots=True)
 class SimNode:
-    """One node; `rng` is its own, so that what one node draws does not depend on the others."""
+    """One node. It has its own `rng`, so that its behaviour does not depend on the others."""
 
     node_id: NodeID
     rng: Random
@@ -116,7 +116,7 @@ class SimNode:
             self.staged.add((index, stripe))
 
     def commit(self, index: int, stripes: int) -> bool:
-        """Whether it holds every stripe of the index; then it is committed."""
+        """Commit the index if the node holds every stripe of it, and return whether it did."""
         if any((index, stripe) not in self.staged for stripe in range(stripes)):
             return False
         self.committed.add(index)
@@ -136,7 +136,7 @@ def network(rng: Random, count: int, latency: Latency | None = None, bytes_per_s
 
 
 def break_nodes(rng: Random, nodes: list[SimNode], fault: Fault, within_s: float = 1.0) -> None:
-    """Give every one of `nodes` the fault, with its details drawn; it begins within the first `within_s`."""
+    """Give each of `nodes` the fault, with random details, starting within the first `within_s`."""
     for node in nodes:
         node.fault = fault
         node.from_s = rng.choice((0.0, rng.random() * within_s))

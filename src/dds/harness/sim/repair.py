@@ -22,11 +22,11 @@ class Checkers:
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
         self.absences = Absences()
-        self._anybody = Checker(NodeID(b""), self.absences)  # for what does not depend on whose turn it is
+        self._anybody = Checker(NodeID(b""), self.absences)  # for decisions that do not depend on whose turn it is
         self._checkers: dict[int, Checker] = {}  # by node number: those that have something queued or finished
         self._rows: dict[SegmentID, tuple[Segment | None, Row | None]] = {}
         self._named: set[int] = set()
-        self._is_stale = True  # `_named` is
+        self._is_stale = True  # whether `_named` is stale
 
     def hear(self) -> None:
         ledger = self.ledger
@@ -54,14 +54,14 @@ class Checkers:
         return {number: checker for number, checker in self._checkers.items() if checker.queue.entries}
 
     def restart(self, number: int) -> None:
-        """The node was killed, and its queue is gone."""
+        """Clear the queue of a node that was killed."""
         self._checkers.pop(number, None)
 
     def forget(self, segment_id: SegmentID) -> None:
         self._rows.pop(segment_id, None)
 
     def row(self, segment_id: SegmentID) -> Row | None:
-        """Who holds the segment now; None if nobody pays for it."""
+        """Return the segment's current holders, or None if nobody pays for it."""
         entry, known = self.ledger.find(SEGMENTS, segment_id), self._rows.get(segment_id)
         if known is None or known[0] is not entry:
             known = self._rows[segment_id] = entry, row_of(segment_id, entry)

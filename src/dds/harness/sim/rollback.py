@@ -15,7 +15,7 @@ from dds.wire.ledger import RegisterHeld, SegmentEntry, StripeRun
 
 
 class Guard:
-    """What the nodes remember of the payment for their shares. A share is named by the caller, together with its node."""
+    """The nodes' records of how long their shares were paid. The caller names each share, together with its node."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
@@ -23,13 +23,13 @@ class Guard:
         self._paid: dict[Hashable, Paid] = {}
 
     def notice_restore(self, now_ms: int, shares: Iterable[Hashable]) -> None:
-        """`shares`: all that are on disks now."""
+        """`shares` are all the shares now on disks."""
         for share in shares:
             self._paid.setdefault(share, Paid())
         self._rollback = Rollback(now_ms, "restored", None, self._ledger.epoch, self._ledger.epoch)
 
     def protects(self, share: Hashable, entry: Segment | None, *, is_assigned: bool) -> bool:
-        """Note what the ledger says now (`Ledger.told`); whether the share stays whatever that is."""
+        """Record the ledger's current view (`Ledger.told`), and return whether the share must be kept regardless."""
         protection = Protection(self._rollback, 0, self._ledger.epoch, self._ledger.epoch, self._ledger.params)
         paid = self._paid[share] = protection.updated(self._paid.get(share), entry, is_assigned=is_assigned)
         return protection.covers(paid)
@@ -46,7 +46,7 @@ def register_held(
     stripes: Sequence[StripeRun],
     holders: Mapping[int, SigningKey],
 ) -> RegisterHeld:
-    """For one term of the contract. `holders`: by index."""
+    """Register for one term of the contract. `holders` is ordered by index."""
     found = ledger.find(CONTRACTS, contract)
     assert found is not None, "the publisher has opened it"
     name = recovery_id(ledger.chain.network, contract, ledger.epoch, segment_id, root)

@@ -1,7 +1,7 @@
-"""One upload and one read, from a seed, among as many faulty nodes as both must come through.
+"""Seeded scenarios of one upload and one read, with as many faulty nodes as they must survive.
 
-Decides how large they are and what is wrong with whom. The runs check each step of the production machines; here only the end
-is left to check. Source: docs/why/transfers.md.
+The seed chooses sizes and faults. The runs check each step of the production state machines; this module checks only the
+result. Source: docs/why/transfers.md.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from dds.protocol.upload import Finished
 FAULTS: Final = tuple(fault for fault in Fault if fault is not Fault.NONE)
 JITTER: Final = Latency(usual_s=0.05, spread=1.0, tail_chance=0.05, tail_s=4.0)
 GEOMETRIES: Final = ((10, 6), (10, 6), (1, 6), (1, 1), (2, 1), (6, 6), (16, 16), (20, 12))
-READS: Final = 3  # one after another, by a reader that remembers
+READS: Final = 3  # consecutive reads by one reader, which keeps its ranking
 
 
 def play_upload(seed: int) -> None:
-    """It finishes, for no more nodes are bad than there are spares.
+    """Run an upload, which must finish because there are enough spares for the faulty nodes.
 
     Raises:
         Violation: it did not, or broke another promise on its way.
@@ -37,7 +37,7 @@ def play_upload(seed: int) -> None:
 
 
 def play_read(seed: int) -> None:
-    """Every stripe is ready, for at most m of its holders are bad.
+    """Run reads, in which every stripe must become ready because at most m holders are faulty.
 
     Raises:
         Violation: one was not, or another promise was broken on the way.
@@ -54,7 +54,7 @@ def play_read(seed: int) -> None:
         require(isinstance(outcome, Ready), "a stripe is ready when at most m of its holders are bad")
 
 
-# -- what is drawn ----------------------------------------------------------------------------------------------------------
+# -- random scenarios -------------------------------------------------------------------------------------------------------
 
 
 def upload(nodes: list[SimNode], n: int, rng: Random, plan: UploadPlan | None = None) -> UploadReport:
@@ -95,7 +95,7 @@ def _byte_range(rng: Random, plan: ReadPlan) -> list[Wanted]:
 
 
 def _scattered(rng: Random, plan: ReadPlan) -> list[Wanted]:
-    """Any columns of any slots, as many small files packed into a stripe are read."""
+    """Choose arbitrary columns of arbitrary slots, as when reading many small files packed into a stripe."""
     slots = rng.sample(range(plan.k), rng.randrange(1, plan.k + 1))
     ranges = [sorted(rng.sample(range(plan.slot_bytes + 1), 2)) for _ in slots]
     return [Wanted(slot, lo, hi) for slot, (lo, hi) in zip(slots, ranges, strict=True)]

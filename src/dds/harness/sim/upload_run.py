@@ -1,12 +1,12 @@
-"""Hosting `SegmentUpload` in the simulator, as the client's asyncio host does, with checks at every effect.
+"""Runs `SegmentUpload` in the simulator, as the client's asyncio host does, with checks at every effect.
 
 A source encodes stripe after stripe and holds at most `window` unsettled ones. Sends, commits and cancellations act on the
 simulated nodes; every request ends at the hard timeout; the machine ticks every 50 ms. A broken promise raises `Violation`.
 
-What is checked while it runs: a lane is never sent a fragment twice, nor a stripe that does not exist; no node stands in two
-lanes; a commit comes after every fragment was acknowledged; `Settled` is true; nothing follows the end. At the end: the n
-holders are distinct, each really holds and committed all of its index, and nobody committed another one but a node that was
-replaced while it did.
+What is checked while it runs: a lane is never sent a fragment twice, nor a stripe that does not exist; no node is in two lanes;
+a commit comes after every fragment was acknowledged; `Settled` is true; nothing follows the end. At the end: the n holders are
+distinct, each really holds and committed all of its index, and any other commit comes from a node that was replaced while
+committing.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class UploadPlan:
     fragment_bytes: int = 1 << 20
     window: int = 4  # stripes that may be unsettled at once
     encode_s: float = 0.005  # per stripe
-    timeout_s: float = 30.0  # of one request
+    timeout_s: float = 30.0  # per request
     uplink_bytes_per_s: float | None = None
     outage_s: tuple[float, float] | None = None  # of the client's own link
     enough: int | None = None  # commits that --ack fast waits for
@@ -92,7 +92,7 @@ class UploadRun:
         if self._link and plan.outage_s:
             self._link.outage(*plan.outage_s)
         self._requests: list[_Request] = []
-        self._sent: set[tuple[int, int]] = set()  # (index, stripe) in the lane's present stint
+        self._sent: set[tuple[int, int]] = set()  # (index, stripe) sent to the lane's current node
         self._acked: set[tuple[int, int]] = set()
         self._cancelled: set[tuple[int, NodeID]] = set()  # commits that may have happened unknown to us
         self._ready = 0
@@ -180,7 +180,7 @@ class UploadRun:
             if request.stripe is None:
                 self._cancelled.add((effect.index, effect.node))
             reached_it = request.stripe is None and request.transfer is None and self._rng.random() < 0.5
-            if reached_it:  # cancelled here, done there
+            if reached_it:  # cancelled by the client, but completed on the node
                 request.node.commit(effect.index, self._plan.stripes)
         self._sent = {sent for sent in self._sent if sent[0] != effect.index}
         self._acked = {acked for acked in self._acked if acked[0] != effect.index}

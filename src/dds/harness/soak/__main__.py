@@ -1,7 +1,7 @@
 """`make soak MINUTES=10 [SEED=n]`, or `python -m dds.harness.soak --minutes 10 --seed 1 [--production] [--json] [--logs DIR]`.
 
-Ends with 1 if anything was lost or wrong, or is not whole at the end. Whatever stops it, Ctrl-C and SIGKILL included, the
-network that it started is taken down. Source: docs/manual/devnet.md, "A soak".
+Exits with status 1 if anything was lost or wrong, or is unhealthy at the end. Whatever stops it, Ctrl-C and SIGKILL included,
+the network that it started is taken down. Source: docs/manual/devnet.md, "A soak".
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ from dds.storage.homes.home import Home, write_client_config
 MINUTES_MAX: Final = 7 * 24 * 60
 CAPACITY_BYTES: Final = GIB  # of each node
 SHAPE: Final = Shape(nodes=24, regions=6, operators=12, epoch_ms=5_000)
-FOUNDERS: Final = 8  # nodes at first: the most from which everything can move to class standard on 24
+FOUNDERS: Final = 8  # initial nodes: the most from which everything can move to class standard on 24
 KEPT_FILES: Final = ("devnet.json", "*/*/*.log*", "ledger/*/ledger.sqlite*", "nodes/*/store/index.db*")
-LINE_EVERY_S: Final = 10.0  # where there is no terminal
+LINE_EVERY_S: Final = 10.0  # progress interval without a terminal
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -75,7 +75,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def soak(work: Path, record: Record, seconds: float, logs: Path | None = None, *, production: bool = False) -> None:
-    """Where it fails, the logs are kept in a new folder in `logs`.
+    """Run the soak. If it fails, the logs are kept in a new folder in `logs`.
 
     Raises:
         DDSError: the network did not start, or its ledger is gone.
@@ -107,7 +107,7 @@ def soak(work: Path, record: Record, seconds: float, logs: Path | None = None, *
 
 
 def keep_logs(devnet: Devnet, within: Path | None) -> str:
-    """Copy the logs, the ledger's state and each store's index, but no key and no fragment; what to tell of that."""
+    """Copy the logs, the ledger's state and each store's index, but no keys or fragments. Returns a message about it."""
     root = devnet.home.devnet_dir
     try:
         kept = Path(tempfile.mkdtemp(prefix="dds-soak-logs-", dir=within))
@@ -121,7 +121,7 @@ def keep_logs(devnet: Devnet, within: Path | None) -> str:
 
 
 def progress() -> Callable[[str], None]:
-    """Shows how it stands on standard error: one line that is written anew; where that is no terminal, a line now and then."""
+    """Show progress on standard error: one line rewritten in place, or without a terminal, a line now and then."""
     told_s = -LINE_EVERY_S
 
     def write_anew(text: str) -> None:

@@ -17,7 +17,7 @@ LINE_BYTES_MAX: Final = 1 << 24
 
 
 async def start(home: Path, console: Path, *words: str) -> asyncio.subprocess.Process:
-    """With `--json`. Its standard error is appended to `console`."""
+    """Start a command with `--json`. Its standard error is appended to `console`."""
     command, pipe = python_command(__name__, "--home", str(home), "--json", *words), asyncio.subprocess.PIPE
     console.parent.mkdir(parents=True, exist_ok=True)
     with console.open("ab") as errors:
@@ -27,7 +27,7 @@ async def start(home: Path, console: Path, *words: str) -> asyncio.subprocess.Pr
 
 
 async def result_of(process: asyncio.subprocess.Process) -> Any:
-    """The next line that it prints.
+    """Read the next line that the command prints.
 
     Raises:
         UnavailableError: it has ended without one.

@@ -48,7 +48,7 @@ async def grow(
 
 
 async def _upgrade(mutable: Mutable) -> list[str]:
-    """Why each content that is left was not upgraded."""
+    """Run the upgrade, and return why each remaining object was not upgraded."""
     process = await commands.start(mutable.home.root, mutable.console, "tier", "upgrade", "--yes")
     try:
         result = await commands.result_of(process)

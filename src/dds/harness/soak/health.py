@@ -1,6 +1,6 @@
-"""How the segments of a soak are: who holds what, what may be lost now, and how long repairs take.
+"""The health of a soak's segments: their holders, how many more may fail, and how long repairs take.
 
-Counts from what the ledger says of holders and from what the soak did to them; asks nobody. Times are seconds since 1970.
+It is computed from the ledger's assignments and the injected faults, without querying nodes. Times are seconds since 1970.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from dds.storage.node_state.repair_notes import Outcome
 
 @dataclass(frozen=True, slots=True)
 class SegmentHolders:
-    """A segment. `holders`: names by index; None: nobody who is paid for it now."""
+    """A segment. `holders` has node names by index, and None for an index without a paid holder."""
 
     k: int  # fragments that rebuild it
     holders: tuple[str | None, ...]
 
     def left(self, gone: Collection[str]) -> int:
-        """How many of its fragments are there without these nodes."""
+        """Count the fragments that remain without these nodes."""
         return sum(name is not None and name not in gone for name in self.holders)
 
 
 @dataclass(slots=True)
 class _Hurt:
-    """A segment that lacks something."""
+    """A degraded segment."""
 
     since_s: float
     is_detected: bool = False
@@ -35,16 +35,16 @@ class _Hurt:
 
 @dataclass(slots=True)
 class Health:
-    """Use: `heard` for what nodes noted, then `see`, again and again."""
+    """Call `heard` with the nodes' repair records and then `see`, repeatedly."""
 
     record: Record
-    policy: Policy = field(default_factory=lambda: Policy(after_losses=1))  # the nodes'
+    policy: Policy = field(default_factory=lambda: Policy(after_losses=1))  # the nodes' repair policy
     segments: Mapping[bytes, SegmentHolders] = field(default_factory=dict)
     _hurt: dict[bytes, _Hurt] = field(default_factory=dict)
     _seen: set[tuple[str, int, bytes]] = field(default_factory=set)
 
     def see(self, segments: Mapping[bytes, SegmentHolders], at_fault: Mapping[str, float], now_s: float) -> None:
-        """`at_fault`: nodes that do not serve all that they hold, and since when."""
+        """`at_fault` maps the nodes that do not serve all their data to when that began."""
         self.segments = segments
         for segment, held in segments.items():
             lost = [at_fault[name] for name in held.holders if name is not None and name in at_fault]
@@ -56,7 +56,7 @@ class Health:
             del self._hurt[segment]
 
     def heard(self, node: str, outcome: Outcome) -> None:
-        """What a node noted of a repair; the same again is passed over."""
+        """Record a repair that a node reported. Duplicates are ignored."""
         key = (node, outcome.at_ms, outcome.segment_id)
         if key in self._seen:
             return
@@ -79,7 +79,7 @@ class Health:
         return found == Urgency.HOPELESS or self.policy.is_due(found, width - there, silent_ppm=0)
 
     def lacking(self) -> dict[bytes, str]:
-        """Segments that have too few holders on the ledger, and how many they have, in words."""
+        """Describe the segments that have too few holders on the ledger."""
         return {
             segment: f"{held.left(())} of {len(held.holders)} holders"
             for segment, held in self.segments.items()
@@ -90,7 +90,7 @@ class Health:
         return sum(node in held.holders for held in self.segments.values())
 
     def not_handed_over(self) -> list[str]:
-        """What nodes that leave hold still, in words."""
+        """Describe the shares that exiting nodes still hold."""
         return [
             f"{node} is leaving and still holds {count} shares"
             for node in self.record.leaving
@@ -98,7 +98,7 @@ class Health:
         ]
 
     def may_lose(self, node: str, at_fault: Collection[str]) -> bool:
-        """Whether every segment can be read when this node is at fault, too."""
+        """Return whether every segment would stay readable if this node failed too."""
         gone = {*at_fault, node}
         return all(held.left(gone) >= held.k for held in self.segments.values() if node in held.holders)
 

@@ -27,7 +27,7 @@ from dds.runtime.tasks import gather_all, wait_for_event
 from dds.storage.homes.home import Home, write_client_config
 from dds.wire.log import LOGGED_CLASS
 
-KEYS: Final = 200  # of the bucket: objects are overwritten and deleted
+KEYS: Final = 200  # keys in the bucket; objects are overwritten and deleted
 OBJECT_BYTES_MAX: Final = (2_000, 20_000, 20_000, 500_000, 500_000, 1_200_000)  # some fill the log, some are packs
 DELETED_PART: Final = 0.1
 WRITES_PER_SERVER: Final = 60  # then it is killed and started again
@@ -41,7 +41,7 @@ OBJECT_EVERY_S, POST_EVERY_S, VERSION_EVERY_S = 1.0, 3.0, 15.0
 
 @dataclass(slots=True)
 class Outcomes:
-    """By name, the numbers of the writes that it may show: the last acknowledged one, and failed ones since. None: absent."""
+    """By name, the writes that a read may return: the last acknowledged one, and failed ones since. None means absent."""
 
     allowed: dict[str, set[int | None]] = field(default_factory=dict)
 
@@ -57,7 +57,7 @@ class Outcomes:
 
 @dataclass(slots=True)
 class Mutable:
-    """`home` writes and pays. `scratch`: a directory. `console`: the log of the S3 servers."""
+    """`home` writes and pays, `scratch` is a directory, and `console` is the S3 servers' log."""
 
     home: Home
     scratch: Path
@@ -70,7 +70,7 @@ class Mutable:
     _posts: dict[CID, int] = field(default_factory=dict)
 
     async def run(self) -> None:
-        """Until `over` is set."""
+        """Write until `over` is set."""
         async with open_client(self.home) as client:
             posting = self._again(POST_EVERY_S, lambda number: self._post(client, number))
             publishing = self._again(VERSION_EVERY_S, lambda number: self._publish(client, number))

@@ -1,8 +1,8 @@
-"""Which faults happen in a soak, when, to whom and for how long: all of it follows from a seed.
+"""Derives a soak's faults from a seed: their kinds, times, victims and durations.
 
-Never more nodes are at fault at a time than a segment of class standard may lose. Victims are chosen whatever their roles, so
-the witnesses may lose their quorum. Does not decide whether a fault is left out at its time because some segment has lost too
-much already (health.py), nor how a fault is done (devnet/faults.py).
+No more nodes are faulty at a time than a segment of class standard may lose. Victims are chosen whatever their roles, so the
+witnesses may lose their quorum. health.py may still skip a fault because a segment has lost too much, and devnet/faults.py
+injects it.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from dds.devnet.shape import Member
 from dds.ledger.params import DEVNET_AWAY_MS
 
 AT_FAULT_MAX: Final = 6  # nodes: what a segment of 10+6 may lose
-CABLED_MAX: Final = 4  # nodes whose links are ever cut: all that they are asked passes through the soak's own process
+CABLED_MAX: Final = 4  # nodes whose links may be cut: all requests to them pass through the soak's process
 DEATHS: Final = 2  # nodes that never return: with production parameters a segment is repaired after its second loss
-DEATHS_AT: Final = 0.25  # of the soak's length
+DEATHS_AT: Final = 0.25  # as a fraction of the soak's length
 GAP_S: Final = (2.0, 12.0)  # between the beginnings of two faults
-RECOVERY_S: Final = 20.0  # after its fault a node counts as at fault for so much longer: it starts, and others hear of it
+RECOVERY_S: Final = 20.0  # how long a node still counts as faulty after its fault: it restarts, and others notice
 
 
 class Length(NamedTuple):
-    """How long a fault lasts, in seconds, drawn evenly between the two."""
+    """A fault's duration in seconds, chosen uniformly between the two bounds."""
 
     least: float
     most: float
-    is_replaced: bool = False  # it lasts so much longer than the ledger waits before others may take the node's place
+    is_replaced: bool = False  # add the time that the ledger waits before replacing a node
 
 
 SHORT, LONG = Length(1, 12), Length(25, 70, is_replaced=True)
-FAULTS: Final[tuple[tuple[int, Kind, Length], ...]] = (  # how often, among all
+FAULTS: Final[tuple[tuple[int, Kind, Length], ...]] = (  # with relative weights
     (3, Kind.KILL, SHORT),
     (4, Kind.KILL, LONG),
     (3, Kind.STOP, SHORT),
@@ -49,7 +49,7 @@ FAULTS: Final[tuple[tuple[int, Kind, Length], ...]] = (  # how often, among all
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """`lasts_s` 0: it is not undone, the network has to notice; infinite: the node never returns."""
+    """A `lasts_s` of 0 means that the network must repair the fault; infinity means that the node never returns."""
 
     at_s: float
     kind: Kind
@@ -62,10 +62,10 @@ class Fault:
 
 
 def plan(seed: int, seconds: float, members: Sequence[Member], down_s: float = DEVNET_AWAY_MS / 1000) -> list[Fault]:
-    """In the order of their beginnings; all but the deaths end within `seconds`. `down_s`: the ledger's `down_epochs`."""
+    """List the faults by start time. All but the deaths end within `seconds`. `down_s` is the ledger's `down_epochs`."""
     chance, made, at_s = Random(seed), list[Fault](), 0.0  # noqa: S311 - no secret
     doomed = chance.sample([member.name for member in members if member.name != leaver(seed, members)], DEATHS)
-    deck: list[tuple[Kind, Length]] = []  # drawn without replacement, so that every kind has its turn
+    deck: list[tuple[Kind, Length]] = []  # sampled without replacement, so that every kind occurs
     while (at_s := at_s + chance.uniform(*GAP_S)) < seconds:
         if not deck:
             deck = [(kind, length) for count, kind, length in FAULTS for _ in range(count)]
@@ -88,7 +88,7 @@ def ever_cut(faults: Iterable[Fault]) -> list[str]:
 
 
 def leaver(seed: int, members: Sequence[Member]) -> str:
-    """Who leaves half-way, and has its faults all the same."""
+    """Choose the node that exits halfway through. It still gets its faults."""
     return Random(f"{seed}/leaver").choice([each.name for each in members])  # noqa: S311 - a seed
 
 

@@ -1,6 +1,6 @@
-"""What a soak has seen, as numbers: for people while it runs and at its end, and for programs.
+"""A soak's statistics, shown as progress, as a final summary, and as JSON.
 
-Decides what is counted and how it is shown. Does not decide what is a problem (work.py, health.py, run.py say so).
+work.py, health.py and run.py decide what counts as a problem.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Record:
 
     seed: int
     faults: Counter[str] = field(default_factory=Counter)
-    left_out: int = 0  # faults, because some segment had lost as much as it may
+    left_out: int = 0  # faults skipped because some segment could lose no more
     puts: list[float] = field(default_factory=list)
     put_bytes: int = 0
     refused: Counter[str] = field(default_factory=Counter)  # puts, renewals and removals that failed and said so
@@ -30,12 +30,12 @@ class Record:
     read_bytes: int = 0
     writes: Counter[str] = field(default_factory=Counter)  # acknowledged, to the bucket, the site and the log of posts
     joined: int = 0  # nodes
-    upgraded: int = 0  # contents, after that
+    upgraded: int = 0  # objects upgraded after the growth
     renewed: int = 0
     removed: int = 0
     leaving: dict[str, int] = field(default_factory=dict)  # by node, its shares when it was told to leave
-    repairs: int = 0  # of segments
-    made: int = 0  # fragments
+    repairs: int = 0  # segments repaired
+    made: int = 0  # fragments rebuilt
     repair_read_bytes: int = 0
     repair_written_bytes: int = 0
     detected: list[float] = field(default_factory=list)  # from a loss until a node began to repair
@@ -70,7 +70,7 @@ class Record:
         }
 
     def text(self) -> str:
-        """The same for people."""
+        """Format the summary for people."""
         faults = ", ".join(f"{count} {kind}" for kind, count in sorted(self.faults.items())) or "none"
         rows = [
             ("reads, byte for byte", len(self.reads), human_bytes(self.read_bytes), *_shown(self.reads)),
@@ -97,7 +97,7 @@ class Record:
 
 
 def quantile(values: Sequence[float], part: float) -> float | None:
-    """The least value that so great a part of them does not exceed."""
+    """Return the smallest value that the given fraction of the values does not exceed."""
     ordered = sorted(values)
     return ordered[max(0, -(-len(ordered) * round(part * 100) // 100) - 1)] if ordered else None
 

@@ -1,14 +1,13 @@
-"""Runs a soak on a devnet: faults as planned, work beside them, a look at everything every few seconds, and the reckoning.
+"""Runs a soak on a devnet: the planned faults, a concurrent workload, health checks every few seconds, and a final audit.
 
     first            a small network gets a bucket, a site and posts; it grows, and they are upgraded while writes go on
-    while it lasts   faults begin and end at their times; one that would cost a segment more than it may lose is left out
+    while it lasts   faults begin and end at their times; one that would cost a segment more than it may lose is skipped
     after a quarter  two nodes die for good
     half-way         one node is told to leave
     then             every other fault is undone, and the network has HEALTHY_WITHIN_S to repair all that is due by itself
-    at the end       every holder is asked, and every content is read by somebody new
+    at the end       every holder is asked, and a new client reads every object
 
-Decides when that is over and what counts as unhealthy. Does not decide which faults there are (plan.py), what is put and read
-(work.py, mutable.py), nor how repairs are timed (health.py).
+plan.py chooses the faults, work.py and mutable.py the workload, and health.py times the repairs.
 """
 
 from __future__ import annotations
@@ -45,15 +44,15 @@ from dds.storage.node_state.leaving_notes import LeavingFiles
 from dds.storage.node_state.repair_notes import load_repair_notes
 
 LOOK_EVERY_S: Final = 2.0
-ASK_EVERY_S: Final = 5.0  # at the end: every holder of every segment
-HEALTHY_WITHIN_S: Final = 300.0  # after the last fault: a node that was drawn while it was down is awaited for two minutes
+ASK_EVERY_S: Final = 5.0  # at the end, between queries of every holder of every segment
+HEALTHY_WITHIN_S: Final = 300.0  # after the last fault: a node selected while it was down is awaited for two minutes
 
 Tell = Callable[[str], None]
 
 
 @dataclass(slots=True)
 class Soak:
-    """Use `run`, once. `tell` hears how it stands."""
+    """Call `run` once. `tell` receives the progress."""
 
     devnet: Devnet
     work: Work
@@ -66,8 +65,8 @@ class Soak:
     _doing: dict[str, Kind] = field(default_factory=dict)
     _flips: list[Flip] = field(default_factory=list)
     _cables: Mapping[str, Cable] = field(default_factory=dict)
-    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # the devnet starts nodes for one at a time
-    _ended: set[str] = field(default_factory=set)  # nodes that did so by themselves
+    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # the devnet starts nodes for one caller at a time
+    _ended: set[str] = field(default_factory=set)  # nodes that exited unexpectedly
     _phase: str = ""
 
     def __post_init__(self) -> None:
@@ -77,7 +76,7 @@ class Soak:
     async def run(self, faults: Sequence[Fault], seconds: float, joining: Sequence[Member]) -> None:
         """
         Raises:
-            DDSError: the ledger does not answer, or nobody lets the home in.
+            DDSError: the ledger does not answer, or the home cannot join the network.
         """
         config = self.devnet.home.client_config()
         async with open_ledger(config.ledger_access, network=config.network) as ledger:
@@ -147,7 +146,7 @@ class Soak:
             await finished(asyncio.to_thread(begin, self.devnet, fault.kind, fault.node))
 
     async def _last(self, fault: Fault) -> None:
-        """From its beginning to its end."""
+        """Inject a fault, and undo it when it ends."""
         if fault.kind == Kind.CUT:
             with self._cables[fault.node].cut():
                 await asyncio.sleep(fault.lasts_s)
@@ -157,7 +156,7 @@ class Soak:
         async with self._one:
             await finished(asyncio.to_thread(end, self.devnet, fault.kind, fault.node, self.capacity_bytes))
 
-    # -- looking ----------------------------------------------------------------------------------------------------------
+    # -- health checks ----------------------------------------------------------------------------------------------------
 
     async def _look_on(self, ledger: LedgerClient, began: float) -> None:
         while True:
@@ -182,12 +181,12 @@ class Soak:
         self._health.see(await self._holders(ledger), self._at_fault, time.time())
 
     def _is_to_mend(self, flip: Flip) -> bool:
-        """Nodes keep what was removed for an hour more, and repair none of it."""
+        """Nodes keep removed data for another hour, but do not repair it."""
         segments = flip.segments()
         return flip.is_open and not (segments and segments.isdisjoint(self._health.segments))
 
     def _read_nodes(self) -> Mapping[str, str]:
-        """Hear what nodes noted of their repairs; by name, what those said last that ended though nobody stopped them."""
+        """Collect the nodes' repair records. Returns the last output of each node that exited unexpectedly, by name."""
         ended = {}
         for row in self.devnet.status():
             home = self.devnet.node_home(row.name)
@@ -214,14 +213,14 @@ class Soak:
         }
 
     def _needed_segments(self) -> list[SegmentID]:
-        """Of all that the home pays for: contents, packs, versions of the site, logs and heads."""
+        """List the segments of all that the home pays for: objects, packs, site versions, logs and heads."""
         with Catalog(self.devnet.home.catalog_file) as catalog:
             return list({segment for needs in catalog.terms.needs().values() for segment in needs})
 
     # -- the end ----------------------------------------------------------------------------------------------------------
 
     async def _recover(self) -> None:
-        """Wait until everything is whole, then read all of it."""
+        """Wait until everything is healthy, then read all of it."""
         began, self._phase = time.monotonic(), "no more faults"
         async with open_client(self.work.reader) as client:
             while (left := await self._unhealthy(client)) and time.monotonic() - began < HEALTHY_WITHIN_S:
@@ -238,8 +237,9 @@ class Soak:
         await self.mutable.read_back()
 
     async def _unhealthy(self, client: ClientSession) -> list[str]:
-        """In words, what is not as it should be. Holders are asked when the ledger has enough of them, and not before:
-        asking all of them again and again would keep a small machine from repairing."""
+        """Describe what is unhealthy. Holders are queried only once the ledger has enough of them, because repeated queries
+        would keep a small machine from repairing.
+        """
         found = [f"a flipped bit on {flip.node} was not repaired" for flip in self._flips if self._is_to_mend(flip)]
         found += [f"segment {id_text(SegmentID(each))} has {why}" for each, why in self._health.lacking().items()]
         found += self._health.not_handed_over()

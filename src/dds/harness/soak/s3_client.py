@@ -42,7 +42,7 @@ class Bucket:
         return await self._request("GET", key, tolerated=404)
 
     async def keys(self) -> set[str]:
-        """Up to 1,000."""
+        """List up to 1,000 keys."""
         return set(re.findall(r"<Key>([^<]*)</Key>", (await self._request("GET", "") or b"").decode()))
 
     async def _request(self, method: str, key: str, data: bytes = b"", tolerated: int = 0) -> bytes | None:
@@ -68,7 +68,7 @@ class Bucket:
 
 @asynccontextmanager
 async def served(home: Path, console: Path, warn: Callable[[str], None]) -> AsyncIterator[Bucket]:
-    """The server ends by SIGKILL.
+    """Run the server inside the block, and end it with SIGKILL.
 
     Raises:
         UnavailableError: it does not start.

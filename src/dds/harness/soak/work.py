@@ -1,8 +1,7 @@
-"""What people do on the network of a soak: they put contents, read them, renew them, and remove old ones.
+"""A soak's workload: workers put, read and renew objects, and remove old ones.
 
-Every read is compared byte by byte. Decides what is stored and asked for, from the soak's seed; a read that fails or gives
-other bytes is a problem, whereas a put may be refused as long as it says so. Load is bounded: each worker rests as long as it
-worked.
+The soak's seed chooses the operations. Every read is compared byte by byte, and a failed or wrong read is a problem; a put may
+fail as long as it says so. Load is bounded: each worker rests as long as it worked.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from dds.primitives.errors import DDSError
 from dds.runtime.tasks import gather_all, wait_for_event
 from dds.storage.homes.home import Home
 
-KEPT_MAX: Final = 40  # contents at a time
-LASTING: Final = 16  # the first contents are never removed, so that they live through every fault
+KEPT_MAX: Final = 40  # objects at a time
+LASTING: Final = 16  # the first objects are never removed, so that they live through every fault
 SIZES: Final = (20_000, 20_000, 300_000, 3_000_000)  # at most; large ones have fragments in files of their own
 READERS: Final = 2
-FRESH_PART: Final = 0.5  # of reads, by somebody who has asked nobody before
-REST_MIN_S, REST_MAX_S = 0.2, 5.0  # between two things that a worker does: as long as the last took, within these
+FRESH_PART: Final = 0.5  # fraction of reads that use a new client
+REST_MIN_S, REST_MAX_S = 0.2, 5.0  # bounds on a worker's rest, which lasts as long as its last operation
 RENEW_EVERY_S: Final = 15.0
 
 
 @dataclass(slots=True)
 class Stored:
-    """One content. `readers`: who is at it now."""
+    """One object. `readers` tracks the reads in progress."""
 
     number: int
     content: CID
@@ -49,15 +48,15 @@ class Work:
     reader: Home
     record: Record
     stored: dict[CID, Stored] = field(default_factory=dict)
-    over: asyncio.Event = field(default_factory=asyncio.Event)  # everybody ends what he is at
+    over: asyncio.Event = field(default_factory=asyncio.Event)  # workers finish their current operation and stop
 
     def bytes_of(self, number: int) -> bytes:
-        """Content `number`: incompressible, its own, the same each time."""
+        """Generate object `number`: incompressible, unique and reproducible."""
         source = Random(f"{self.record.seed}/{number}")  # noqa: S311 - content to compare with
         return source.randbytes(source.randrange(1, source.choice(SIZES)))
 
     async def run(self) -> None:
-        """Until `over` is set."""
+        """Work until `over` is set."""
         readers = [Random(f"{self.record.seed}/reader {number}") for number in range(READERS)]  # noqa: S311 - no secret
         async with open_client(self.home) as client:
             putting = self._again(lambda number: self._put(client, number))
@@ -141,7 +140,7 @@ class Work:
                 return
 
     async def read(self, client: ClientSession, stored: Stored) -> bool:
-        """Whether it came back byte for byte."""
+        """Read an object, and return whether it came back byte for byte."""
         began, out = time.monotonic(), BytesIO()
         stored.readers += 1
         try:

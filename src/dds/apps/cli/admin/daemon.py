@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home, NodeConfig
 
-NAME: Final = "home"  # of the node that is made
+NAME: Final = "home"  # the name of a node created for the daemon
 READY_TIMEOUT_S: Final = 60.0
 
 
@@ -127,7 +127,7 @@ def status(session: Session) -> None:
 
 
 def _renewing(catalog: Catalog, now_ms: int) -> list[ContentRow]:
-    """The objects that the ledger renews, the first to end first."""
+    """List the objects that the ledger renews, earliest end first."""
     from dds.client.stores.posts.listing import noted_list
 
     rows = noted_list(catalog, now_ms, is_paid=True).contents
@@ -171,7 +171,7 @@ def _running(home: Home) -> Process | None:
 
 
 def with_daemon(home: Home) -> NodeConfig:
-    """The configuration of the home's node, which is its daemon from now on; made where there is none."""
+    """Return the home's node configuration with the daemon's role added, creating the node if there is none."""
     from dds.storage.homes.home import load_node_config, private_directory, write_node_config
 
     known, file = home.client_config(), home.node.config_file
@@ -188,7 +188,7 @@ def with_daemon(home: Home) -> NodeConfig:
 
 
 def _new(known: ClientConfig) -> NodeConfig:
-    """Of a node that stores nothing for others, on the home's network."""
+    """Configure a node on the home's network that stores nothing for others."""
     from dds.runtime.ports import free_ports
     from dds.storage.homes.home import NodeConfig
 

@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 
 def _node_names(ctx: typer.Context, incomplete: str) -> list[str]:
-    """Shell completion: the nodes of the home that the command line names so far."""
+    """Complete node names in the shell, for the home given on the command line so far."""
     outer: Session = ctx.find_root().obj or Session()
     try:
         members = _devnet(Session(ctx.params.get("home") or outer.home)).members()
     except Exception:
-        return []  # completion never complains
+        return []  # completion never reports errors
     return [member.name for member in members if member.name.startswith(incomplete)]
 
 
@@ -242,7 +242,7 @@ def _ledger_line(ledger: LedgerStatus) -> str:
 
 
 class _counting:
-    """Says how many nodes are ready, on one line of a terminal."""
+    """Show how many nodes are ready, on one terminal line."""
 
     def __init__(self, session: Session) -> None:
         import sys

@@ -34,7 +34,7 @@ CLOCK_FAR_UNIX_S: Final = 4_102_444_800  # 2100-01-01
 DISK_FREE_BYTES_MIN: Final = GIB
 LEDGER_TIMEOUT_S: Final = 15.0
 LAN_TIMEOUT_S: Final = 5.0
-LAN_GRACE_S: Final = 1.0  # for others, once a first node has answered
+LAN_GRACE_S: Final = 1.0  # extra wait for other nodes after the first has answered
 LAN_SHOWN_MAX: Final = 8
 
 
@@ -70,7 +70,7 @@ def doctor(
 
 
 def examine(session: Session) -> Iterator[Check]:
-    """All checks, cheap ones first; a check that cannot be made because another failed is left out."""
+    """Run all checks, cheap ones first, skipping those that depend on a failed one."""
     from dds.apps.cli.admin.doctor_node import examine_node
     from dds.storage.homes.home import NodeHome
 
@@ -94,7 +94,7 @@ def examine(session: Session) -> Iterator[Check]:
 
 
 def examine_one(session: Session, node: str) -> Iterator[Check]:
-    """The machine, and one node on it."""
+    """Check the machine and one node on it."""
     from dds.apps.cli.admin.doctor_node import examine_node, find_node
 
     yield check_python()
@@ -149,7 +149,7 @@ def check_disk(home: Home) -> Check:
 
 
 def check_contents(home: Home) -> Iterator[Check]:
-    """What this home has noted of what it has stored. Asks only the ledger, for the terms."""
+    """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
     from dds.client.objects.health import troubles
     from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
     from dds.client.stores.posts.listing import noted_list
@@ -176,7 +176,7 @@ def check_contents(home: Home) -> Iterator[Check]:
         problem = _renewal_problem(paid, books)
         found_text, todo = (f"{until}; {problem[0]}", problem[1]) if problem else (until, "")
         yield Check("renewal", "warn" if problem else "ok", found_text, todo, until_fields(soonest))
-    urgent = [each for each in found if each.todo]  # the others are for whoever wants to know: dds daemon status
+    urgent = [each for each in found if each.todo]  # the rest are shown by 'dds daemon status'
     if not urgent:
         yield Check("contents", "ok", "no stored object needed attention at the last check")
         return
@@ -188,7 +188,7 @@ def check_contents(home: Home) -> Iterator[Check]:
 
 
 def _renewal_problem(paid: list[ContentRow], books: Books | None) -> tuple[str, str] | None:
-    """Why renewal will not keep these objects, and what to do."""
+    """Explain why renewal will not keep these objects, and what to do."""
     from dds.client.payment.renewal_budget import budget_problem
 
     if books is None:
@@ -225,7 +225,7 @@ async def note_lost_contents(home: Home, catalog: Catalog) -> Books | None:
 
 
 def check_node(session: Session, home: Home) -> Iterator[Check]:
-    """The home's own node, if there is one."""
+    """Check the home's own node, if there is one."""
     from dds.apps.cli.admin.doctor_node import examine_node
 
     if home.node.config_file.exists():
@@ -233,7 +233,7 @@ def check_node(session: Session, home: Home) -> Iterator[Check]:
 
 
 def check_network(home: Home) -> Iterator[Check]:
-    """config.toml, then whom it names."""
+    """Check config.toml, then the peers that it names."""
     from dds.apps.cli.admin.doctor_network import examine_network
 
     try:
@@ -260,7 +260,7 @@ def _guarded(name: str, check: Callable[[], Check]) -> Check:
 
 
 def check_bootstrap(config: ClientConfig, *, is_joined: bool = False) -> Check:
-    """Every bootstrap node is dialled, and must prove its NodeID. `is_joined`: the home gets in, if only by others."""
+    """Dial every bootstrap node, which must prove its NodeID. `is_joined` means that the home has joined through others."""
     from dds.apps.cli.common.peer import health_of
     from dds.storage.homes.home import parse_node_address
 
@@ -281,7 +281,7 @@ def check_bootstrap(config: ClientConfig, *, is_joined: bool = False) -> Check:
 
 
 async def _departed(config: ClientConfig, nodes: list[NodeID]) -> set[NodeID]:
-    """None of them if the ledger does not tell."""
+    """Find the nodes that have left the network; none if the ledger cannot be queried."""
     import asyncio
     from contextlib import suppress
 
@@ -296,7 +296,7 @@ async def _departed(config: ClientConfig, nodes: list[NodeID]) -> set[NodeID]:
 
 
 def check_lan(config: ClientConfig) -> Check:
-    """Who says on the local network that it is there, and who of them answers under its NodeID."""
+    """Check which nodes announce themselves on the LAN, and which of them prove their NodeID."""
     found, answered = run_async(_look_on_lan(config))
     shown = f"{len(answered)} of {len(found)} discovered nodes respond" + "".join(
         f"; {each}" for each in answered[:LAN_SHOWN_MAX]
@@ -308,7 +308,7 @@ def check_lan(config: ClientConfig) -> Check:
 
 
 async def _look_on_lan(config: ClientConfig) -> tuple[list[str], list[str]]:
-    """Everybody found, and who answered, as NODEID@host:port."""
+    """Return the nodes found and those that answered, as NODEID@host:port."""
     import asyncio
 
     from dds.client.discovery.lan import LanPeers

@@ -29,13 +29,15 @@ DHT_TIMEOUT_S: Final = 8.0
 
 
 async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[Check]]:
-    """Whether any node answers, and the checks."""
+    """Return whether any node answers, and the checks."""
     key, remembered = SigningKey(os.urandom(SEED_BYTES)), load_known_nodes(home.known_nodes_file)
     try:
         async with open_network(key, config, remembered=remembered) as network:
             if network.known_nodes():
                 checks = [await check_nodes(network, config), await check_dht(network)]
-                if network.answered and (network.is_small or home.catalog_file.exists()):  # a large one always has some down
+                if network.answered and (
+                    network.is_small or home.catalog_file.exists()
+                ):  # a large network always has some nodes down
                     checks += await check_responding(network, config)
                 return bool(network.answered), checks + await check_quorum(network, config)
             reason = "no node is known"
@@ -47,7 +49,7 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
 
 
 async def _expected_nodes(network: Network, config: ClientConfig) -> list[NodeID]:
-    """Raises as `registered_nodes`."""
+    """Raises like `registered_nodes`."""
     ledger = network.ledger(config.ledger_access)
     registered = await registered_nodes(ledger)
     departed = await departed_nodes(ledger, registered)
@@ -55,9 +57,9 @@ async def _expected_nodes(network: Network, config: ClientConfig) -> list[NodeID
 
 
 async def check_nodes(network: Network, config: ClientConfig) -> Check:
-    """The nodes that this home hears of, against those on the ledger."""
+    """Compare the nodes that this home discovers with those on the ledger."""
     known = set(network.known_nodes())
-    if not config.ledger or len(known) >= PEERS_MAX:  # one exchange names no more
+    if not config.ledger or len(known) >= PEERS_MAX:  # one peer exchange lists no more than this
         return Check("nodes", "ok", f"{len(known)} known")
     try:
         registered = await _expected_nodes(network, config)
@@ -80,7 +82,7 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
 
 
 async def check_responding(network: Network, config: ClientConfig) -> list[Check]:
-    """A warning if nodes are down. Peers and the ledger go on listing a dead node for hours, so each is contacted."""
+    """Warn if nodes are down. Peers and the ledger keep listing a dead node for hours, so each is contacted."""
     nodes = network.storing_nodes()[:SAMPLE_MAX]
     if config.ledger and len(network.known_nodes()) < PEERS_MAX:
         with suppress(DDSError):  # check_nodes reports that
@@ -99,7 +101,7 @@ async def check_responding(network: Network, config: ClientConfig) -> list[Check
 
 
 async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
-    """An alarm if the witnesses judge no epochs. That the ledger cannot be asked is reported by other checks."""
+    """Raise an alarm if the witnesses judge no epochs. Other checks report an unreachable ledger."""
     if not config.ledger:
         return []
     try:
@@ -112,7 +114,7 @@ async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
 
 
 async def check_dht(network: Network) -> Check:
-    """A value is put on the DHT, and another node must take it."""
+    """Put a value on the DHT, and check that another node accepts it."""
     started_s = time.monotonic()
     dht = await network.dht(DHT_TIMEOUT_S if network.answered else 0.0)
     if dht is not None and await dht.put(os.urandom(KEY_BYTES), b"dds doctor", ValueType.NODE, timeout_s=DHT_TIMEOUT_S):

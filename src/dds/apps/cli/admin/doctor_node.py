@@ -35,22 +35,22 @@ if TYPE_CHECKING:
 
 CLOCK_WARN_MS: Final = 2_000
 CLOCK_FAIL_MS: Final = 60_000  # records from the future are refused, and receipts expire
-TRANSFER_BYTES: Final = 1 << 20  # that one observer may fetch, to measure
+TRANSFER_BYTES: Final = 1 << 20  # fetched by one observer to measure speed
 SHORT_CHARS: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
 class Patient:
-    """The node that is looked at."""
+    """The node being diagnosed."""
 
     files: NodeHome
     config: NodeConfig
     key: SigningKey
-    names: dict[str, str]  # NodeID -> what a devnet calls it
+    names: dict[str, str]  # NodeID -> its name in a devnet
 
 
 def find_node(session: Session, text: str) -> NodeHome:
-    """A node's directory, a home with a node in it, or the name of one of this home's devnet.
+    """Resolve a node's directory, a home that contains a node, or the name of a node in this home's devnet.
 
     Raises:
         ConfigError: no node there.
@@ -68,7 +68,7 @@ def find_node(session: Session, text: str) -> NodeHome:
 
 
 def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterator[Check]:
-    """All checks of one node, cheap ones first. `must_run`: somebody asked for this node by name."""
+    """Run all checks of one node, cheap ones first. `must_run` is set if the user named this node."""
     from dds.runtime import processes
     from dds.storage.homes.home import load_node_config
     from dds.storage.homes.keyfile import load_key
@@ -108,11 +108,11 @@ def check_key_file(path: Path) -> Check:
     return Check("key", "ok", f"{path} is readable only by its owner")
 
 
-# -- what it must bring -----------------------------------------------------------------------------------------------------
+# -- requirements -----------------------------------------------------------------------------------------------------------
 
 
 def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
-    """Space and bandwidth as they are declared."""
+    """Check the declared space and bandwidth."""
     if not STORAGE_ROLES.isdisjoint(config.roles):
         text = f"offers {human_bytes(config.capacity_bytes)}; minimum {human_bytes(least.capacity_bytes_min)}"
         small = config.capacity_bytes < least.capacity_bytes_min
@@ -124,7 +124,7 @@ def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
 
 
 def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object] | None) -> Iterator[Check]:
-    """Whether the disk has what the node still promises: a running node says how much of its capacity is free."""
+    """Check that the disk has space for the node's unused capacity, which a running node reports."""
     said = health.get("free_bytes") if health else None
     promised = said if isinstance(said, int) else config.capacity_bytes
     free = shutil.disk_usage(files.store_dir if files.store_dir.exists() else files.root).free
@@ -155,7 +155,7 @@ def check_ports(config: NodeConfig, *, runs: bool) -> Iterator[Check]:
 
 
 def check_port(host: str, port: int, kind: str) -> Check:
-    """Whether a port of this machine could be bound now."""
+    """Check whether a local port can be bound now."""
     import socket
 
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -199,7 +199,7 @@ async def _read_ledger(patient: Patient) -> NodeStanding:
 
 
 def _health(patient: Patient) -> dict[str, object] | None:
-    """What the running node says of itself; None if it does not answer."""
+    """Return the running node's health report, or None if it does not answer."""
     from dds.apps.cli.common.peer import health_of
     from dds.storage.homes.home import parse_host_port
 
@@ -221,7 +221,7 @@ def check_peers(health: dict[str, Any]) -> Iterator[Check]:
 
 
 def check_outside(patient: Patient, least: Requirements) -> Iterator[Check]:
-    """How other nodes see this one: reachability, clock, speed, and how they rate it."""
+    """Check how other nodes see this one: reachability, clock, speed and rating."""
     from dds.protocol.addresses import is_loopback
 
     state = patient.files.read_state()
@@ -285,7 +285,7 @@ def observed(seen: Observation, names: dict[str, str]) -> Check:
 
 
 def _outside_verdict(reply: SelfTestReply, rows: list[Check]) -> Iterator[Check]:
-    """Nobody who looked reached it: that is what fails. One observer's failure may be its own."""
+    """Fail only if no observer reached the node: one observer's failure may be its own fault."""
     if not rows:
         yield Check(
             OUTSIDE,
@@ -302,7 +302,7 @@ def _outside_verdict(reply: SelfTestReply, rows: list[Check]) -> Iterator[Check]
 
 
 def check_clock_skew(skews_ms: list[int]) -> Iterator[Check]:
-    """Against the middle one of the observers' clocks."""
+    """Compare the node's clock with the median of the observers' clocks."""
     if not skews_ms:
         return
     skew_ms = round(median(skews_ms))
@@ -312,7 +312,7 @@ def check_clock_skew(skews_ms: list[int]) -> Iterator[Check]:
 
 
 def check_speed(reply: SelfTestReply, least: Requirements) -> Iterator[Check]:
-    """The fastest that anybody measured: one connection, its round trip counted in."""
+    """Check the best speed that any observer measured, over one connection and including its round trip."""
     rates = [address.bytes_per_s for each in reply.observations if each.reply is not None for address in each.reply.seen]
     best = max(rates, default=0)
     if not best:
@@ -323,7 +323,7 @@ def check_speed(reply: SelfTestReply, least: Requirements) -> Iterator[Check]:
 
 
 def _devnet_names(session: Session, files: NodeHome) -> dict[str, str]:
-    """What a devnet calls its nodes, if the node is one of its, or the session's home has one."""
+    """Return the node names of the devnet that this node, or the session's home, belongs to."""
     from dds.devnet.devnet import Devnet
     from dds.storage.homes.home import Home, home_path
 

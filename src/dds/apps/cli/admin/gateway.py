@@ -79,7 +79,7 @@ def run(
 
 
 def browser_name(host: str) -> str:
-    """What a browser on this machine opens."""
+    """Return the host name for a browser on this machine."""
     if is_loopback(host) or host in ("0.0.0.0", "::"):  # noqa: S104 - nothing is bound here
         return "localhost"
     return f"[{host}]" if ":" in host else host

@@ -19,7 +19,7 @@ def token(
     from dds.gateway.page.token import make_token, revoke_token
 
     home = session.open_home()
-    home.client_config()  # fails with its hint where this is no home
+    home.client_config()  # fails with a hint if the home is not set up
     if revoke:
         revoke_token(home)
         session.result({"token": None}, "the token is revoked")

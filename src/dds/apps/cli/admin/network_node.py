@@ -52,7 +52,7 @@ DUAL_STACK: Final = "::"
 NO_SUBNET: Final = "local"  # all private addresses count as one subnet
 MEETING_POLL_S: Final = 0.2
 MEETING_POLLS_MAX: Final = 100
-OPERATOR_CHARS: Final = 12  # of the account, where no operator is named
+OPERATOR_CHARS: Final = 12  # characters of the account that form the default operator name
 ROLES: Final[tuple[Role, ...]] = ("origin", "ssn", "witness")  # "origin" makes it the home's daemon too
 
 
@@ -77,7 +77,7 @@ def node_key(home: Home) -> SigningKey:
 
 
 def plan_node(session: Session, home: Home, network: str, options: NodeOptions) -> NodeConfig:
-    """The node's configuration, not written yet.
+    """Build the node's configuration, without writing it.
 
     Raises:
         InputError, ConfigError: an option is malformed, or a port is taken.
@@ -183,7 +183,7 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) ->
 
 
 def update_node(session: Session, home: Home, config: NodeConfig) -> None:
-    """Write node.toml, and restart a running node that has learned something new."""
+    """Write node.toml, and restart a running node if it changed."""
     before, service = existing_node(home), node_service(home)
     write_node_config(home.node.config_file, config)
     if before is None or _unordered(before) == _unordered(config):
@@ -218,7 +218,7 @@ def _require_reachable(session: Session, config: NodeConfig, seen: list[AddressS
 
 
 async def _dial_back(config: NodeConfig, key: SigningKey) -> list[AddressSeen]:
-    """What other nodes find when they dial this one. A node that has just started has yet to meet them."""
+    """Ask other nodes to dial this one. A node that has just started must first discover them."""
     node = NodeID(key.public)
     async with PeerClient(key, network=config.network) as client:
         client.learn(node, [parse_host_port(local_address(config.host, config.port))])

@@ -41,7 +41,7 @@ REGION: Final = "us-east-1"
 READ_LIMIT: Final = "2"  # tokens in 30 days: about 1 TiB at the nodes' default price
 SAVE_WAIT_S: Final = 30.0  # for a running server to put a revocation on the network
 SAVE_POLL_S: Final = 0.1
-LINES_SHOWN_MAX: Final = 50  # of each list in a repair's report; --json has all
+LINES_SHOWN_MAX: Final = 50  # per list in a repair's report; --json has all
 LOOKUP_S: Final = 15.0  # for the names of the buckets
 
 ClassOption = Annotated[ClassName, typer.Option("--class", help="Storage class, as for 'dds put'.")]
@@ -75,7 +75,7 @@ def _idle_ms(text: str) -> int | None:
 
 
 def check_run_options(words: Sequence[str]) -> None:
-    """For a unit, which would otherwise fail and restart for ever.
+    """Validate the options for a systemd unit, which would otherwise fail and restart forever.
 
     Raises:
         InputError
@@ -198,7 +198,7 @@ def run(
 
 
 async def _first_to_end(client: ClientSession) -> ContentRow | None:
-    """Of the packs and the log, which all buckets share. None if this home lists none, or cannot tell."""
+    """Find the earliest end among the packs and the log, which all buckets share. None if there is none or it is unknown."""
     from dds.client.objects.stored_until import first_to_end
     from dds.client.sites.site_parts import is_of_buckets
 
@@ -411,7 +411,7 @@ def add(
 
 
 def _missing_buckets(session: Session, names: Sequence[str]) -> list[str] | None:
-    """None if the network does not tell in time. Keys can be added without it."""
+    """Return None if the network does not answer in time. Keys can be added anyway."""
 
     async def work(client: ClientSession) -> list[str]:
         import asyncio

@@ -68,7 +68,7 @@ def top(
 
 
 async def _watch(observer: Observer, every_s: float) -> None:
-    """Draw until somebody presses `q`."""
+    """Redraw until the user presses `q`."""
     import asyncio
 
     from dds.runtime.tasks import cancel_all
@@ -85,7 +85,7 @@ async def _watch(observer: Observer, every_s: float) -> None:
 
 
 async def _draw(observer: Observer, every_s: float) -> None:
-    """For ever. A network that does not answer is asked again."""
+    """Redraw forever, retrying if the network does not answer."""
     import asyncio
 
     from rich.console import Console
@@ -109,7 +109,7 @@ async def _draw(observer: Observer, every_s: float) -> None:
 
 @contextmanager
 def _keys(end: Callable[[], None]) -> Iterator[None]:
-    """Hear single keys while this lasts; the terminal is left as it was."""
+    """Read single key presses inside the block, then restore the terminal."""
     import asyncio
     import termios
     import tty

@@ -41,13 +41,13 @@ DISPENSABLE: Final = (
     "out /s",
     "used",
     "to repair",
-)  # the first first
+)  # in the order in which they are dropped
 ENDANGERED_MAX: Final = 5
 WIDTH_MIN, HEIGHT_MIN = 20, 8
 
 
 def lines_of(picture: Picture, width: int | None = None, height: int | None = None) -> list[str]:
-    """None: as wide and as long as it gets."""
+    """Lay out the screen. None means no limit on that dimension."""
     width = None if width is None else max(WIDTH_MIN, width)
     head = [part for line in _summary(picture) for part in _wrapped(line, width)]
     nodes = _nodes(picture.nodes, width)
@@ -87,7 +87,7 @@ def _health(health: str) -> str:
 
 
 def _told(counts: Mapping[str, int] | None) -> str:
-    """Of this home; nothing else can be known."""
+    """Summarize this home's content; that of other homes cannot be known."""
     if counts is None:
         return "not checked yet"
     return f"{sum(counts.values()):,} from this home" + (f": {_counts(counts)}" if any(counts.values()) else "")
@@ -98,7 +98,7 @@ def _counts(counts: Mapping[str, int]) -> str:
 
 
 def _nodes(rows: Sequence[NodeRow], width: int | None) -> list[str]:
-    """The table, without the columns that there is no room for or nothing to say in."""
+    """Lay out the node table, dropping columns that are empty or do not fit."""
     from rich.cells import cell_len
 
     cells = [_cells(row) for row in rows]

@@ -13,7 +13,7 @@ from dds.apps.cli.common import exits
 
 
 def ask_yes(question: str, *, abort: bool = False) -> bool:
-    """Yes or no. With `abort` a no ends the command."""
+    """Ask a yes/no question. With `abort`, a no ends the command."""
     with ExitStack() as stack:
         if sys.stderr.isatty():
             from dds.apps.cli.common.bar import out_of_the_way
@@ -21,7 +21,7 @@ def ask_yes(question: str, *, abort: bool = False) -> bool:
             stack.enter_context(out_of_the_way())
         # typer writes the prompt's last character to standard output. A running bar replaces both streams, so it stops first.
         stack.enter_context(redirect_stdout(sys.stderr))
-        if threading.current_thread() is threading.main_thread():  # an event loop that waits here sees to no signal
+        if threading.current_thread() is threading.main_thread():  # an event loop blocked here handles no signals
             for number in (signal.SIGINT, signal.SIGTERM):
                 if signal.getsignal(number) != signal.SIG_IGN:
                     stack.callback(signal.signal, number, signal.signal(number, _end))

@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from dds.client.results import Progress
 
 
-WAITING: Final = "waiting"  # no phase of its own: it is printed above the bars
+WAITING: Final = "waiting"  # not a phase: it is printed above the bars
 _shown: Final[list[RichProgress]] = []
 
 
 @contextmanager
 def out_of_the_way() -> Iterator[None]:
-    """No bar is drawn meanwhile: it would erase a line that waits for an answer."""
+    """Suspend the bar, which would erase a prompt."""
     for bar in _shown:
         bar.stop()
     yield
@@ -34,7 +34,7 @@ def out_of_the_way() -> Iterator[None]:
 
 
 class ProgressBar:
-    """Use as a context manager; the bar is gone when it ends."""
+    """Use as a context manager; the bar is erased on exit."""
 
     def __init__(self) -> None:
         self._bar = RichProgress(

@@ -10,7 +10,7 @@ from dds.apps.cli.common import exits
 
 Grade = Literal["ok", "warn", "fail"]
 SERVES, OUTSIDE, PEERS = "serves", "outside", "peers"
-OF_OTHERS: Final = frozenset({SERVES, OUTSIDE, PEERS})  # these fail where nodes do not reach each other
+OF_OTHERS: Final = frozenset({SERVES, OUTSIDE, PEERS})  # these fail when nodes cannot reach each other
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,11 +19,11 @@ class Check:
     grade: Grade
     found: str
     todo: str = ""
-    detail: object = None  # the numbers behind it, for machines
+    detail: object = None  # the underlying numbers, for JSON
 
 
 def exit_code_of(checks: Iterable[Check]) -> int:
-    """0 when nothing failed, 4 when all that failed is that the node cannot be reached, else 1."""
+    """Return 0 if nothing failed, 4 if the only failure is that the node is unreachable, and otherwise 1."""
     failed = {check.name for check in checks if check.grade == "fail"}
     if not failed:
         return exits.OK

@@ -9,5 +9,7 @@ from functools import cache
 
 @cache
 def parameters_of(function: Callable[..., object], typer: object) -> tuple[inspect.Parameter, ...]:
-    """Those after the session. `typer` is what that name means in the annotations, so their module need not import it."""
+    """Return the parameters after the session. `typer` resolves that name in annotations, so their module need not import
+    it.
+    """
     return tuple(inspect.signature(function, eval_str=True, locals={"typer": typer}).parameters.values())[1:]

@@ -14,8 +14,7 @@ if TYPE_CHECKING:
 
 
 def tell_ends(home: Home, renew: str) -> None:
-    """One line on standard error where something of this home ends soon, or has just ended. Asks the catalog, nobody else, and
-    never fails."""
+    """Warn on standard error if an object of this home ends soon or has just ended. Reads only the catalog, and never fails."""
     from dds.storage.client_state.term_notes import ends_soon
 
     line = ends_text(ends_soon(home.catalog_file, wall_clock_ms()), renew)
@@ -24,7 +23,7 @@ def tell_ends(home: Home, renew: str) -> None:
 
 
 def ends_text(soon: Soon, renew: str) -> str:
-    """Empty where there is nothing to say. `renew`: the command that does it."""
+    """Return the warning, or "" if there is none. `renew` is the command to suggest."""
     from dds.runtime.dates import date_text
 
     parts = []

@@ -66,7 +66,7 @@ class Interrupted(Exception):
 
 
 class ReaderGone(Exception):
-    """Nobody reads standard output any more."""
+    """Standard output was closed by its reader."""
 
 
 def exit_code(error: DDSError) -> int:

@@ -1,4 +1,4 @@
-"""Keeps what the standard library compiles while modules load in `__pycache__`, as Python keeps the modules themselves.
+"""Caches the code that the standard library compiles during imports, in `__pycache__` next to the modules' bytecode.
 
 Methods of dataclasses and named tuples, annotations and regular expressions are compiled from text at every start, which is a
 third of a small command's time. The result depends only on the text and the interpreter, so an entry is never stale. Without a
@@ -23,13 +23,13 @@ from importlib.util import cache_from_source
 from typing import Any, Final
 
 FILE: Final = cache_from_source(__file__) + ".generated"
-FILE_BYTES_MAX: Final = 8 << 20  # then it starts again empty; all commands together need under half of it
+FILE_BYTES_MAX: Final = 8 << 20  # a larger cache is reset; all commands together need under half of this
 CHECKSUM_BYTES: Final = 4
 
 
 @contextmanager
 def cached_in(path: str) -> Iterator[None]:
-    """What is loaded inside uses the file, which gains what was missing."""
+    """Use the cache file for imports inside the block, and add any missing entries to it."""
     cache = _Cache(_read(path))
     count, compile_pattern = len(cache.known), re.compile
     shadows = [  # a module's own names are found before the built-ins
@@ -70,14 +70,14 @@ class _Cache:
         return eval(self.code(text.lstrip(" \t"), "<string>", "eval"), *namespaces)  # noqa: S307 - for the standard library
 
     def pattern(self, pattern: Any, flags: int = 0) -> re.Pattern[Any]:
-        """Only a module's or a class's constants are kept: a function's pattern may be the user's input."""
+        """Cache only module and class constants: a function's pattern may be user input."""
         if sys._getframe(1).f_code.co_flags & inspect.CO_OPTIMIZED or type(pattern) not in (str, bytes):
             return self._compile_pattern(pattern, flags)
         key = f"re {int(flags)} {pattern!r}"
         if key in self.known:
             return _assembled(pattern, self.known[key])
         compiled = self._compile_pattern(pattern, flags)
-        with suppress(AttributeError, TypeError, ValueError):  # `re` has changed inside
+        with suppress(AttributeError, TypeError, ValueError):  # the internals of `re` have changed
             program = _program_of(compiled)
             if _assembled(pattern, program) == compiled:
                 self.known[key] = program
@@ -98,7 +98,7 @@ def _assembled(pattern: str | bytes, program: bytes) -> re.Pattern[Any]:
 
 
 def _checksum(data: bytes | memoryview) -> bytes:
-    """It also differs between interpreters."""
+    """The checksum also differs between interpreters."""
     return zlib.crc32(data, zlib.crc32(sys.version.encode())).to_bytes(CHECKSUM_BYTES)
 
 

@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 WALLET_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
-JOURNAL_DIR: Final = "sent"  # in the home: what commands sent to the ledger and do not know the end of
-IDENTITY: Final = "identity"  # how the home's own key is called where a wallet is named
+JOURNAL_DIR: Final = "sent"  # in the home: transactions that were sent, but whose outcome is unknown
+IDENTITY: Final = "identity"  # the wallet name of the home's own key
 LEDGER_HINT: Final = "add ledger = \"NODEID@host:port\" to config.toml, or host one on this machine with 'dds ledger run'"
-HINTS: Final = {  # by the rule's code
+HINTS: Final = {  # by refusal code
     "insufficient-balance": "check the balance with: dds wallet show",
     "no-such-account": "an account is created by the first transfer to it; show yours with: dds wallet show",
     "bad-nonce": "another command is sending from this account; try again",
@@ -57,7 +57,7 @@ YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for con
 def wallet_file(home: Home, name: str) -> Path:
     """
     Raises:
-        InputError: not a name.
+        InputError: the name is invalid.
     """
     if not WALLET_NAME.fullmatch(name) or name == IDENTITY:
         raise InputError(
@@ -68,10 +68,10 @@ def wallet_file(home: Home, name: str) -> Path:
 
 
 def wallet_key(home: Home, name: str | None) -> SigningKey:
-    """The key of a wallet; without a name the home's identity, made at first use.
+    """Load a wallet's key, or without a name the home's identity, which is created at first use.
 
     Raises:
-        InputError: not a name.
+        InputError: the name is invalid.
         ConfigError: no such wallet, or a key file that others can read.
     """
     if name is None:
@@ -85,7 +85,7 @@ def wallet_key(home: Home, name: str | None) -> SigningKey:
 
 
 def wallets(home: Home) -> list[str]:
-    """The names of the home's wallets, in order; its identity is not among them."""
+    """List the names of the home's wallets in order, without its identity."""
     return sorted(path.stem for path in home.wallets_dir.glob("*.key")) if home.wallets_dir.is_dir() else []
 
 
@@ -103,7 +103,7 @@ def ledger_home(session: Session) -> Home:
 
 @dataclass(frozen=True)
 class Desk:
-    """One command's dealings with the ledger."""
+    """One command's connection to the ledger."""
 
     session: Session
     home: Home
@@ -112,7 +112,7 @@ class Desk:
 
     @cached_property
     def key(self) -> SigningKey:
-        """Who signs."""
+        """The signing key."""
         return wallet_key(self.home, self.wallet)
 
     async def params(self) -> Params:
@@ -130,21 +130,21 @@ class Desk:
         return found
 
     async def find_many(self, table: Table[V], identifiers: Sequence[bytes]) -> list[V | None]:
-        """The entries of one table, in the order asked; None: proven to be absent."""
+        """Look up entries of one table, in the given order. None means proven absent."""
         return await self.client.find_many([(table, identifier) for identifier in identifiers])
 
     def account(self, text: str) -> bytes:
-        """As `account_named`, of this command's home."""
+        """Resolve an account in this command's home, like `account_named`."""
         return account_named(self.home, text)
 
     async def is_unseen(self, text: str, account: bytes) -> bool:
-        """Whether `text` spells an account that the ledger has never seen: a new one, or a letter is wrong."""
+        """Return whether `text` is an account that the ledger has never seen: a new one, or a typo."""
         from dds.ledger.records import ACCOUNTS
 
         return len(text) == ID_TEXT_CHARS and await self.client.find(ACCOUNTS, account) is None
 
     async def payout(self, text: str | None) -> bytes:
-        """Whom a node's pay goes to; the operator where nobody is named."""
+        """Resolve the account that a node's pay goes to; the default is the operator."""
         if text is None:
             return self.key.public
         account = self.account(text)
@@ -153,7 +153,7 @@ class Desk:
         return account
 
     async def node(self, text: str) -> Node:
-        """A node: its NodeID, its number on the ledger, or its name in this home's devnet.
+        """Resolve a node by its NodeID, its number on the ledger, or its name in this home's devnet.
 
         Raises:
             InputError: none of these.
@@ -174,11 +174,12 @@ class Desk:
         return found
 
     async def contract(self, text: str) -> tuple[bytes, Contract]:
-        """A contract: its id, or the class of one of the wallet's own; "custom" and the like do for the only such one.
+        """Resolve a contract by its id, or one of the wallet's by its class. A name such as "custom" works if it is
+        unambiguous.
 
         Raises:
-            InputError: neither, or the class of several.
-            NotFoundError: there is none.
+            InputError: the text is neither, or is ambiguous.
+            NotFoundError: there is no such contract.
         """
         from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
         from dds.ledger.records import CONTRACTS, contract_id
@@ -203,7 +204,7 @@ class Desk:
         return found[0] if found else None
 
     async def contracts(self, publisher: bytes) -> list[tuple[bytes, Contract]]:
-        """The publisher's contracts, one a class."""
+        """List the publisher's contracts, one per class."""
         from dds.ledger.records import CONTRACTS
 
         identifiers = await self.contract_ids(publisher)
@@ -211,8 +212,9 @@ class Desk:
         return [(identifier, record) for identifier, record in found if record is not None and record.publisher == publisher]
 
     async def contract_ids(self, publisher: bytes) -> list[bytes]:
-        """The contracts that this account may have: of each class, of the geometries that this home has stored in, those that
-        it has opened, and what the ledger's host still tells that it paid into."""
+        """List the contracts that this account may have: one per class and per geometry that this home has used, those that it
+        has opened, and those that the ledger's remaining events show it paid into.
+        """
         from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
         from dds.ledger.records import contract_id
         from dds.storage.client_state.catalog import Catalog
@@ -227,19 +229,19 @@ class Desk:
         return list(dict.fromkeys([*own, *paid, *StandingTerms(self.home.terms_dir).contracts()]))
 
     async def send(self, body: AnyBody, key: SigningKey | None = None) -> TxDone:
-        """Sign, send, wait until it is final. What an equal command sent that was cut off in this is not sent a second time.
-        `key`: somebody else's than the wallet's, such as the node's own.
+        """Sign and send a transaction, and wait until it is final. One that an identical, interrupted command sent is not sent
+        again. `key` replaces the wallet's key, for example with the node's.
 
         Raises:
-            LedgerRefused: the rules say no; where something can be done about it, the hint says what.
-            RemoteError: the ledger's host cannot be had.
+            LedgerRefused: the rules refuse it; the hint gives the remedy, if there is one.
+            RemoteError: the ledger host is unavailable.
         """
         with self._hinting():
             done = await self.left(lambda left: left == body, key)
             return done or await self.client.submit(key or self.key, body)
 
     async def left(self, is_same: Callable[[AnyBody], bool], key: SigningKey | None = None) -> TxDone | None:
-        """What a command did that was cut off, where it sent such a body; says so."""
+        """Return, and tell the user, the result of a matching transaction that an interrupted command sent."""
         with self._hinting():
             done = await self.client.repeat(key or self.key, is_same)
         if done is not None:
@@ -248,7 +250,7 @@ class Desk:
 
     @contextmanager
     def _hinting(self) -> Iterator[None]:
-        """What can be done about an error."""
+        """Add a hint to errors raised inside the block."""
         try:
             yield
         except LedgerRefused as error:
@@ -260,7 +262,7 @@ class Desk:
 
 
 def account_named(home: Home, text: str) -> bytes:
-    """An account: its id, the name of a wallet of this home, or `identity` for the home's own.
+    """Resolve an account by its id, the name of a wallet of this home, or `identity` for the home's own.
 
     Raises:
         InputError: none of these.
@@ -279,7 +281,7 @@ def has_wallet(home: Home, name: str) -> bool:
 
 
 def node_id_of(home: Home, text: str) -> bytes:
-    """A NodeID's text, or the name of a node in the home's devnet.
+    """Resolve a NodeID from its text, or from the name of a node in the home's devnet.
 
     Raises:
         InputError: neither.
@@ -306,7 +308,7 @@ def with_ledger(
     wallet: str | None = None,
     node: NodeConfig | None = None,
 ) -> T:
-    """Open the home's ledger for one command, or the one that pays `node`, whatever the home names."""
+    """Open the home's ledger for one command, or with `node`, the ledger that pays that node."""
     home = ledger_home(session) if node is None else session.open_home()
     if wallet is not None:
         wallet_key(home, wallet)  # fails with its hint before anything heavy is imported
@@ -322,10 +324,10 @@ def with_ledger(
 
 
 def confirm(session: Session, question: str, *, yes: bool) -> None:
-    """Ask before money moves; a machine and a closed terminal say --yes.
+    """Ask before money moves. With --json or without a terminal, --yes is required.
 
     Raises:
-        InputError: nobody is there to ask.
+        InputError: there is no terminal to ask.
         typer.Abort: the answer was no.
     """
     import sys
@@ -338,7 +340,7 @@ def confirm(session: Session, question: str, *, yes: bool) -> None:
 
 
 def told(session: Session, done: TxDone, text: str, **data: object) -> None:
-    """Print what a transaction did: `text` for people; its id, height and events with `data` for machines."""
+    """Print a transaction's result: `text` for people, or its id, height, events and `data` as JSON."""
     session.result(
         {
             **data,
@@ -353,11 +355,11 @@ def told(session: Session, done: TxDone, text: str, **data: object) -> None:
 
 
 def credited(done: TxDone, account: bytes) -> int:
-    """What a transaction brought to an account."""
+    """Return the amount that a transaction credited to an account."""
     return sum(event.delta for event in done.events if event.account == account)
 
 
 def event_data(event: Event) -> dict[str, object]:
-    """An event as JSON has it: what it does not speak of is left out."""
+    """Convert an event to JSON, omitting fields that do not apply."""
     empty = {"account": "", "contract": "", "segment": "", "evidence": "", "detail": "", "node": -1, "index": -1}
     return {name: value for name, value in fields(event).items() if name not in empty or value != empty[name]}

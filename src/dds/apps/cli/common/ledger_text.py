@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from dds.ledger.params import Params
 
 TIB: Final = GIB << 10
-YEARS_TOLD_MAX: Final = 1_000  # of an estimate: who says more knows nothing
-YEARS_FROM: Final = 10  # they are told as whole ones
+YEARS_TOLD_MAX: Final = 1_000  # longer estimates are meaningless
+YEARS_FROM: Final = 10  # from here on, years are shown as whole numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +39,10 @@ class Tokens:
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[object]], right: Collection[int] = (), *, unit_of: int = 0) -> str:
-    """Rows under a heading; the columns whose numbers are in `right` are aligned to the right. Thousands of rows are quick.
-    `unit_of`: an amount that is shown with the table, such as its total."""
-    from rich.cells import cell_len  # a Chinese character takes two places
+    """Format rows under a heading, right-aligning the columns in `right`. Fast for thousands of rows. `unit_of` is an amount
+    shown with the table, such as its total, that should share its unit.
+    """
+    from rich.cells import cell_len  # a Chinese character takes two cells
 
     unit_of = largest([unit_of, *(cell.amount for row in rows for cell in row if isinstance(cell, Tokens))])
     texts = ([cell.text(unit_of) if isinstance(cell, Tokens) else printable(str(cell)) for cell in row] for row in rows)
@@ -74,7 +75,7 @@ def span_text(epochs: int, params: Params) -> str:
 
 
 def about_span(epochs: int, params: Params) -> str:
-    """An estimate of how long something lasts, no more exact than it is."""
+    """Format an estimated duration, without false precision."""
     span_ms = epochs * params.epoch_ms
     if span_ms >= YEARS_TOLD_MAX * YEAR_MS:
         return f"more than {YEARS_TOLD_MAX:,} years"
@@ -84,7 +85,7 @@ def about_span(epochs: int, params: Params) -> str:
 
 
 def epoch_date(epoch: int, params: Params) -> str:
-    """When an epoch begins, in this machine's time: what is paid for before it is paid until then."""
+    """Format the start of an epoch in local time. Terms that end before the epoch last until then."""
     from dds.protocol.terms import epoch_begins_ms
     from dds.runtime.dates import date_text
 
@@ -95,7 +96,7 @@ def parse_span(text: str, params: Params) -> int:
     """A term in epochs of this ledger: see `parse_term`.
 
     Raises:
-        InputError: not a span of time, or none at all.
+        InputError: the duration is invalid or zero.
     """
     from dds.protocol.quote import parse_term
 
@@ -103,7 +104,7 @@ def parse_span(text: str, params: Params) -> int:
 
 
 def price_text(price: int, params: Params) -> str:
-    """A price as the ledger has it, and as people compare it."""
+    """Format a price in the ledger's unit, and in the unit that people compare."""
     month = about_tokens(month_price(price, TIB, params))
     return f"{price:,} base units per MiB-epoch ({month} per TiB of fragments for 30 days)"
 

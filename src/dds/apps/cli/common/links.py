@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 
 def find_link(session: Session, text: str, below: str = "") -> Link:
-    """What a link leads to, or what lies `below` that. Where its path has several readings, the first that exists is taken,
-    and the user is told if that is not the most literal one.
+    """Resolve a link, or the path `below` it. If the path is ambiguous, the first reading that exists is used, and the user is
+    told if that is not the most literal one.
 
     Raises:
         InputError: it names no content, or there is nothing at the path.
@@ -41,7 +41,7 @@ def find_link(session: Session, text: str, below: str = "") -> Link:
 
 
 def objects_named(session: Session, text: str) -> list[CID]:
-    """Those that have this name in the home's catalog, the newest first. Asks nobody."""
+    """List the objects with this name in the home's catalog, newest first, without using the network."""
     from dds.client.stores.posts.listing import notes_of_posts
     from dds.storage.client_state.catalog import Catalog
 
@@ -57,7 +57,7 @@ def objects_named(session: Session, text: str) -> list[CID]:
 
 
 def resolved(session: Session, text: str) -> str:
-    """A link with the address of a site replaced by its present ContentID; any other text as it is."""
+    """Replace a site's address in a link with its current ContentID. Other text is returned unchanged."""
     named = find_name(text)
     if named is None:
         return text
@@ -87,7 +87,7 @@ def split_content(text: str, path: str = "") -> tuple[CID, str]:
 def whole_content(text: str) -> CID:
     """
     Raises:
-        InputError: it names no content, or a part of one.
+        InputError: it is not a ContentID, or has a path.
     """
     cid, path = split_content(text)
     if path:

@@ -29,7 +29,9 @@ class Command(Protocol):
 def program(
     help_text: str, epilog: str, headings: Mapping[str, Sequence[str]], common: CommonOptions, first: Sequence[str] = ()
 ) -> typer.Typer:
-    """Without commands yet. `headings`: their names by section of the help. `first`: those that its short form describes."""
+    """Create the empty program. `headings` lists command names by help section, and `first` those that the short help
+    describes.
+    """
 
     class Program(ProgramGroup):
         sections, daily = headings, first
@@ -64,7 +66,7 @@ def add_command(app: typer.Typer, name: str, command: Command, *, hidden: bool) 
 
 
 def commands_of(app: typer.Typer) -> dict[str, Any]:
-    """By name; a group is such a mapping itself."""
+    """Return the commands by name. A group is a nested mapping."""
     groups = [each.typer_instance for each in app.registered_groups if each.typer_instance]
     commands = {str(each.name): getattr(each.callback, "command", None) for each in app.registered_commands}
     return commands | {str(each.info.name): commands_of(each) for each in groups}
@@ -81,7 +83,7 @@ def _take_common_options(app: typer.Typer, common: CommonOptions, *others: inspe
 
 
 def _taking(function: F, parameters: Iterable[inspect.Parameter]) -> F:
-    """Declare that it takes the context and these."""
+    """Set the function's signature to the context plus these parameters."""
     context = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
     named = [item.replace(kind=inspect.Parameter.KEYWORD_ONLY) for item in (context, *parameters)]
     function.__signature__ = inspect.Signature(named)  # type: ignore[attr-defined]  # typer reads it

@@ -30,7 +30,7 @@ WEAK: Final = (
 def new_passphrase(session: Session, file: Path | None) -> str:
     """
     Raises:
-        InputError: nobody is there to ask; or it is not Unicode, too long, or easy to guess.
+        InputError: there is no terminal to ask; or the passphrase is not Unicode, too long, or easy to guess.
     """
     raw = _read(session, file, is_new=True)
     text = unicodedata.normalize("NFC", _first_line(unmarked(raw).decode(errors="replace")))
@@ -49,10 +49,10 @@ def new_passphrase(session: Session, file: Path | None) -> str:
 
 
 def spellings(session: Session, file: Path | None) -> list[str]:
-    """What a backup with this passphrase may be encrypted with, the likeliest first. Each try takes a second.
+    """List the encodings of the passphrase that a backup may use, likeliest first. Each try takes a second.
 
     Raises:
-        InputError: nobody is there to ask.
+        InputError: there is no terminal to ask.
     """
     raw = _read(session, file, is_new=False)
     text, with_mark = (_first_line(each.decode(errors="replace")) for each in (unmarked(raw), raw))
@@ -64,12 +64,12 @@ def spellings(session: Session, file: Path | None) -> list[str]:
 
 
 def is_weak(spelling: str) -> bool:
-    """Whether characters of it were lost. In UTF-16 the first two are only the byte-order mark."""
+    """Return whether decoding lost characters. In UTF-16 the first two are only the byte-order mark."""
     return LOST in (spelling[2:] if "\0" in spelling else spelling)
 
 
 def _as_saved_in(page: str, text: str) -> str:
-    """What an earlier release made of a file in this encoding; empty if it cannot hold the text."""
+    """Return how an earlier release read a file in this encoding; empty if the encoding cannot hold the text."""
     try:
         return _first_line(text.encode(page).decode(errors="replace"))
     except UnicodeError:

@@ -21,10 +21,10 @@ Target = tuple[NodeID, str, int]
 
 
 async def health(client: PeerClient, target: Target) -> dict[str, object]:
-    """What the node says at /healthz.
+    """Fetch the node's /healthz.
 
     Raises:
-        RemoteError: it cannot be reached, is another node than its NodeID says, or is not ready.
+        RemoteError: it cannot be reached, has the wrong NodeID, or is not ready.
     """
     node, host, port = target
     client.learn(node, [(host, port)])
@@ -39,7 +39,7 @@ async def health(client: PeerClient, target: Target) -> dict[str, object]:
 
 
 async def health_of(network: str, targets: Sequence[Target]) -> list[dict[str, object] | DDSError]:
-    """The health, or what went wrong, of every target in order."""
+    """Return the health or the error of every target, in order."""
     room = asyncio.Semaphore(PROBES_AT_ONCE_MAX)
 
     async def ask(client: PeerClient, target: Target) -> dict[str, object] | DDSError:

@@ -49,15 +49,15 @@ class Session:
     home: Path | None = None
     json: bool = False
     verbose: bool = False
-    quiet: bool = False  # of commands that can be: no messages but errors
-    given: frozenset[str] = frozenset()  # the command's own parameters that were written out, and not left to their defaults
+    quiet: bool = False  # --quiet, where supported: no messages except errors
+    given: frozenset[str] = frozenset()  # the command's parameters that were given explicitly
     bytes_per_s_max: int = 0  # --limit-rate; 0: none
-    is_warm: ClassVar[bool] = False  # in the process that the daemon keeps for commands (warm.py)
+    is_warm: ClassVar[bool] = False  # True in the fork server (warm.py)
 
     def open_home(self, *, create: bool = False) -> Home:
         """
         Raises:
-            ConfigError: not to be used, or not there and not to be created.
+            ConfigError: the home is unusable, or is missing and cannot be created.
         """
         from dds.storage.homes.home import Home, home_path, setup_hint
 
@@ -67,8 +67,9 @@ class Session:
         return Home.open(path)
 
     def result(self, data: object, text: str | Sequence[str], *, exact: str | None = None) -> None:
-        """Print a result: `data` for machines, `text` for people; given as lines, nothing in one of them can begin another.
-        `exact` is for the program at the other end of a pipe, which gets names as they are; a terminal never does."""
+        """Print a result: `data` with --json, otherwise `text`. If `text` is a list of lines, line breaks inside them are
+        escaped. `exact` is printed instead to a pipe, with names unescaped; a terminal never gets it.
+        """
         if self.json:
             print(json.dumps(plain(data)), flush=True)
         elif exact is None or sys.stdout.isatty():
@@ -79,16 +80,16 @@ class Session:
             sys.stdout.flush()
 
     def line(self, text: str) -> None:
-        """One line of a result for people, where it comes bit by bit."""
+        """Print one line of a text result that is produced incrementally."""
         print(printable(text), flush=True)
 
     def say(self, text: str) -> None:
-        """A message of one line for people; a machine has it in its JSON."""
+        """Print a one-line message, unless the output is JSON."""
         if not (self.json or self.quiet):
             print(printable(text), file=sys.stderr, flush=True)
 
     def size(self, text: str) -> int:
-        """A size from the command line. What GB and GiB mean is told where the difference matters.
+        """Parse a size from the command line, and explain GB and GiB if the difference matters.
 
         Raises:
             InputError: not a size.
@@ -132,18 +133,18 @@ def fields(result: object) -> dict[str, object]:
 
 
 class Command:
-    """A command's function. `transfers`: it moves stored data, and takes --limit-rate."""
+    """A command's function. `transfers` means that it moves stored data, and takes --limit-rate."""
 
     def __init__(self, function: Callable[..., None], *, transfers: bool) -> None:
         self.function, self._transfers = function, transfers
 
     def parameters(self, typer: object) -> list[inspect.Parameter]:
-        """Its own and the common ones; see `parameters_of`."""
+        """Return its own and the common parameters; see `parameters_of`."""
         rate = parameters_of(_rate_option, typer) if self._transfers else ()
         return [*parameters_of(self.function, typer), *rate, *parameters_of(common_options, typer)]
 
     def run(self, outer: Session | None, values: Mapping[str, Any], given: frozenset[str]) -> None:
-        """`outer`: the common options before the command's name. `given`: the parameters that were written out."""
+        """`outer` holds the common options given before the command's name, and `given` the explicit parameters."""
         own = dict(values)
         told = common_options(outer, own.pop("home"), own.pop("json"), own.pop("verbose"))
         try:
@@ -151,7 +152,7 @@ class Command:
             if warning := minutes_warning(own.get("term") or ""):
                 told.say(f"warning: {warning}")
             self.function(dataclasses.replace(told, given=given.intersection(own), bytes_per_s_max=rate), **own)
-        except KeyboardInterrupt:  # both would be dealt with by typer, in its own way
+        except KeyboardInterrupt:  # typer would otherwise handle both in its own way
             raise exits.Interrupted from None
         except BrokenPipeError:
             raise exits.ReaderGone from None
@@ -162,7 +163,7 @@ def command(
 ) -> Callable[[Callable[..., None]], None]:
     """Register `run(session, ...)` as a command: its own parameters as typer reads them, and the common options.
 
-    `transfers`: it moves stored data, and takes --limit-rate. A dictionary collects commands without loading typer.
+    `transfers` means that it moves stored data, and takes --limit-rate. A dictionary collects commands without loading typer.
     """
 
     def register(run: Callable[..., None]) -> None:
@@ -194,7 +195,7 @@ def common_options(
     json: Annotated[bool, typer.Option("--json", help="Print results and errors as JSON.")] = False,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Print more detail.")] = False,
 ) -> Session:
-    """They may stand before and after each word of a command's name. `outer`: those further left."""
+    """Merge the common options, which may come before or after each word of a command's name. `outer` holds earlier ones."""
     outer = outer or Session()
     return Session(home or outer.home, json or outer.json, verbose or outer.verbose)
 
@@ -214,7 +215,7 @@ def _rate_option(
 
 
 def show_log(*, verbose: bool) -> None:
-    """With --verbose, what the parts log goes to standard error; else an operation's result says what matters of it."""
+    """With --verbose, send the log to standard error. Otherwise an operation's result reports what matters."""
     import logging
 
     from dds.runtime.logs import TOLD, PlainLines
@@ -267,7 +268,9 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
 def with_client(
     session: Session, use: Callable[[ClientSession], Coroutine[Any, Any, T]], *, region: str | None = None, grant: bytes = b""
 ) -> T:
-    """Open the home's client for one command, in `region` instead of the configured one; `grant`: a sponsor's, for reading."""
+    """Open the home's client for one command. `region` overrides the configured one, and `grant` lets a sponsor pay for
+    reads.
+    """
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
@@ -288,7 +291,7 @@ def with_client(
 
 @contextmanager
 def progress_on(session: Session) -> Iterator[Callable[[Progress], None]]:
-    """Where an operation reports its progress: a bar when standard error is a terminal, else only what it waits for."""
+    """Provide a progress reporter: a bar if standard error is a terminal, otherwise only messages about waits."""
     if session.json or session.quiet or not sys.stderr.isatty():
         told: set[str] = set()
 
@@ -306,5 +309,5 @@ def progress_on(session: Session) -> Iterator[Callable[[Progress], None]]:
 
 
 def command_hint(words: str, session: Session) -> str:
-    """A command for this home, to be shown to a person."""
+    """Format a command for this home, for use in a hint."""
     return f"dds {words}" + (f" --home {shlex.quote(str(session.home))}" if session.home is not None else "")

@@ -1,7 +1,7 @@
 """Reads a well-formed command line from the commands' declarations, without typer.
 
-typer and its pydantic take a third of a small command's time. Whatever is in doubt here is left to it: help, every
-mistake, and rarer forms such as `-qf` or `--`. So this module has no messages, and what it accepts typer would read the same.
+typer and its pydantic take a third of a small command's time. Anything unusual is left to it: help, every mistake, and rarer
+forms such as `-qf` or `--`. So this module has no messages, and typer would parse everything that it accepts the same way.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _UNDERSTOOD: Final = frozenset(("default", "param_decls", "help", "metavar", "sh
 
 class Call(NamedTuple):
     command: Command
-    values: dict[str, Any]  # of all its parameters
+    values: dict[str, Any]  # for all of its parameters
     given: frozenset[str]
 
 
@@ -40,7 +40,7 @@ class _Declared:
 
     @classmethod
     def of(cls, info: object) -> _Declared:
-        """A shared declaration was made by typer itself, when its module was imported."""
+        """A shared declaration is a real typer object, made when its module was imported."""
         if isinstance(info, cls):
             return info
         from typer.models import OptionInfo, ParameterInfo
@@ -52,7 +52,7 @@ class _Declared:
 
 
 class _Typer:
-    """Stands for the module in annotations."""
+    """Stands in for the typer module in annotations."""
 
     Option, Argument = staticmethod(partial(_Declared, True)), staticmethod(partial(_Declared, False))
 
@@ -69,7 +69,7 @@ class _Parameter:
         _require(_UNDERSTOOD.issuperset(self.info.settings))
 
     def flags(self) -> Iterator[tuple[str, bool]]:
-        """Its spellings as an option, each with the value that it sets if it is a switch."""
+        """Return the option's flags, each with the value that it sets if it is a switch."""
         spelled = [each for each in self.info.spellings if isinstance(each, str)]
         for spelling in spelled or ["--" + self.name.replace("_", "-")]:
             yield from zip(spelling.split("/"), (True, False), strict=False)
@@ -93,7 +93,7 @@ class _Parameter:
 
 
 def read(commands: Mapping[str, Any], argv: Sequence[str]) -> Call | None:
-    """`commands`: by name; a group is such a mapping itself. None: typer has to read it."""
+    """Parse a command line, or return None if typer must. `commands` is by name; a group is a nested mapping."""
     try:
         _require(COMPLETION_VARIABLE not in os.environ)
         words, values = iter(argv), dict[str, Any]()
@@ -124,7 +124,7 @@ def _find(commands: Mapping[str, Any], words: Iterator[str], values: dict[str, A
 
 
 def _without_options(words: Iterator[str], parameters: Sequence[_Parameter], values: dict[str, Any]) -> Iterator[str]:
-    """The other words; options go into `values`."""
+    """Move the options into `values`, and return the other words."""
     options = {flag: (each, is_on) for each in parameters if each.info.is_option for flag, is_on in each.flags()}
     for word in words:
         if not _is_flag(word):

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from dds.ledger.params import Params
     from dds.ledger.records import Node, Operator, Seat, Standing
 
-REFUSING_SHOWN_PPM = 10_000  # less is a faded trace, and no reason for a warning
+REFUSING_SHOWN_PPM = 10_000  # a lower rate is a fading remnant, and not worth a warning
 TIB = GIB << 10
 HAND_OVER = "the node hands over its shares while it runs; to start now, run in its home: dds node leave"
 
 
 def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: int) -> str:
-    """`vetted`, or what of it is done: `3 of 10 audits, 7 of 10 epochs`."""
+    """Return `vetted`, or the progress: `3 of 10 audits, 7 of 10 epochs`."""
     from dds.ledger.records import Standing
     from dds.ledger.rules.standing import is_vetted
 
@@ -36,7 +36,7 @@ def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: i
 
 
 def uptime_ppm(standing: Standing | None, params: Params, epoch: int) -> tuple[int, int]:
-    """The share of judged windows in which the node passed something, and how many windows were judged; 10^6 of none."""
+    """Return the share of judged windows in which the node passed an audit (10^6 if none was judged), and their number."""
     from dds.ledger.records import Standing
     from dds.ledger.rules.standing import windows_seen
 
@@ -45,7 +45,7 @@ def uptime_ppm(standing: Standing | None, params: Params, epoch: int) -> tuple[i
 
 
 def is_leaving(node: Node) -> bool:
-    """Whether it takes nothing new: for good, or as long as its operator wants it to leave."""
+    """Return whether the node accepts no new data, because it has retired or is in a graceful exit."""
     from dds.ledger.records import NodeStatus
 
     return node.status == NodeStatus.RETIRING or (node.status == NodeStatus.ACTIVE and node.term_epochs_max == 0)
@@ -54,8 +54,8 @@ def is_leaving(node: Node) -> bool:
 def standing_checks(
     node: Node, standing: Standing | None, operator: Operator | None, offered_bytes: int, params: Params, epoch: int, price: int
 ) -> list[Check]:
-    """What the ledger holds against a node, and for it. `offered_bytes`: by all storage nodes of its operator together."""
-    if is_leaving(node):  # it needs no bond, pool or price for anything new
+    """Check a node's standing on the ledger. `offered_bytes` is the total of its operator's storage nodes."""
+    if is_leaving(node):  # it takes no new data, so it needs no bond, pool or price
         return [_status(node), _score(standing, params)]
     return [
         _status(node),
@@ -100,7 +100,7 @@ def _offline(standing: Standing | None, params: Params) -> list[Check]:
 
 
 def seat_checks(node: Node, seat: Seat | None, params: Params, epoch: int) -> list[Check]:
-    """Of a witness that has lost its seat."""
+    """Report a witness that has lost its seat."""
     from dds.ledger.rules.seats import WITNESS_ROLE, is_unseated
 
     if seat is None or WITNESS_ROLE not in node.roles or not is_unseated(seat, params):
@@ -133,7 +133,7 @@ def _score(standing: Standing | None, params: Params) -> Check:
 
 
 def serving_text(standing: Standing | None) -> str:
-    """The serving score, and what it does to the node."""
+    """Describe the serving score and its effect on the node."""
     from dds.ledger.rules.serving import serving_ppm
 
     if standing is None or not standing.refusing_ppm:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from dds.client.session import ClientSession
 
 OFF: Final = "off"
-OFFERED_LIMIT_MIN: Final = TOKEN  # a month: about a TiB of fragments at the starting price
+OFFERED_LIMIT_MIN: Final = TOKEN  # per month: about a TiB of fragments at the starting price
 
 
 def set_auto_renewal(session: Session, amount: str) -> None:
@@ -51,14 +51,14 @@ async def _turn_on(client: ClientSession, limit: int) -> Funded:
 
 
 async def set_limit(session: Session, client: ClientSession, limit: int) -> None:
-    """For a command that has a client open, and reports the limit itself."""
+    """Set the limit, for a command that has a client open and reports the limit itself."""
     if client.network.configured_ledger() is not None:
         _write_limit(session, limit)
         await (_turn_on(client, limit) if limit else _set_on_ledger(client, 0))
 
 
 def keep_by_budget(session: Session, *, keep: bool) -> bool:
-    """For `renew --keep` and `--no-keep`: set or report the budget. Whether it renews all of this home's objects."""
+    """Set or report the budget for `renew --keep` and `--no-keep`. Returns whether it renews all of this home's objects."""
     from dds.client.payment.renewal_budget import budget_state, is_supported, provide_budget, read_budget_books
 
     async def work(client: ClientSession) -> Funded | None:
@@ -89,7 +89,7 @@ def keep_by_budget(session: Session, *, keep: bool) -> bool:
 
 
 def is_first_put(session: Session) -> bool:
-    """Ask before the put: whether `offer_auto_renewal` is due after it."""
+    """Call before the put, to learn whether `offer_auto_renewal` is due after it."""
     from dds.storage.disk.read_only import has_rows
     from dds.storage.homes.build_home import build_site_of
 
@@ -101,7 +101,7 @@ def is_first_put(session: Session) -> bool:
 
 
 def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
-    """A question only for somebody who has just answered the quote at a terminal; else one line. `paid`: by that put."""
+    """Ask a user who has just accepted the quote at a terminal; otherwise print one line. `paid` is the cost of that put."""
     from dds.protocol.auto_renewal import AHEAD_MONTHS
 
     limit = OFFERED_LIMIT_MIN

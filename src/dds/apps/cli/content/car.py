@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Reporter:
-    """Passes progress on to whatever shows it now: between two results nothing may."""
+    """Forwards progress to the current display, if any. There may be none between two results."""
 
     to: Callable[[Progress], None]
 

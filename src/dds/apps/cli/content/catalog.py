@@ -1,4 +1,4 @@
-"""`dds catalog`: the list of your objects, kept on the network. Also what other commands do and say about it."""
+"""`dds catalog`: the list of your objects, kept on the network. Also the catalog steps of other commands."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def _summary(result: SyncResult) -> str:
 
 
 def refresh_catalog(session: Session) -> None:
-    """Before names are looked up. Where the network does not answer, the command goes on with what the home knows."""
+    """Synchronize before names are looked up. If the network does not answer, the command uses the local catalog."""
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
     home = session.open_home()
@@ -102,7 +102,7 @@ def refresh_catalog(session: Session) -> None:
 
 
 def after_backup(session: Session) -> None:
-    """The backup stands whatever happens here."""
+    """A failure here does not affect the backup."""
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 
@@ -126,7 +126,7 @@ def after_backup(session: Session) -> None:
 
 
 def after_restore(session: Session) -> None:
-    """The keys are restored whatever happens here."""
+    """A failure here does not affect the restored keys."""
     from dds.storage.homes.catalog_mode import catalog_mode
 
     home = session.open_home()
@@ -148,5 +148,5 @@ def _sync_and_tell(session: Session) -> None:
 
 
 def _warn(session: Session, text: str) -> None:
-    """With --json too: a script's owner relies on the backup."""
+    """Warn even with --json: a script's owner relies on the backup."""
     replace(session, json=False).say(f"warning: {text}; run: {command_hint('catalog sync', session)}")

@@ -69,10 +69,10 @@ def cid(
 
 
 def check_paths(paths: list[str]) -> list[str]:
-    """Before any work: every path leads to something that can be stored, and standard input is named once at most.
+    """Check up front that every path can be stored, and that standard input is named at most once.
 
     Returns:
-        the paths as the disk has them, where they were typed on another system.
+        the paths as spelled on disk, in case they were typed on another system.
 
     Raises:
         InputError: naming the path.
@@ -91,7 +91,7 @@ def check_paths(paths: list[str]) -> list[str]:
 
 
 def _tell_left_out(session: Session, path: Path, options: SourceOptions) -> None:
-    """What a put says of the source."""
+    """Print the warnings that a put would print about the source."""
     from dds.storage.trees.named_path import is_stream
     from dds.storage.trees.source_facts import look_at
 
@@ -101,7 +101,7 @@ def _tell_left_out(session: Session, path: Path, options: SourceOptions) -> None
 
 
 def path_cid(path: Path, options: SourceOptions) -> CID:
-    """The ContentID that a put of `path` gives, a stream's too."""
+    """Compute the ContentID that a put of `path` gives. `path` may be a stream."""
     from dds.storage.trees.named_path import readable, wait_for_bytes
     from dds.storage.trees.source import compute_cid
 

@@ -92,7 +92,7 @@ def get(
         name = with_client(session, lambda client: client.name_inside(root, link.key))
     name = name or default_name(root, inner)
     target = None if out == STDOUT else Path(out or name)
-    is_directory = (out or "").endswith("/")  # a path forgets that
+    is_directory = (out or "").endswith("/")  # Path drops a trailing slash
     if target is not None:
         from dds.storage.trees.named_path import as_stored, is_standard_output
         from dds.storage.trees.sink import check_output
@@ -123,7 +123,7 @@ def get(
         result = with_client(session, work, region=region, grant=sponsor)
     except StorageError as error:
         if isinstance(error.__cause__, BrokenPipeError):
-            raise error.__cause__ from None  # as of any command: whoever read the output has had enough
+            raise error.__cause__ from None  # as in any command: the output's reader has closed it
         raise
     if target is not None:
         where = str(target / name if is_into and result.kind != "directory" else target)
@@ -141,7 +141,7 @@ def get(
 def read_grant(path: Path) -> bytes:
     """
     Raises:
-        InputError: not to be read, or too large to be a grant.
+        InputError: the file is unreadable, or too large to be a grant.
     """
     try:
         with path.open("rb") as file:

@@ -13,7 +13,7 @@ SHOWN_MAX = 20  # lines for people; --json has all
 
 
 def held_rows(session: Session) -> list[dict[str, Any]]:
-    """Oldest first, as JSON has them. Asks nobody."""
+    """List the objects as JSON rows, oldest first, without using the network."""
     from dds.client.write.local_puts import held_here
     from dds.storage.client_state.catalog import Catalog
 
@@ -21,7 +21,7 @@ def held_rows(session: Session) -> list[dict[str, Any]]:
     held = held_here(home)
     if held:
         with Catalog(home.catalog_file) as catalog:
-            held = [each for each in held if catalog.content(each.content) is None]  # else it is only put once more
+            held = [each for each in held if catalog.content(each.content) is None]  # the others are only repeated puts
     return [
         {
             "content": cid_text(each.content),
@@ -35,7 +35,7 @@ def held_rows(session: Session) -> list[dict[str, Any]]:
 
 
 def held_lines(rows: list[dict[str, Any]], session: Session) -> list[str]:
-    """The same for people; nothing where there is none."""
+    """Format the rows for people; empty if there are none."""
     lost, waiting = [row for row in rows if row["problem"]], [row for row in rows if not row["problem"]]
     lines = []
     if waiting:

@@ -88,7 +88,7 @@ def _is_wasteful(live_bytes: int, paid_bytes: int) -> bool:
 
 
 def _as_noted(session: Session, error: UnavailableError) -> HomeList:
-    """What the home itself knows, where the network does not answer."""
+    """List from the home's own records, for when the network does not answer."""
     from dataclasses import replace
 
     from dds.client.stores.posts.listing import noted_list
@@ -99,7 +99,7 @@ def _as_noted(session: Session, error: UnavailableError) -> HomeList:
     home = session.open_home()
     with Catalog(home.catalog_file) as catalog:
         found = noted_list(catalog, wall_clock_ms(), is_paid=bool(home.client_config().ledger))
-    if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would be a lie
+    if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would mislead
         raise error
     return replace(found, notes=[f"showing the last known terms: {error.message}", *found.notes])
 
@@ -124,7 +124,7 @@ def describe(found: HomeList, parts: Sequence[SitePart] = ()) -> str:
 
 
 def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
-    """The packs and the log of the buckets share a row, as far as they are in the same state."""
+    """Merge the buckets' packs and log into one row per state."""
     from dds.client.sites.site_parts import is_of_buckets
 
     groups: dict[object, list[ContentRow]] = {}
@@ -134,7 +134,7 @@ def _grouped(rows: Sequence[ContentRow]) -> list[list[ContentRow]]:
 
 
 def _merged(group: Sequence[ContentRow]) -> ContentRow:
-    """The first ends first."""
+    """Merge rows, of which the first ends first."""
     from dataclasses import replace
 
     if len(group) == 1:
@@ -208,7 +208,7 @@ def _until(row: ContentRow, count: int = 1) -> str:
 
 
 def totals(found: HomeList) -> str:
-    """One line for people."""
+    """Format the totals as one line."""
     from dds.client.objects.expiry import RECOVER
     from dds.client.objects.stored_until import first_to_end
 

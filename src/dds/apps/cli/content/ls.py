@@ -57,18 +57,18 @@ def ls(
 
 
 def pasteable(root: CID, entries: list[Entry], key: str = "") -> str:
-    """What 'dds get' takes for the first entry whose name a terminal shows as it is; for a shell."""
+    """Return a shell-quoted 'dds get' argument for the first entry whose name needs no escaping on a terminal."""
     shown = [entry.path for entry in entries if entry.problem is None and printable(entry.path) == entry.path]
     return shlex.quote(f"{cid_text(root)}{key}/{shown[0]}") if shown else f"{cid_text(root)}{key}/PATH"
 
 
 def row(entry: Entry, *, exact: bool, name_of: Callable[[str], str] = printable) -> str:
-    """One line; the size in bytes where it is to be `exact`."""
+    """Format one entry. With `exact`, the size is in bytes."""
     size = f"{entry.size:>14}" if exact else f"{human_bytes(entry.size):>10}"
     slash = "/" if entry.kind == "directory" else ""
     return f"{entry.kind:<9} {size}  {cid_text(entry.content)}  {name_of(entry.name)}{slash}"
 
 
 def one_line(name: str) -> str:
-    """A name as it is, but for line breaks: none of them may forge an entry."""
+    """Escape only the line breaks in a name, so that it cannot forge an entry."""
     return _LINE_BREAKS.sub(lambda found: printable(found[0]), name)

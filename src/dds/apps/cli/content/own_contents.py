@@ -31,11 +31,11 @@ ContentsArgument = Annotated[
 
 
 def own_contents(session: Session, named: Sequence[str], *, everything: bool = False, with_catalog: bool = False) -> list[CID]:
-    """The ContentIDs of contents that are named by it or by their name, each once, in the order given; or of everything.
-    `with_catalog`: also the objects that hold the catalog on the network.
+    """Resolve ContentIDs and names of this home's objects, without duplicates and in order; or list all objects. `with_catalog`
+    includes the objects that store the catalog on the network.
 
     Raises:
-        InputError: nothing of this home, or a name that several have.
+        InputError: an object is not this home's, or a name is ambiguous.
     """
     if named or everything:
         refresh_catalog(session)  # another home may have added an object, or given its name to a second one
@@ -46,8 +46,9 @@ def own_contents(session: Session, named: Sequence[str], *, everything: bool = F
 
 
 def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = False) -> list[str]:
-    """`named`, with each name or address of this home's sites replaced by the ContentIDs of its live version (first) and its
-    address; with `old_versions`, by those of all that this home has of it. An object's name takes precedence."""
+    """Replace each name or address of this home's sites in `named` with the ContentIDs of its live version (first) and its
+    address. `old_versions` adds all other versions that this home has. An object's name takes precedence.
+    """
     from dds.client.sites.sites import site_contents
 
     notes, found = _notes(session, with_held=True), list[str]()
@@ -62,7 +63,7 @@ def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = F
 
 
 def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str) -> list[CID]:
-    """Those from a build server that this home has renewed: the catalog knows them only by their ContentIDs."""
+    """List a build server's versions that this home has renewed. The catalog knows them only by ContentID."""
     from dds.client.sites.sites import show_site
 
     if not (unnamed := {note.cid for note in notes if note.name == cid_text(note.cid)}):
@@ -76,7 +77,7 @@ def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str)
 
 
 def _site_at(notes: Sequence[ContentNote], text: str) -> str:
-    """The name of this home's site whose address that is; empty if there is none."""
+    """Return the name of this home's site with that address; empty if there is none."""
     from dds.client.replicated.heads.anchors import ANCHOR_ENDING
     from dds.client.sites.site_head import LABEL_ENDING
     from dds.primitives.ipns_names import ed25519_public
@@ -98,14 +99,14 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
 
 
 def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
-    """`with_held`: also what only the home's daemon has so far."""
+    """`with_held` includes the objects that are still queued in the home's daemon."""
     from dds.client.objects.home_terms import all_contents
     from dds.client.stores.posts.listing import notes_of_posts
     from dds.client.write.local_puts import held_here, notes_of
     from dds.storage.client_state.catalog import Catalog
 
     home = session.open_home()
-    home.client_config()  # fails with its hint where there is no network
+    home.client_config()  # fails with a hint if the home has no network
     with Catalog(home.catalog_file) as catalog:
         notes = [*notes_of_posts(catalog.posts.unpacked()), *all_contents(catalog)]
     known = {note.cid for note in notes}
@@ -113,7 +114,7 @@ def _notes(session: Session, *, with_held: bool) -> list[ContentNote]:
 
 
 def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
-    """Those of this home, each with its salt."""
+    """List this home's private objects, each with its salt."""
     from dds.storage.client_state.catalog import Catalog
 
     home = session.open_home()
@@ -125,13 +126,13 @@ def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
 
 
 def newest_private(session: Session, text: str) -> CID:
-    """By its name the newest private content of this home; else as `any_contents`."""
+    """Resolve a name to this home's newest private object with that name, or fall back to `any_contents`."""
     named = [note for note, _ in private_contents(session) if note.name == valid_name(text).rstrip("/")]
     return max(named, key=lambda note: note.put_ms).cid if named else any_contents(session, [text])[0]
 
 
 def older_versions(session: Session, content: CID) -> list[str]:
-    """What whoever has just put a content should know of others that this home has put under the same name."""
+    """Describe the other objects that this home has put under the same name, for the summary of a put."""
     from dds.storage.client_state.catalog import Catalog
 
     with Catalog(session.open_home().catalog_file) as catalog:
@@ -145,7 +146,7 @@ def older_versions(session: Session, content: CID) -> list[str]:
 
 
 def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
-    """By ContentID anybody's, by name this home's; each once, in the order given.
+    """Resolve any ContentID, or a name of this home's, without duplicates and in order.
 
     Raises:
         InputError: neither.
@@ -160,7 +161,7 @@ def any_contents(session: Session, texts: Sequence[str]) -> list[CID]:
 
 
 def foreign_contents(session: Session, named: Sequence[str]) -> dict[str, CID]:
-    """By what was given, the ContentIDs among them of what was not put from this home."""
+    """Map the arguments that are ContentIDs of objects not put from this home to those ContentIDs."""
     from dds.storage.client_state.catalog import Catalog
 
     home, found = session.open_home(), {}
@@ -183,7 +184,7 @@ def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
     except InputError as error:
         not_a_link = error
     found = [note for note in notes if note.cid == wanted] or [note for note in notes if note.name == text.rstrip("/")]
-    if not found and not_a_link is not None and "/" in text.rstrip("/"):  # no content is called so: it was meant as a link
+    if not found and not_a_link is not None and "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
         raise not_a_link
     if not found and _site_notes(notes, text):
         raise InputError(

@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 DAY_MS: Final = 86_400_000
 YEARS_MAX: Final = 1_000
 NINES_MIN: Final = 0.1
-NINES_MOST: Final = 50  # whoever says more means a percentage
-NINES_SHOWN_MAX: Final = 20  # what decides beyond them is in no model
+NINES_MOST: Final = 50  # a larger number is meant as a percentage
+NINES_SHOWN_MAX: Final = 20  # no model is accurate beyond this
 NINES_HINT: Final = "a number of nines such as 11, or for example 99.999%"
-NODES_DEFAULT: Final = 32  # as class archive takes
-NETWORK_NODES_DEFAULT: Final = 100  # where no ledger says how many there are
+NODES_DEFAULT: Final = 32  # the width of class archive
+NETWORK_NODES_DEFAULT: Final = 100  # assumed if there is no ledger to count them
 REGIONS_MAX: Final = 1_000
-NODES_LOOKED_AT_MAX: Final = 512  # on the ledger: whether there are enough for a segment shows in the first
+NODES_LOOKED_AT_MAX: Final = 512  # ledger entries read: enough to tell whether a segment fits
 PRICE_WAIT_S: Final = 10.0
 _NINES: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,60})?) ?(%|nines)?", re.ASCII)
 LARGE: Final = ((12, "trillion"), (9, "billion"), (6, "million"))
@@ -131,25 +131,25 @@ def _span_ms(name: str, text: str, unit: str) -> int:
 
 
 def _archive(session: Session) -> Geometry:
-    """What class archive is on the home's network."""
+    """Return the geometry of class archive on the home's network."""
     from dds.erasure.geometry import ARCHIVE, ARCHIVES
 
     try:
         return ARCHIVES[session.open_home().client_config().archive]
     except ConfigError:
-        return ARCHIVE  # connected to none
+        return ARCHIVE  # the home has no network
 
 
 @dataclass(frozen=True, slots=True)
 class Market:
     chain: Chain
     params: Params
-    sellers: Counter[str]  # nodes that take something new, by storing role
+    sellers: Counter[str]  # nodes that accept new data, by storage role
     nodes: int = NETWORK_NODES_DEFAULT  # all of them
 
 
 def _market(session: Session) -> Market | str:
-    """What the home's ledger charges now; where it cannot be had, why."""
+    """Read the current prices from the home's ledger, or the reason why they are unavailable."""
     import asyncio
 
     from dds.apps.cli.common.ledger_session import Desk, with_ledger
@@ -172,7 +172,7 @@ def _market(session: Session) -> Market | str:
 
 
 def _month(option: Option, size: int, market: Market) -> int:
-    """All that is due for 30 days at today's price, in base units."""
+    """Return the total cost of 30 days at today's price, in base units."""
     from dds.apps.cli.common.ledger_text import month_epochs
     from dds.apps.cli.money.market import estimate
 
@@ -251,7 +251,7 @@ def _fits(option: Option, wish: Wish) -> bool:
 
 
 def _none(wish: Wish, costs: dict[Option, float]) -> list[str]:
-    """What to say where nothing suffices."""
+    """Explain that no class meets the target."""
     ways = _would_do(wish, costs)
     head = f"no class reaches {wish.nines:g} nines with at most {wish.nodes_max} nodes per segment"
     if not ways:
@@ -260,7 +260,7 @@ def _none(wish: Wish, costs: dict[Option, float]) -> list[str]:
 
 
 def _would_do(wish: Wish, costs: dict[Option, float]) -> list[tuple[Option, dict[str, float], str]]:
-    """Each with what it changes in the wish, for machines and for people."""
+    """List the options that would meet the target under relaxed conditions, each with the change as data and as text."""
     from dds.apps.cli.common.ledger_text import duration_text
     from dds.protocol.plan import sooner, wider
 
@@ -293,7 +293,7 @@ def _assumptions(wish: Wish) -> str:
 
 
 def odds(chance: float) -> str:
-    """0.25 -> `25 %`, 0.0004 -> `1 in 2,500`: two digits that count."""
+    """0.25 -> `25 %`, 0.0004 -> `1 in 2,500`: two significant digits."""
     if chance >= 0.995:
         return "almost certain"
     if chance >= 0.01:

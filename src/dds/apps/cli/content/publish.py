@@ -103,7 +103,7 @@ def publish(
 
 
 def with_build_key(session: Session) -> Session:
-    """An empty variable is an error too: CI systems set that where a job may not have the secret."""
+    """An empty variable is an error too: CI systems set that when a job may not read the secret."""
     from dds.storage.homes.build_home import VARIABLE, parse_secret
 
     if (text := os.environ.get(VARIABLE)) is None:

@@ -216,7 +216,7 @@ def put_options(
 ) -> PutOptions:
     """
     Raises:
-        InputError: -k and -m without class custom, or no such geometry.
+        InputError: -k and -m without class custom, or an invalid geometry.
     """
     from dds.client.results import PutOptions
 
@@ -233,7 +233,7 @@ def put_options(
 
 
 def parse_price_max(text: str) -> int | None:
-    """A limit per TiB and 720 epochs as one per MiB-epoch; None where none is given."""
+    """Convert a limit per TiB and 720 epochs to one per MiB-epoch; None if none is given."""
     from dds.primitives.money import parse_tokens
     from dds.protocol.quote import price_per_mib_epoch
 

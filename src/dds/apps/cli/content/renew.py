@@ -110,7 +110,7 @@ def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> 
     home = session.open_home()
     if not home.client_config().ledger:
         raise InputError("this network is free, so content has no term to renew")
-    parse_epochs(term or TERM, 1)  # fails with its hint now, and not when somebody sleeps
+    parse_epochs(term or TERM, 1)  # fail with a hint now, rather than later in the daemon
     with Catalog(home.catalog_file) as catalog:
         is_logged = any(map(catalog.posts.get, chosen))
     if keep and is_logged:
@@ -136,7 +136,7 @@ def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> 
 
 
 def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[RenewalOffer], bool]:
-    """Shows the quote on standard error; accepted as a put's is: by --yes, the home's own setting, or at the terminal."""
+    """Show the quote on standard error. As for a put, it is accepted by --yes, the home's setting, or at the terminal."""
     import sys
 
     accept = accept or session.open_home().client_config().accept_quotes

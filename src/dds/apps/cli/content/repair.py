@@ -95,7 +95,7 @@ def _made(count: int) -> str:
 
 
 def summary(result: RepairResult) -> str:
-    """What it cost."""
+    """Summarize the repair's cost."""
     looked = f"{counted(result.segments, 'segment')} checked"
     if not result.made:
         return looked

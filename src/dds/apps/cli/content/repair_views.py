@@ -23,15 +23,17 @@ LINES_MAX: Final = 10  # of each kind; --json has more
 
 
 def show_status(session: Session) -> None:
-    """As the home's daemon and the node noted it last: nobody is asked."""
+    """Show the last saved state of the home's daemon and node, without using the network."""
     from dds.apps.cli.common.node_home import node_home
     from dds.storage.node_state.repair_notes import load_repair_notes
 
     home, node = session.open_home(), None
-    with suppress(ConfigError):  # there is none
+    with suppress(ConfigError):  # the home has no node
         node = node_home(session).repairs_file
     found = {
-        "home": load_repair_notes(home.repairs_file) if home.repairs_file != node else None,  # a node's own home is no other
+        "home": load_repair_notes(home.repairs_file)
+        if home.repairs_file != node
+        else None,  # in a node's directory they are one file
         "node": None if node is None else load_repair_notes(node),
     }
     said = [line for who, notes in found.items() if notes is not None for line in _status_lines(who, notes)]
@@ -77,7 +79,7 @@ def show_reasons(session: Session, named: Sequence[str], *, everything: bool) ->
 
 
 def _sorted_out(session: Session, named: Sequence[str]) -> tuple[list[SegmentID], list[CID]]:
-    """A ContentID is longer than a segment's id, and a name that looks like one is a segment."""
+    """Split arguments into segment ids and objects. A name that parses as a segment id counts as one."""
     segments, others = [], []
     for text in named:
         try:

@@ -53,11 +53,11 @@ def stat(
 
 
 def _content_and_path(session: Session, text: str) -> tuple[CID, str]:
-    """By ContentID anybody's, by name this home's; of a site, its live version."""
+    """Resolve any ContentID, or a name of this home's. A site resolves to its live version."""
     try:
         return split_content(resolved(session, text))
     except InputError:
-        if "/" in text.rstrip("/"):  # no content is called so: it was meant as a link
+        if "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
             raise
     return any_contents(session, with_sites(session, [text]))[0], ""
 
@@ -90,7 +90,7 @@ def _again(count: int) -> list[str]:
 
 
 def describe(result: ContentStat, *, verbose: bool) -> list[str]:
-    """The report, a line a fact; with `verbose` every segment's holders too."""
+    """Format the report, one fact per line. `verbose` adds every segment's holders."""
     from dds.client.objects.term import term_text
     from dds.protocol.nines import nines_text
     from dds.storage.disk.clock import wall_clock_ms

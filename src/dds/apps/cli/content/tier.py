@@ -109,7 +109,6 @@ def _say_plan(session: Session, plan: MovePlan) -> None:
 
 
 def summary(result: MoveResult) -> list[str]:
-    """For people."""
     if not result.moved:
         return [f"all {result.segments} segments are already in class {result.class_name}"]
     lines = [

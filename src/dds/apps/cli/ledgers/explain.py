@@ -30,26 +30,26 @@ if TYPE_CHECKING:
     from dds.wire.ledger_checkpoint import KeptReply
 
 LIMIT_DEFAULT: Final = 40
-SHORT_CHARS: Final = 12  # of an identifier in a table; --verbose and --json have all of it
-READS_MAX: Final = 5  # of a balance that changes while its events are read
+SHORT_CHARS: Final = 12  # per identifier in a table; --verbose and --json show it in full
+READS_MAX: Final = 5  # attempts to read a balance that changes while its events are read
 
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """What is to be explained."""
+    """The thing to explain."""
 
     kind: str  # "transaction", "node", "contract", "segment", "account"
     identifier: bytes
-    name: str = ""  # how it was called on the command line, when that was not its id
-    number: int = -1  # of a node
-    payout: bytes = b""  # of a node: whom its pay goes to
-    vetting: str = ""  # of a node: how far its vetting is
-    serving: str = ""  # of a node: its serving score
+    name: str = ""  # the name on the command line, if that was not its id
+    number: int = -1  # nodes only
+    payout: bytes = b""  # nodes only: the account that receives its pay
+    vetting: str = ""  # nodes only: its vetting progress
+    serving: str = ""  # nodes only: its serving score
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Whether an account's events account for its balance; base units."""
+    """Whether an account's events add up to its balance, in base units."""
 
     account: bytes
     at_genesis: int
@@ -63,14 +63,14 @@ class Check:
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """What the events say."""
+    """A subject's events and their explanation."""
 
     subject: Subject
     lines: tuple[LedgerEvent, ...]  # all, oldest first
-    explanation: Explanation  # of the same
-    check: Check | None  # of the account itself, or of the one that a node's pay goes to
-    brought: int = 0  # by a node to that account
-    since: KeptReply | None = None  # from where on the host has events; None: it has all, or an archive was read
+    explanation: Explanation  # the totals of `lines`
+    check: Check | None  # for the account itself, or for a node's payout account
+    brought: int = 0  # what a node has earned for that account
+    since: KeptReply | None = None  # where the host's events begin; None if it has all, or an archive was read
 
 
 def register(app: typer.Typer) -> None:
@@ -148,11 +148,11 @@ def _slashes(story: Story) -> list[LedgerEvent]:
 
 
 async def resolve(desk: Desk, text: str) -> Subject:
-    """What `text` names; an id that names nothing else is taken for a transaction's.
+    """Resolve `text`. An id that matches nothing else is taken as a transaction id.
 
     Raises:
-        InputError: nothing that it could name.
-        NotFoundError: a node that the ledger does not know.
+        InputError: it is not a valid name or id.
+        NotFoundError: the ledger does not know the node.
     """
     from dds.ledger.records import ACCOUNTS, CONTRACTS, NODES, NUMBERS, SEGMENTS, STANDINGS, number_key
 
@@ -217,10 +217,10 @@ async def _lines(desk: Desk, archive: Path | None, **filters: Any) -> tuple[Ledg
 
 
 async def _all_events(desk: Desk, archive: Path | None, **filters: Any) -> AsyncIterator[LedgerEvent]:
-    """Those of the archive, then what the host has behind its end.
+    """Read the archive's events, then the host's later ones.
 
     Raises:
-        InputError: the file is no archive, or there is a gap between the two.
+        InputError: the file is not an archive, or there is a gap between the two.
     """
     after = 0
     if archive is not None:
@@ -243,8 +243,9 @@ def _events(lines: tuple[LedgerEvent, ...]) -> list[Event]:
 
 
 async def _account(desk: Desk, account: bytes, archive: Path | None) -> tuple[tuple[LedgerEvent, ...], Check | None]:
-    """An account's events and whether they add up; read again while its balance moves, or the host lets old ones go. No check:
-    the ledger knows no such account, or nothing stood still for long enough, or an archive does not begin with the ledger."""
+    """Read an account's events and check their sum, retrying while its balance changes or the host prunes. There is no check if
+    the account is unknown, never stayed unchanged for long enough, or an archive does not start at the genesis.
+    """
     from dds.ledger.explain import explain_account
     from dds.ledger.records import ACCOUNTS
 
@@ -275,7 +276,7 @@ def _since_text(since: KeptReply) -> str:
 
 
 def document(story: Story, limit: int) -> dict[str, object]:
-    """For machines; money in base units."""
+    """Build the JSON result; money is in base units."""
     shown = story.lines[-limit:]
     check = None if story.check is None else {**fields(story.check), "holds": story.check.holds, "by_node": story.brought}
     return {
@@ -298,7 +299,7 @@ def document(story: Story, limit: int) -> dict[str, object]:
 
 
 def describe(story: Story, limit: int, *, verbose: bool = False) -> str:
-    """The story: totals, the events, and whether they add up."""
+    """Format the totals, the events, and whether they add up."""
     subject, shown, count = story.subject, story.lines[-limit:], len(story.lines)
     name = f"{subject.name} " if subject.name else ""
     number = f"number {subject.number}, " if subject.kind == "node" else ""
@@ -358,7 +359,7 @@ def _amount(amount: int, verbose: bool, *, signed: bool = False) -> str | Tokens
 
 
 def _event_table(lines: tuple[LedgerEvent, ...], *, verbose: bool) -> str:
-    """The columns that any of these events fills."""
+    """Format the events, with only the columns that any of them fills."""
     head = ("epoch", "event", "amount", "account", "node", "contract", "segment", "reason", "evidence", "by", "transaction")
     rows = [_event_row(line, verbose=verbose) for line in lines]
     used = [at for at in range(len(head)) if any(row[at] for row in rows)]

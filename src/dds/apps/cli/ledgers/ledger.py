@@ -118,8 +118,9 @@ def verify(
 
 
 async def _replay(desk: Desk, *, everything: bool = False, file: Path | None = None) -> Replayed:
-    """From the checkpoint `file`, else the newest; with `everything`, or where there is none, from the first state that the
-    host still has."""
+    """Replay from the checkpoint `file`, or else the newest one. With `everything`, or without checkpoints, start from the
+    oldest state that the host still has.
+    """
     from dds.apps.cli.ledgers.ledger_replay import replay
 
     genesis = await desk.client.genesis()
@@ -134,7 +135,7 @@ async def _replay(desk: Desk, *, everything: bool = False, file: Path | None = N
 
 
 def _replay_file(archive: Archive) -> Replayed:
-    """The blocks of a file; there is no head to compare them with."""
+    """Replay the blocks of a file. There is no head to compare them with."""
     from dds.apps.cli.ledgers.ledger_replay import found_in
 
     copy = archive.copy()
@@ -147,7 +148,7 @@ def _replay_file(archive: Archive) -> Replayed:
 def _insist(found: Replayed) -> None:
     """
     Raises:
-        IntegrityError: something does not hold.
+        IntegrityError: a check failed.
     """
     if found.problems:
         more = f" (and {len(found.problems) - 1} more)" if found.problems[1:] else ""
@@ -194,7 +195,7 @@ def export(
 
 
 def status_document(head: Head, chain: Chain, upgrade: Upgrade) -> dict[str, object]:
-    """For machines; money in base units."""
+    """Build the JSON result; money is in base units."""
     return {
         "network": head.network,
         "engine": head.engine,
@@ -238,7 +239,7 @@ def describe(head: Head, chain: Chain, upgrade: Upgrade, witnesses: WitnessHealt
 
 
 def rules_line(head: Head, upgrade: Upgrade) -> str:
-    """Which hold, and which are to come."""
+    """Describe the current and any scheduled rules version."""
     if not upgrade.next_version:
         return f"{upgrade.version}"
     from dds.ledger.rules.upgrade import NEWEST
@@ -296,7 +297,7 @@ def held_table(found: Replayed) -> str:
 
 @contextmanager
 def _output(target: Path | None) -> Iterator[Callable[[str], object]]:
-    """Writes lines: to standard output, to a device or pipe, or to a file that is there whole or not at all."""
+    """Write lines to standard output, a device or pipe, or atomically to a file."""
     from dds.content.events import Data
     from dds.storage.trees.named_path import followed, open_output, takes_stream
     from dds.storage.trees.sink import StreamWriter

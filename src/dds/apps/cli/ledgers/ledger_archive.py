@@ -1,9 +1,9 @@
 """A ledger archive: a growing file of blocks and events that outlasts the host's retention window.
 
-    FILE              a line a block, as `dds ledger export` writes it, with the block's events
-    FILE.checkpoint   the state before the first block, where that is not the first of the ledger
+    FILE              one line per block, as `dds ledger export` writes it, with the block's events
+    FILE.checkpoint   the state before the first block, unless that is the ledger's first
 
-Decides that a line is there whole or not: one that was cut off is written anew by the next call.
+An incomplete last line is ignored, and rewritten by the next call.
 Source: docs/manual/engines.md, "Archives".
 """
 
@@ -46,16 +46,16 @@ class _Row(msgspec.Struct, frozen=True):
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """What an exported block has not: the rest of the line is `Exported`'s."""
+    """The fields that an archive adds to an exported block."""
 
     height: int
-    last_seq: int = -1  # of all events up to this block; -1: the file has none
+    last_seq: int = -1  # the last event up to this block; -1 if the file has none
     events: tuple[_Row, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """Where a file ends: its last block, its last event, and the bytes up to there. Behind them is at most a cut-off line."""
+    """A file's last block, last event, and size up to there. At most an incomplete line follows."""
 
     height: int = 0
     seq: int = 0
@@ -74,13 +74,13 @@ class Archive:
 
     @property
     def checkpoint(self) -> Path:
-        """What the first block follows, where the file does not begin with the ledger."""
+        """The checkpoint before the first block, for a file that does not start at the genesis."""
         return self.path.with_name(self.path.name + CHECKPOINT_SUFFIX)
 
     def first_height(self) -> int:
         """
         Raises:
-            InputError: no blocks are in the file.
+            InputError: the file has no blocks.
         """
         line = next(self._lines(), None)
         if line is None:
@@ -88,10 +88,10 @@ class Archive:
         return line.height
 
     def copy(self, watch: Watch | None = None) -> Copy:
-        """The ledger before the first block.
+        """Return the ledger's state before the first block.
 
         Raises:
-            InputError: the file does not begin with the ledger, and what it follows is not there, or another.
+            InputError: the file does not start at the genesis, and its checkpoint is missing or wrong.
         """
         genesis, first = self.blocks.genesis(), self.first_height()
         if first == 1:
@@ -107,7 +107,7 @@ class Archive:
     def end(self) -> End:
         """
         Raises:
-            InputError: it is no archive.
+            InputError: the file is not an archive.
         """
         line, size = _last_line(self.path)
         if not line:
@@ -120,7 +120,7 @@ class Archive:
         return End(last.height, last.last_seq, size)
 
     def events(self, **filters: Any) -> Iterator[LedgerEvent]:
-        """The events that fit all filters, the oldest first: those of LedgerClient.events."""
+        """List the events that match all filters (as in LedgerClient.events), oldest first."""
         for line in self._lines():
             for row in line.events:
                 event = _event(self.path, line.height, row)
@@ -128,7 +128,7 @@ class Archive:
                     yield event
 
     def append(self, lines: Sequence[str], size: int) -> int:
-        """Write behind the first `size` bytes; the file's size then."""
+        """Write after the first `size` bytes, and return the file's new size."""
         raw = "".join(line + "\n" for line in lines).encode()
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
         with disk_errors(f"writing {self.path}"), os.fdopen(os.open(self.path, flags, FILE_MODE), "r+b") as file:
@@ -163,7 +163,7 @@ def archived_line(block: BlockReply, events: Sequence[LedgerEvent], last_seq: in
 
 
 def _last_line(path: Path) -> tuple[bytes, int]:
-    """The last whole line, and where it ends."""
+    """Return the last complete line, and the offset of its end."""
     try:
         with path.open("rb") as file:
             at = size = file.seek(0, os.SEEK_END)

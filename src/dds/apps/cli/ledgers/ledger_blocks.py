@@ -20,7 +20,8 @@ BLOCKS_AT_ONCE: Final = 8
 
 
 async def copy_before(desk: Desk, height: int | None, watch: Watch | None = None) -> Copy:
-    """The ledger as its newest checkpoint of at most `height` has it, or its genesis; None: the first state that blocks follow.
+    """Load the ledger from its newest checkpoint at or below `height`, or from its genesis. With `height` None, load the oldest
+    state that can still be replayed.
 
     Raises:
         NotFoundError: the host has pruned the blocks after it.
@@ -44,7 +45,7 @@ async def copy_before(desk: Desk, height: int | None, watch: Watch | None = None
 
 
 async def copy_of_file(desk: Desk, path: Path) -> Copy:
-    """The ledger as a checkpoint has it that somebody kept.
+    """Load the ledger from a checkpoint file.
 
     Raises:
         FormatError, IntegrityError: it is damaged, another ledger's, or not signed by a configured host.
@@ -67,7 +68,7 @@ async def copy_of_file(desk: Desk, path: Path) -> Copy:
 
 
 def block_line(block: BlockReply, genesis: bytes = b"") -> str:
-    """A block as JSON; a transaction's bytes are hex. The first one has the genesis too, so that a file says all there is."""
+    """Format a block as JSON, with transactions in hex. The first also has the genesis, so that the file is self-contained."""
     import json
 
     txs = [{"raw": raw.hex(), "code": code} for raw, code in zip(block.txs, block.codes, strict=True)]
@@ -76,7 +77,7 @@ def block_line(block: BlockReply, genesis: bytes = b"") -> str:
 
 
 async def blocks_to(desk: Desk, height: int, first_height: int = 1) -> AsyncIterator[BlockReply]:
-    """Blocks `first_height` to `height`, a few asked for at once."""
+    """Fetch blocks `first_height` to `height`, a few at a time."""
     import asyncio
 
     for first in range(first_height, height + 1, BLOCKS_AT_ONCE):
@@ -87,7 +88,7 @@ async def blocks_to(desk: Desk, height: int, first_height: int = 1) -> AsyncIter
 
 @contextmanager
 def block_progress(session: Session, height: int) -> Iterator[Callable[[int], None]]:
-    """How many blocks are done, on one line of a terminal."""
+    """Show the number of blocks done, on one terminal line."""
     if session.json or not sys.stderr.isatty():
         yield lambda _done: None
         return

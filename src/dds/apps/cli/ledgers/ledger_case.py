@@ -22,7 +22,7 @@ async def case_of(desk: Desk, height: int) -> bytes:
     """
     Raises:
         NotFoundError: the host has pruned the block, or the state before it.
-        IntegrityError: its blocks do not give its roots.
+        IntegrityError: its blocks do not match its roots.
     """
     client = desk.client
     before, after = await client.head_at(height - 1), await client.head_at(height)
@@ -58,7 +58,7 @@ def _done(block: BlockReply) -> list[bytes]:
 
 
 async def _first_of(client: LedgerClient, epoch: int, last: int) -> int:
-    """The height of the first kept block of `epoch` or later; `last` is such a one."""
+    """Return the height of the first retained block of `epoch` or later. `last` is known to be such a block."""
     first = (await client.kept()).first_height
     while first < last:
         middle = (first + last) // 2

@@ -121,7 +121,7 @@ def run(
     """
     day = [] if today is None else ["--today", _day(today)]
     made = ledger_host_home(session)
-    made.config()  # fails with its hint before the process is another one
+    made.config()  # fail with a hint before the daemon replaces this process
     if not (made.genesis_file.exists() or made.store_file.exists()):
         hint = "after 'dds ledger prepare', run 'dds ledger join TICKET'; to start from a backup, run 'dds ledger restore FILE'"
         raise ConfigError(f"{made.genesis_file} is missing", hint=hint)
@@ -134,7 +134,7 @@ def run(
 def _day(text: str) -> str:
     """
     Raises:
-        InputError: not a day.
+        InputError: not a date.
     """
     from datetime import date
 
@@ -145,7 +145,7 @@ def _day(text: str) -> str:
 
 
 def ledger_host_home(session: Session) -> LedgerHome:
-    """The home itself when it is laid out as a ledger host's, else the one inside it.
+    """Return the home itself if it is a ledger host's directory, or else the one inside it.
 
     Raises:
         ConfigError: there is none.
@@ -189,10 +189,10 @@ def _params(epoch_s: float, *, devnet: bool) -> Params:
 
 
 def _check(genesis: Genesis) -> None:
-    """Apply it once, so that what no ledger could begin with is refused before a file is written.
+    """Apply the genesis once, so that an invalid one is refused before any file is written.
 
     Raises:
-        ConfigError: an account twice, more money than there may be.
+        ConfigError: an account is repeated, or the balances exceed the maximum supply.
     """
     from dds.ledger.genesis import apply_genesis
     from dds.ledger.state import State
@@ -207,7 +207,7 @@ def _host_id(made: LedgerHome) -> str:
 
 
 def _connect(home: Home, network: str, address: str) -> None:
-    """Name the ledger in config.toml; what else stands there stays."""
+    """Set the ledger in config.toml, keeping the other settings."""
     from dataclasses import replace
 
     from dds.storage.homes.home import ClientConfig, write_client_config

@@ -100,7 +100,7 @@ def _files(home: Home) -> LedgerHome:
 
 
 def _new_address(files: LedgerHome, advertised: str) -> str:
-    """Keeps a key that is there: it may come from a backup."""
+    """Keep an existing key: it may come from a backup."""
     from dds.ledger_host.cluster.membership import Member
     from dds.storage.homes.home import private_directory
     from dds.storage.homes.keyfile import load_or_create_key
@@ -112,7 +112,7 @@ def _new_address(files: LedgerHome, advertised: str) -> str:
 
 
 def _join(session: Session, home: Home, config: LedgerConfig, ticket: Ticket, *, shown: str) -> None:
-    """`shown`: the field of the result that is printed without --json."""
+    """`shown` is the field of the result that is printed without --json."""
     from dds.ledger.genesis import hash_of
     from dds.ledger_host.cluster import setup
     from dds.ledger_host.cluster.membership import ticket_text

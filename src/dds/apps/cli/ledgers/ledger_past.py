@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from dds.storage.ledger_state.ledger_home import LedgerHome
     from dds.wire.ledger_api import Head
 
-LINES_AT_ONCE: Final = 64  # of an archive, between two syncs
+LINES_AT_ONCE: Final = 64  # archive lines between two syncs
 
 
 def checkpoint(
@@ -151,7 +151,7 @@ def _ledger_home(home: Home) -> LedgerHome:
 
 
 def _known_hosts(home: Home, made: LedgerHome) -> set[bytes]:
-    """Whose heads this home believes: its ledger's, its own host's, and those that order blocks with it.
+    """List the hosts whose heads this home trusts: its ledger's, its own, and the other members of its host's cluster.
 
     Raises:
         InputError: it knows none.
@@ -188,7 +188,7 @@ async def _fetch(home: Home, made: LedgerHome, address: str, path: Path, report:
 def _begin(made: LedgerHome, path: Path, signers: set[bytes]) -> Head:
     """
     Raises:
-        FormatError, IntegrityError: no checkpoint, a damaged one, one of another ledger, or signed by nobody who is known.
+        FormatError, IntegrityError: the checkpoint is invalid, of another ledger, or not signed by a known host.
     """
     from dds.engines.checkpoints import begin_with, believed
     from dds.storage.ledger_state.checkpoint_file import CheckpointFile
@@ -212,7 +212,7 @@ def _begin(made: LedgerHome, path: Path, signers: set[bytes]) -> Head:
 
 
 async def _extend(desk: Desk, target: Archive) -> tuple[int, int]:
-    """Add what is new; the first height that was added, and the last that is there."""
+    """Append the new blocks, and return the first height added and the last height in the file."""
     from dds.apps.cli.ledgers.ledger_archive import archived_line
     from dds.apps.cli.ledgers.ledger_blocks import block_progress, blocks_to
     from dds.ledger.genesis import genesis_bytes
@@ -241,12 +241,12 @@ async def _extend(desk: Desk, target: Archive) -> tuple[int, int]:
 
 
 async def _beginning(client: LedgerClient, target: Archive, first_height: int) -> int:
-    """The first block of a new archive; where that is not the ledger's first, the state before it lies beside the file."""
+    """Choose a new archive's first block. Unless it is the ledger's first, save the preceding state beside the file."""
     from dds.ledger_client.checkpoints import fetch
     from dds.storage.ledger_state.checkpoint_file import CheckpointFile
     from dds.wire.ledger_checkpoint import HEAD_PART
 
-    if target.checkpoint.exists():  # somebody put it there to begin with, or an earlier call has
+    if target.checkpoint.exists():  # placed by the user as the starting point, or by an earlier call
         return client.past_head(CheckpointFile(target.checkpoint).part(HEAD_PART)).height + 1
     if first_height == 1:
         return 1
@@ -265,7 +265,7 @@ async def _by_block(client: LedgerClient, end: End, first: int, last: int) -> As
             height, rows = height + 1, []
         if event.height > last:
             break
-        if event.height == height:  # not one of before the first block, which is kept for what it ties together
+        if event.height == height:  # skip older events that were kept for their links
             rows.append(event)
     while height <= last:
         yield rows
@@ -274,7 +274,7 @@ async def _by_block(client: LedgerClient, end: End, first: int, last: int) -> As
 
 @contextmanager
 def part_progress(session: Session) -> Iterator[Callable[[int, int], None]]:
-    """How much of a checkpoint is there, on one line of a terminal."""
+    """Show the progress of a checkpoint download, on one terminal line."""
     if session.json or not sys.stderr.isatty():
         yield lambda _done, _all: None
         return

@@ -29,7 +29,7 @@ from dds.wire.ledger_api import BlockReply, Head
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """What came of it; no problems: everything holds."""
+    """The result of a replay. It passed if there are no problems."""
 
     height: int
     transactions: int
@@ -42,13 +42,13 @@ class Replayed:
 
 
 class Watch(Protocol):
-    """Looks on while transactions are applied."""
+    """Observes transactions as they are applied."""
 
     def before(self, state: State, tx: Tx, height: int) -> None:
-        """The transaction comes next; whatever this does to `state` is to be dropped again."""
+        """Called before a transaction. Any changes to `state` must be discarded."""
 
     def after(self, result: TxResult) -> None:
-        """What became of it."""
+        """Called with the transaction's outcome."""
 
 
 @dataclass(slots=True)
@@ -65,7 +65,7 @@ class Copy:
     entries: dict[bytes, bytes] = field(default_factory=dict)
     tree: BucketTree = field(default_factory=BucketTree)
     state: State = field(init=False)
-    began: int = 0  # the height that it began with
+    began: int = 0  # the height at which the replay started
 
     def __post_init__(self) -> None:
         self.time_ms = self.genesis.params.genesis_ms
@@ -77,7 +77,7 @@ class Copy:
     def at(
         cls, genesis: Genesis, head: Head, checkpoint: Checkpoint, parts: Iterable[Buckets], watch: Watch | None = None
     ) -> Copy:
-        """The ledger as a checkpoint has it, whose parts were checked."""
+        """Load the ledger from a checkpoint whose parts were verified."""
         copy = cls(genesis, watch)
         copy.entries.clear()
         buckets: dict[int, Sequence[Entry]] = {}
@@ -92,7 +92,7 @@ class Copy:
         return copy
 
     def apply(self, block: BlockReply) -> bool:
-        """The next block. False: it gave another root than its host said, and nothing more can be compared."""
+        """Apply the next block. Returns False if its root differs from the host's, after which nothing can be compared."""
         if block.height != self.height + 1 or block.time_ms < self.time_ms:
             self.problems.append(f"block {block.height} cannot follow {self.height}: its height or time is out of order")
             return False
@@ -158,7 +158,7 @@ async def replay(
     """Apply `blocks` on `genesis`, or on `copy`, and compare with what `head` says.
 
     Returns:
-        what was found; it never raises for a ledger that does not hold.
+        the findings; an invalid ledger never raises.
     """
     copy = copy or Copy(genesis)
     if hash_of(genesis) != head.genesis_hash:
@@ -175,7 +175,7 @@ async def replay(
 
 
 def found_in(copy: Copy) -> Replayed:
-    """What a copy came to, and whether its money adds up."""
+    """Summarize a replayed copy, and check that its money adds up."""
     copy.problems += check_state(copy.records())
     return Replayed(
         height=copy.height,

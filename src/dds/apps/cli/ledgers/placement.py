@@ -75,11 +75,11 @@ def explain(
         )
 
 
-# -- what is asked for ------------------------------------------------------------------------------------------------------
+# -- arguments --------------------------------------------------------------------------------------------------------------
 
 
 def _segments(session: Session, what: str) -> list[bytes]:
-    """Segment ids: the one named, or those of the content."""
+    """Return the named segment's id, or those of the named object."""
     if len(what) == ID_TEXT_CHARS:
         return [parse_id(what, "segment")]
     return [each.segment for each in _stats(session, whole_content(resolved(session, what)))]
@@ -99,7 +99,7 @@ def _derive_from_host(session: Session, segments: Sequence[bytes]) -> tuple[list
     """
     Raises:
         NotFoundError: the ledger has no such segment.
-        IntegrityError: its blocks do not hold.
+        IntegrityError: its blocks fail verification.
     """
     from dds.apps.cli.ledgers.ledger_blocks import block_progress, blocks_to, copy_before
     from dds.apps.cli.ledgers.placement_replay import DrawWatch
@@ -126,7 +126,7 @@ def _derive_from_host(session: Session, segments: Sequence[bytes]) -> tuple[list
 
 
 async def _height_before(desk: Desk, registered_epoch: int) -> int:
-    """The newest checkpoint of before the reservation of what was registered then; 0: none is."""
+    """Return the height of the newest checkpoint from before a segment registered then was reserved; 0 if there is none."""
     params = await desk.params()
     reserved_epoch = registered_epoch - params.reservation_epochs
     offers = (await desk.client.kept()).checkpoints
@@ -136,9 +136,9 @@ async def _height_before(desk: Desk, registered_epoch: int) -> int:
 def _derive_from_file(path: Path, segments: Sequence[bytes]) -> tuple[list[Derived], dict[bytes, str]]:
     """
     Raises:
-        InputError: not such a file.
+        InputError: the file is not a block export.
         NotFoundError: no block registers the segment.
-        IntegrityError: the blocks do not hold.
+        IntegrityError: the blocks fail verification.
     """
     from dds.apps.cli.ledgers.ledger_archive import Archive
     from dds.apps.cli.ledgers.placement_replay import DrawWatch, last_reservations
@@ -179,7 +179,7 @@ def _derived(copy: Copy, watch: object, segments: Sequence[bytes]) -> list[Deriv
 
 
 def _devnet_names(session: Session) -> dict[bytes, str]:
-    """How this home's devnet calls its nodes."""
+    """Return the node names of this home's devnet."""
     from dds.devnet.devnet import Devnet
 
     devnet = Devnet(session.open_home())
@@ -190,7 +190,7 @@ def _devnet_names(session: Session) -> dict[bytes, str]:
 
 
 def document(found: Derived, *, everyone: bool) -> dict[str, object]:
-    """For machines."""
+    """Build the JSON result."""
     from dds.placement.explain import explain as explain_drawing
 
     draws = []
@@ -211,7 +211,7 @@ def document(found: Derived, *, everyone: bool) -> dict[str, object]:
 
 
 def describe(found: Derived, names: dict[bytes, str], *, everyone: bool) -> str:
-    """For people: who holds it and why, then each draw."""
+    """Format the holders and why they were chosen, then each node selection."""
     held = [seat for seat in found.seats if seat.node is not None]
     verdict = f"re-derived: same {len(held)} nodes" if not found.problems else f"WRONG: {'; '.join(found.problems)}"
     parts = [f"segment {id_text(found.segment_id)}\n{verdict}", seat_table(found.seats, names)]
@@ -226,7 +226,7 @@ def seat_table(seats: Sequence[Seat], names: dict[bytes, str]) -> str:
 
 
 def draw_text(drawn: Drawn, names: dict[bytes, str], *, everyone: bool) -> str:
-    """One draw: what it went by, whom it chose, and of all others why not."""
+    """Format one node selection: its inputs, the chosen nodes, and why the others were not chosen."""
     from dds.placement.explain import explain as explain_drawing
 
     told = explain_drawing(drawn.drawing)
@@ -253,7 +253,7 @@ def _place_row(index: str, place: NodePlace, names: dict[bytes, str]) -> tuple[s
 
 
 def _others(told: Explanation, names: dict[bytes, str], *, everyone: bool) -> str:
-    """Those that were not drawn: each with its reason, or how many for each reason."""
+    """List the nodes that were not chosen, each with its reason or counted by reason."""
     from dds.placement.explain import TEXTS
 
     if everyone:
@@ -291,10 +291,10 @@ def _operator(label: str) -> str:
 
 
 def _explain_unpaid(session: Session, what: str) -> None:
-    """What nodes say of themselves: the draw was made by whoever put the content, with a seed that nobody else has.
+    """Show the holders as the nodes report them. The publisher selected them with a private seed.
 
     Raises:
-        InputError: a segment, of which nothing is known without its content.
+        InputError: a segment was given, and nothing is known about it without its object.
     """
     if len(what) == ID_TEXT_CHARS:
         raise InputError(

@@ -33,15 +33,15 @@ from dds.wire.ledger_api import BlockReply
 from dds.wire.receipts import open_receipt
 from dds.wire.seal import plain_name
 
-LINE_BYTES_MAX: Final = 64 << 20  # of an exported file: the first has the genesis, twice its bytes in hex
+LINE_BYTES_MAX: Final = 64 << 20  # the first line of an export has the genesis in hex, at twice its size
 Hex = Annotated[str, msgspec.Meta(pattern="^([0-9a-f][0-9a-f])*$")]
 
 
 @dataclass(frozen=True, slots=True)
 class Drawn:
-    """One draw for a segment."""
+    """One node selection for a segment."""
 
-    number: int  # 0: the reservation's; r: the r-th redraw
+    number: int  # 0 for the reservation's; r for the r-th later one
     height: int
     epoch: int
     indices: tuple[int, ...]
@@ -50,19 +50,19 @@ class Drawn:
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """One index of a segment: who holds it, and how that came about."""
+    """One index of a segment: its holder, and how it was chosen."""
 
     index: int
     node: NodeID | None
     state: str
     draw: int
     how: str
-    follows: bool = True  # from the draws
+    follows: bool = True  # whether the holder follows from the selections
 
 
 @dataclass(frozen=True, slots=True)
 class Derived:
-    """A segment's draws, and whether its assignments follow from them."""
+    """A segment's node selections, and whether its assignments follow from them."""
 
     segment_id: bytes
     segment: Segment
@@ -73,11 +73,11 @@ class Derived:
 
 @dataclass(slots=True)
 class DrawWatch:
-    """Keeps the draws of some segments while the ledger is applied. `wanted`: segment id -> the reservation it came of."""
+    """Records some segments' node selections during a replay. `wanted` maps each segment id to its reservation."""
 
     wanted: Mapping[bytes, bytes]
     draws: dict[bytes, list[Drawn]] = field(default_factory=dict)  # by segment id
-    _maybe: list[tuple[bytes, Drawn]] = field(default_factory=list)  # of the transaction that is being applied
+    _maybe: list[tuple[bytes, Drawn]] = field(default_factory=list)  # from the transaction being applied
 
     def before(self, state: State, tx: Tx, height: int) -> None:
         try:
@@ -123,7 +123,7 @@ class DrawWatch:
 
 
 def derive(copy: Copy, watch: DrawWatch, segment_id: bytes) -> Derived:
-    """Compare a segment's assignments in the ledger, which `copy` is at its end, with what the draws give.
+    """Compare a segment's assignments in the fully replayed `copy` with the result of its node selections.
 
     Raises:
         NotFoundError: the ledger has no such segment any more.
@@ -205,7 +205,7 @@ class Exported:
     def blocks(self) -> Iterator[BlockReply]:
         """
         Raises:
-            InputError: a line that is no block.
+            InputError: a line is not a block.
         """
         for line in self._lines():
             raws = tuple(bytes.fromhex(each.raw) for each in line.txs)
@@ -226,7 +226,7 @@ class Exported:
 
 
 def last_reservations(blocks: Iterable[BlockReply], network: str, wanted: Sequence[bytes]) -> dict[bytes, bytes]:
-    """By segment id the reservation that it came of last, of those registered in these blocks."""
+    """Map each segment registered in these blocks to its latest reservation."""
     found: dict[bytes, bytes] = {}
     for block in blocks:
         for raw, code in zip(block.txs, block.codes, strict=True):
@@ -244,7 +244,7 @@ def _registered(raw: bytes, network: str) -> list[tuple[bytes, bytes]]:
                 (body.segment_id, open_receipt(each, plain_name(network)).contract[:ID_BYTES]) for each in body.receipts[:1]
             ]
     except FormatError:
-        return []  # the replay will say so
+        return []  # the replay will report it
     match body:
         case RegisterSegments():
             return [(entry.segment_id, entry.reservation) for entry in body.segments]

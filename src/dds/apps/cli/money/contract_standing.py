@@ -26,22 +26,23 @@ class Paying:
     """One segment that a contract pays for."""
 
     segment: bytes
-    stripes: int  # of this contract
-    fragment_bytes: int  # of these stripes, all indices
-    rent: int  # an epoch, base units: the contract's share
+    stripes: int  # the stripes that this contract pays for
+    fragment_bytes: int  # for these stripes, over all indices
+    rent: int  # the contract's share per epoch, in base units
     price: int
     prepaid: int
     reserve: int
     end_epoch: int
     in_grace: bool = False  # its term is over, and the reserve pays until `end_epoch`
-    sealed_bytes: int = 0  # of `fragment_bytes`: sealed because this contract asks
+    sealed_bytes: int = 0  # the part of `fragment_bytes` that is sealed at this contract's request
     released: bool = False  # by a removal or a compaction: nothing needs it, and its rent ends at `end_epoch`
 
 
 @dataclass(frozen=True, slots=True)
 class ContractStanding:
-    """A contract as of now. `outlook`: what the ledger will renew of it by itself; None where it does not do that. `unnamed`:
-    how many segments it pays for that could not be found by name, and `unnamed_rent` what they cost an epoch, about."""
+    """A contract's current state. `outlook` is the ledger's renewal forecast, or None if it does not renew. `unnamed` counts
+    the segments that could not be identified, and `unnamed_rent` estimates their rent per epoch.
+    """
 
     contract: bytes
     record: Contract
@@ -50,8 +51,8 @@ class ContractStanding:
     outlook: Outlook | None = None
     unnamed: int = 0
     unnamed_rent: int = 0
-    endowment: int = 0  # the money in it
-    price: int = 0  # per MiB-epoch, of today
+    endowment: int = 0  # its endowment's balance
+    price: int = 0  # today's price per MiB-epoch
 
     @property
     def rent(self) -> int:
@@ -59,7 +60,7 @@ class ContractStanding:
 
     @property
     def free(self) -> int:
-        """Of the escrow: what no open reservation has a claim on."""
+        """The part of the escrow that no open reservation claims."""
         return self.record.escrow - self.record.reserved
 
     @property
@@ -68,17 +69,17 @@ class ContractStanding:
 
     @property
     def released(self) -> int:
-        """How many of its segments are."""
+        """The number of its segments that are released."""
         return sum(item.released for item in self.paying)
 
     @property
     def first_end(self) -> int | None:
-        """The epoch before which the first of its segments ends, leaving out the released ones; None: it has no others."""
+        """The epoch before which its first unreleased segment ends; None if all are released."""
         return min((item.end_epoch for item in self.paying if not item.released), default=None)
 
     @property
     def renewed_until(self) -> int | None:
-        """About the epoch in which the first of its segments ends for good; None: that is when its paid time is over."""
+        """Roughly when its first segment ends after all renewals; None if renewals add nothing."""
         end = None if self.outlook is None else self.outlook.first_end
         return end if end is not None and end > (self.first_end or self.epoch) else None
 
@@ -89,7 +90,7 @@ class ContractStanding:
 
 
 async def standings_of(desk: Desk, contracts: Sequence[tuple[bytes, Contract]]) -> list[ContractStanding]:
-    """The contracts with all that they pay for in the ledger's epoch, or now, where the ledger had nothing to do since."""
+    """Read the contracts and their segments as of the ledger's epoch, or the clock's if the ledger has been idle since."""
     from dds.storage.disk.clock import wall_clock_ms
 
     epoch = (await desk.client.head()).epoch
@@ -107,7 +108,7 @@ async def standings_of(desk: Desk, contracts: Sequence[tuple[bytes, Contract]]) 
 
 
 async def _noted_segments(desk: Desk, publishers: set[bytes]) -> dict[bytes, Segment]:
-    """What the home's catalog names, as the ledger has it; the home pays from its own contracts only."""
+    """Read the ledger entries of the segments in the home's catalog. The home pays only from its own contracts."""
     import asyncio
 
     from dds.storage.client_state.catalog import Catalog
@@ -171,7 +172,7 @@ def _paid_by(contract: bytes, segments: Mapping[bytes, Segment]) -> dict[bytes, 
 
 
 def paying(contract: bytes, segments: Sequence[tuple[bytes, Segment | None]], epoch: int) -> tuple[Paying, ...]:
-    """Those that `contract` pays for in `epoch` or later, in the order given."""
+    """List the segments that `contract` pays for in `epoch` or later, in the given order."""
     from dds.ledger.records import Course
     from dds.ledger.rent import sponsored_bytes
 
@@ -197,7 +198,7 @@ def paying(contract: bytes, segments: Sequence[tuple[bytes, Segment | None]], ep
 
 
 def rent_share(segment: Segment, sponsor: SponsorEntry, epoch: int) -> int:
-    """What a sponsor pays for `epoch` when every node passes, ceiled: those who sponsor a stripe then split its rent."""
+    """Return a sponsor's rent for `epoch` if every node passes, rounded up. A stripe's sponsors split its rent."""
     from dds.ledger.rent import shapes
 
     others = [each for each in segment.sponsors if each.start_epoch <= epoch < each.end_epoch]

@@ -52,11 +52,11 @@ class Estimate:
     epochs: int
     price: int
     reference: int
-    prices: dict[str, int]  # of every lane, by its name
+    prices: dict[str, int]  # by lane name
     quote: Quote
 
     def gib_month(self, params: Params) -> int:
-        """All that is due for a GiB of content and 30 days at this rate."""
+        """The total cost of one GiB of content for 30 days at this rate."""
         return -(-self.quote.total * GIB * month_epochs(params) // (self.size * self.epochs))
 
 
@@ -166,19 +166,19 @@ def quote(
 
 
 def lane_names() -> dict[str, str]:
-    """By storing role, how people call its part of the market."""
+    """Return the display name of each storage role's market lane."""
     from dds.ledger.rules.market import LANE_NAMES
 
     return LANE_NAMES
 
 
 def lanes_of(node: Node) -> list[str]:
-    """The parts of the market that a node's ask stands in."""
+    """Return the market lanes in which a node's ask is listed."""
     return [name for role, name in lane_names().items() if role in node.roles]
 
 
 def is_offer(node: Node) -> bool:
-    """Whether a draw may choose it: it stores, is active, and has room."""
+    """Return whether the node can be selected: it stores, is active, and has space."""
     from dds.ledger.records import NodeStatus
 
     stores = "ssn" in node.roles or "asn" in node.roles
@@ -186,7 +186,7 @@ def is_offer(node: Node) -> bool:
 
 
 async def offers_among(desk: Desk, nodes: list[Node]) -> list[Node]:
-    """Those that a draw may choose and that are not offline."""
+    """List the nodes that can be selected and are not offline."""
     from dds.ledger.records import STANDINGS, number_key
     from dds.ledger.rules.standing import is_offline
 

@@ -359,7 +359,7 @@ def node_table(nodes: list[Node], scores: list[str], vetting: list[str]) -> str:
 
 
 def _fix_price(session: Session, node_id: bytes) -> None:
-    """If it is this home's node, which would otherwise go back to following its free space."""
+    """Fix the price in node.toml if this is the home's node, whose ask would otherwise follow its free space again."""
     from dataclasses import replace
 
     from dds.storage.homes.home import load_node_config, write_node_config
@@ -374,7 +374,7 @@ def _fix_price(session: Session, node_id: bytes) -> None:
 
 
 def price_now(chain: Chain, roles: Sequence[str]) -> int:
-    """What a node of these roles sells at now: in the cheaper of its lanes, so that it is drawn in each."""
+    """Return the current price for a node with these roles: that of its cheaper lane, so that it is selected in both."""
     from dds.ledger.records import LANES
 
     return min(chain.lane(role).price for role in ([each for each in LANES if each in roles] or LANES[:1]))

@@ -47,7 +47,7 @@ class Holdings:
     unbonding: int
     pools: int  # of its nodes, free and locked
     tiering_budget: int = 0  # not in the total
-    sponsorships: tuple[ReadSponsorship, ...] = ()  # of reads; not in the total
+    sponsorships: tuple[ReadSponsorship, ...] = ()  # sponsored reads; not in the total
 
     @property
     def total(self) -> int:
@@ -213,13 +213,15 @@ def withdraw(
     units = None if amount is None else positive_tokens(amount)
 
     async def work(desk: Desk) -> None:
-        if units is None and (done := await desk.left(lambda body: isinstance(body, Withdraw))):  # and not the next step
+        if units is None and (
+            done := await desk.left(lambda body: isinstance(body, Withdraw))
+        ):  # finish it; do not start the next step
             taken = credited(done, desk.key.public)
             told(session, done, f"withdrew {format_tokens(taken)}", taken=taken)
             return
         found = await desk.client.find(DEPOSITS, desk.key.public) or DepositEntry()
         if units is None and found.leaving:
-            try:  # the ledger says whether it is time: on one where nothing happens, the last block is of an epoch long past
+            try:  # let the ledger decide whether it is due: an idle ledger's last block may be many epochs old
                 done = await desk.send(Withdraw())
             except LedgerRefused as refusal:
                 if refusal.refusal != "too-early":
@@ -289,7 +291,7 @@ def grant(
 def positive_tokens(text: str) -> int:
     """
     Raises:
-        InputError: not an amount, or nothing.
+        InputError: the amount is invalid or zero.
     """
     units = parse_tokens(text)
     if units == 0:
@@ -298,7 +300,7 @@ def positive_tokens(text: str) -> int:
 
 
 async def holdings(desk: Desk, account: bytes) -> Holdings:
-    """What the ledger has in this account's name."""
+    """Read everything that the ledger holds for this account."""
     from dds.ledger.records import ACCOUNTS, CONTRACTS, DEPOSITS, NODES, OPERATORS, number_key
 
     client = desk.client

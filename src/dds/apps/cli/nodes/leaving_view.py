@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome
     from dds.storage.node_state.leaving_notes import LeavingNotes
 
-ASKED_EPOCHS: Final = 3  # after the last share went: witnesses may still ask for it, and be told secrets
+ASKED_EPOCHS: Final = 3  # after the last handover, witnesses may still audit the share and reveal secrets
 
 
 @dataclass(frozen=True, slots=True)
 class LeavingView:
-    """One look. `stake`: None where nobody pays the node."""
+    """A snapshot of a graceful exit. `stake` is None for an unpaid node."""
 
     is_leaving: bool
     is_running: bool
@@ -36,14 +36,14 @@ class LeavingView:
 
     @property
     def shares(self) -> int | None:
-        """Left here; None: nobody knows yet."""
+        """The number of shares left here; None if not known yet."""
         if self.stake is not None:
             return self.stake.node.assignments
         return None if self.notes is None else self.notes.left
 
     @property
     def is_empty(self) -> bool:
-        """Everything is handed over, and the node has noted it."""
+        """Whether the node has recorded that everything is handed over."""
         return self.is_leaving and self.notes is not None and self.notes.empty_epoch >= 0
 
     @property
@@ -54,7 +54,7 @@ class LeavingView:
 
     @property
     def progress(self) -> str:
-        """One line."""
+        """Format the progress as one line."""
         notes = self.notes
         if not self.is_leaving:
             return "no exit is in progress"
@@ -96,7 +96,7 @@ class Stake:
 
     node: Node
     operator: Operator
-    others: int  # nodes of the operator that have promised something, or have a pool
+    others: int  # the operator's other nodes that have obligations or a pool
     params: Params
     epoch: int
 
@@ -125,7 +125,9 @@ class Stake:
         }
 
     def steps(self, command: Callable[[str], str]) -> list[str]:
-        """What the operator does, in order, as far as the ledger allows it now. `command`: as he types it."""
+        """List the operator's next steps, as far as the ledger allows them now. `command` formats a command for the
+        operator.
+        """
         node, operator, said = self.node, self.operator, []
         if node.pool_free:
             said.append(f"withdraw the free collateral: {command(f'stake drain {node.number} all')}")
@@ -179,7 +181,7 @@ def look(session: Session, config: NodeConfig, files: NodeHome, *, is_running: b
 
 
 def _typed_by(desk: Desk, operator: bytes) -> Callable[[str], str]:
-    """How the operator types a command: with the wallet that is his, or elsewhere if this home has not his key."""
+    """Return a formatter for the operator's commands: with the right wallet, or for another machine if this home lacks it."""
     from dds.apps.cli.common.ledger_session import wallet_file, wallets
     from dds.primitives.errors import DDSError
     from dds.primitives.ids import id_text

@@ -84,12 +84,12 @@ def earnings(
 
 @dataclass(frozen=True, slots=True)
 class Storing:
-    """What the ledger paid for what the node stores, in base units."""
+    """The ledger's payments to the node, in base units."""
 
     pay: int = 0
     subsidy: int = 0
     withheld: int = 0
-    slashed: int = 0  # of the node's collateral and, for what it did, of its operator's bond
+    slashed: int = 0  # from the node's collateral and, for its offences, from its operator's bond
     node: str = ""  # its NodeID
     witnessing: int = 0  # for its reports, from the treasury
 
@@ -105,7 +105,7 @@ class Storing:
 
 
 def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: bool) -> Storing | None:
-    """From the ledger's events; None: it cannot be asked, or does not know the node."""
+    """Total the ledger's events; None if the ledger is unreachable or does not know the node."""
     from dds.ledger.records import NUMBERS
     from dds.storage.homes.keyfile import load_key
 
@@ -134,7 +134,7 @@ def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: 
 
 
 async def _collect(desk: Desk, key: SigningKey, number: int) -> None:
-    """Have the ledger pay for all epochs that are judged. Under rules 1 that pays all who hold what this node holds."""
+    """Have the ledger pay out all judged epochs. Under rules 1 this also pays the other holders of the node's segments."""
     from dds.ledger.records import EARNINGS, SEGMENTS, number_key
     from dds.wire.ledger import BATCH_MAX, CollectPay, Settle
 

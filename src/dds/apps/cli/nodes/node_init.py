@@ -15,7 +15,7 @@ from dds.primitives.ids import id_text
 if TYPE_CHECKING:
     from dds.storage.homes.home import Home, NodeConfig, Role
 
-_KEYS: Final = {  # of node.toml, where an option is called otherwise
+_KEYS: Final = {  # node.toml keys whose option has another name
     "capacity": "capacity_bytes",
     "upload": "upload_bytes_per_s",
     "download": "download_bytes_per_s",
@@ -96,7 +96,7 @@ def init(
     named = known.ledger if ledger is None else ledger
     usual = ("ssn", "witness") if named else ("ssn",)  # without witnesses nobody's proofs are judged, and nobody is paid
     roles = cast("tuple[Role, ...]", tuple(role or usual))  # checked when it is written
-    paid_by = named if ledger is not None or set(roles) != {"origin"} else ""  # an origin serves its owner: nobody pays it
+    paid_by = named if ledger is not None or set(roles) != {"origin"} else ""  # an origin serves its owner and is not paid
     is_homes = paid_by in known.ledger_access.hosts
     free = iter(free_ports((not port) + (not dht_port)))
     config = NodeConfig(
@@ -143,15 +143,15 @@ def init(
 
 
 def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
-    """Connect a home that knows nobody of its node's network yet: the node is asked first, then whom it asks.
+    """Connect a home that has no peers on its node's network yet, to the node and then to the node's bootstrap nodes.
 
     Returns:
-        whether it was; a home that is connected already stays as it is.
+        whether it was connected now. A home that is already connected is left unchanged.
     """
     from dds.protocol.addresses import is_wildcard
     from dds.storage.homes.home import BOOTSTRAP_COUNT_MAX, ClientConfig, write_client_config
 
-    if not (config.port and config.dht_port):  # laid out by an earlier release, and never started
+    if not (config.port and config.dht_port):  # created by an earlier release, and never started
         return False
     known = home.client_config() if home.config_file.exists() else None
     if known is not None and (known.network != config.network or known.bootstrap or known.lan):
@@ -173,7 +173,7 @@ def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
 
 
 def dialled_host(host: str) -> str:
-    """Where others dial a server that is bound to `host`."""
+    """Return the address at which others dial a server bound to `host`."""
     from dds.protocol.addresses import is_wildcard
     from dds.transport.interfaces import interface_addresses
 
@@ -181,7 +181,7 @@ def dialled_host(host: str) -> str:
 
 
 def local_address(host: str, port: int) -> str:
-    """Where this machine dials a server that is bound to `host`."""
+    """Return the address at which this machine dials a server bound to `host`."""
     from dds.protocol.addresses import is_wildcard
     from dds.wire.discovery import format_address
 
@@ -189,7 +189,7 @@ def local_address(host: str, port: int) -> str:
 
 
 def _subnet(host: str, advertised: Sequence[str]) -> str:
-    """By the first address that says something of where the node stands."""
+    """Derive the subnet from the first address that identifies the node's location."""
     from dds.placement.subnet import subnet_of
     from dds.storage.homes.home import parse_host_port
 

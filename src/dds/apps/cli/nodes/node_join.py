@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig
 
 TIB: Final = GIB << 10
-POOL_STEP: Final = TOKEN // 100  # the collateral that is proposed is a multiple of it
+POOL_STEP: Final = TOKEN // 100  # the proposed collateral is a multiple of this
 
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What the operator asks and stakes; None: what fits."""
+    """The operator's price and stake. None selects the default."""
 
     bond: str | None = None
     pool: str | None = None
@@ -83,8 +83,8 @@ def join(
 def join_ledger(session: Session, terms: Terms) -> NodeStanding:
     """
     Raises:
-        ConfigError: there is no node, or none that is to be paid.
-        LedgerRefused: the operator has not enough money, or the rules say no.
+        ConfigError: there is no node, or it is not a paid one.
+        LedgerRefused: the operator has too little money, or the rules refuse.
     """
     from dds.storage.homes.home import write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
@@ -114,7 +114,7 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
 
 
 async def _with_asking_range(desk: Desk, config: NodeConfig, terms: Terms) -> NodeConfig:
-    """None for a fixed price, else that of node.toml or the default one."""
+    """Set the asking range: none for a fixed price, otherwise that of node.toml or the default."""
     from dds.ledger.records import NODES, NodeStatus, number_key
     from dds.protocol.asking import default_range
 
@@ -138,7 +138,7 @@ async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Term
     from dds.wire.ledger import CONSENT_TAG, REGIONS_MAX, Bond, RegisterNode
 
     if await desk.left(lambda body: isinstance(body, RegisterNode) and body.node_id == key.public):
-        return  # what it stands on was staked before that was sent: not a second time
+        return  # the stake was paid before that was sent, so do not pay it again
     params, chain = await desk.params(), await desk.chain()
     roles = sorted(set(config.roles))
     price = parse_price(terms.ask, params) if terms.ask is not None else config.ask_price_min or price_now(chain, roles)
@@ -172,12 +172,12 @@ async def _register(desk: Desk, config: NodeConfig, key: SigningKey, terms: Term
 
 
 def bond_needed(params: Params, offered: int) -> int:
-    """For so many bytes of one operator: below it the weight of its nodes shrinks."""
+    """Return the bond for this many bytes of one operator. With less, its nodes' selection weight shrinks."""
     return max(params.bond_min, mul_div_ceil(offered, params.bond_need_per_tib, TIB))
 
 
 def pool_needed(params: Params, capacity_bytes: int, price: int) -> int:
-    """Collateral for a node that is full, were it drawn at the highest price that can come."""
+    """Return the collateral for a full node at the highest possible price."""
     from dds.ledger import rent
 
     return -(-rent.collateral(params, capacity_bytes, price * params.price_ceiling_multiple) // POOL_STEP) * POOL_STEP

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome
     from dds.storage.node_state.leaving_notes import LeavingFiles
 
-LOOK_S: Final = 1.0  # between looks while the command waits
+LOOK_S: Final = 1.0  # polling interval while the command waits
 
 
 def leave(
@@ -60,7 +60,7 @@ def leave(
 
 @dataclass(frozen=True, slots=True)
 class _Leaving:
-    """Of one node."""
+    """The graceful exit of one node."""
 
     session: Session
     node: NodeHome
@@ -78,7 +78,7 @@ class _Leaving:
         return look(self.session, self.config, self.node, is_running=bool(processes.find([self.node.root])))
 
     def cancel(self) -> None:
-        """Without asking the ledger: the node tells it."""
+        """Cancel the exit locally. The node then updates the ledger."""
         was_leaving = self.files.cancel()
         text = (
             "exit cancelled; a running node accepts new data again within seconds"
@@ -88,17 +88,17 @@ class _Leaving:
         self.session.result({"leaving": False, "was_leaving": was_leaving}, text)
 
     def begin(self, *, yes: bool) -> None:
-        """Say so, once."""
+        """Request the exit, unless it was requested already."""
         if not self.files.is_wished():
             if not yes:
                 _ask(self.session, self.look().holding)
             self.files.wish()
 
     def follow(self) -> LeavingView:
-        """Until nothing is left.
+        """Show progress until no share is left.
 
         Raises:
-            UnavailableError: the node does not run, or is to stay after all.
+            UnavailableError: the node is not running, or the exit was cancelled.
         """
         found, said = self.look(), ""
         while not found.is_empty:
@@ -125,7 +125,7 @@ class _Leaving:
 def _ask(session: Session, holding: str) -> None:
     """
     Raises:
-        InputError: nobody is there to ask.
+        InputError: there is no terminal to ask.
         typer.Abort: the answer was no.
     """
     if session.json or not sys.stdin.isatty():

@@ -80,7 +80,7 @@ def lost(
 
 
 def check_store_of(files: NodeHome, config: NodeConfig, health: dict[str, Any] | None) -> Iterator[Check]:
-    """Only problems: the store is missing or is another one, it lacks paid shares, or a declared loss is not dealt with yet."""
+    """Report only problems: a missing or swapped store, missing paid shares, or a declared loss that is not resolved yet."""
     from dds.storage.fragments.store_identity import HINT, check_store
     from dds.storage.node_state.loss_decision import LostWord, read_lost_word
 

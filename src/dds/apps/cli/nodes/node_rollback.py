@@ -48,7 +48,7 @@ def rollback(
 
 
 def check_rollback(root: Path, health: Mapping[str, Any]) -> Check | None:
-    """The alarm of the node in `root`, running or not. `health`: what it says of itself, if it runs."""
+    """Check the rollback alarm of the node in `root`. `health` is its health report, if it is running."""
     from dds.runtime.dates import date_text
     from dds.storage.node_state.head_file import HeadFile
 

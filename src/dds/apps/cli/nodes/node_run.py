@@ -39,7 +39,7 @@ def run(
 
 
 def _join(session: Session, wallet: str | None, *, yes: bool) -> None:
-    """What keeps it from joining does not keep it from running: what it holds must stay served, whatever its ledger does."""
+    """Try to join. A failure does not stop the node, which must keep serving its data whatever its ledger does."""
     from dds.apps.cli.nodes.node_join import Terms, join_ledger
 
     try:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, Role
 
 WITNESS: Final = "witness"
-WITNESS_ENDS_EPOCHS: Final = 3  # what it said of an epoch is complete with the secret that it tells two epochs later
+WITNESS_ENDS_EPOCHS: Final = 3  # a witness completes its report on an epoch by revealing a secret two epochs later
 
 
 def set_node(
@@ -127,7 +127,7 @@ async def _with_range(desk: Desk, config: NodeConfig, price_min: str, price_max:
 
 
 async def _on_ledger(desk: Desk, key: SigningKey, config: NodeConfig, price: str | None, term: str | None) -> Node | None:
-    """Make the ledger say what `config` says, and the ask what was asked for; None: it does not know the node."""
+    """Update the ledger from `config` and the requested ask. Returns None if the ledger does not know the node."""
     from dds.ledger.records import NODES, NUMBERS, number_key
     from dds.protocol.asking import next_price
     from dds.wire.ledger import SetAsk, SetRoles
@@ -146,7 +146,7 @@ async def _on_ledger(desk: Desk, key: SigningKey, config: NodeConfig, price: str
         config.capacity_bytes,
         node.term_epochs_max if term is None else parse_span(term, params),
     )
-    stops_storing = STORAGE_ROLES.isdisjoint(roles)  # then it may offer less than a storing node must, and not before
+    stops_storing = STORAGE_ROLES.isdisjoint(roles)  # only then may it offer less than a storage node's minimum
     if stops_storing and roles != list(node.roles):
         await desk.send(SetRoles(node.number, list(roles)), key)
     if (ask.ask_price, ask.capacity_bytes, ask.term_epochs_max) != (node.ask_price, node.capacity_bytes, node.term_epochs_max):

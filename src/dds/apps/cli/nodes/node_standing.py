@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig
 
 JOIN_CHECKED: Final = "network join INVITATION --node"  # unlike `node join`, it checks reachability before it stakes
-STOPPING: Final = frozenset({"ledger", "witnesses"})  # checks that fail where nothing is paid, whatever the node holds
+STOPPING: Final = frozenset({"ledger", "witnesses"})  # checks whose failure stops all pay, whatever the node holds
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStanding:
-    """What the ledger says of one node."""
+    """One node's standing on the ledger."""
 
     params: Params
     node: Node | None = None  # None: it is not registered
@@ -34,12 +34,12 @@ class NodeStanding:
 
     @property
     def missing(self) -> list[Check]:
-        """What keeps it from earning, or from being given anything new."""
+        """The problems that keep it from earning or from getting new data."""
         return [check for check in self.checks if check.grade == "fail"]
 
     @property
     def earns(self) -> bool:
-        """For what it holds; whether it is given more is another matter."""
+        """Whether it is paid for what it holds, regardless of whether it gets more."""
         return self._passed > 0 and self._missed == 0 and self._holds > 0 and not self._stopped
 
     @property
@@ -65,7 +65,7 @@ class NodeStanding:
         return any(check.name in STOPPING for check in self.missing)
 
     def text(self) -> str:
-        """Whether it earns, or what that waits for."""
+        """Say whether it earns, or what it is waiting for."""
         if self._stopped or (self.missing and not self._holds):
             return "no: " + "; ".join(check.found for check in self.missing)
         if not self._holds and self._leaves:
@@ -80,7 +80,7 @@ class NodeStanding:
         return f"yes: the node holds {shares} and has passed {self._passed:,} audits"
 
     def to_do(self) -> list[str]:
-        """One command or piece of advice for each thing that is missing."""
+        """Return one command or piece of advice for each problem."""
         return [check.todo for check in self.missing if check.todo]
 
     def to_dict(self) -> dict[str, object]:
@@ -122,7 +122,7 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
 
 
 def offered_bytes(nodes: Iterable[Node | None]) -> int:
-    """What an operator's active storing nodes declare together: its bond stands for all of it."""
+    """Sum the declared capacity of an operator's active storage nodes, all of which its bond must cover."""
     from dds.ledger.records import NodeStatus
 
     return sum(
@@ -133,7 +133,7 @@ def offered_bytes(nodes: Iterable[Node | None]) -> int:
 
 
 def check_witnesses(node: Node, committee: int) -> Check:
-    """Whether anybody judges proofs: without a verdict no epoch is paid."""
+    """Check that witnesses judge proofs: no epoch is paid without a verdict."""
     if committee:
         return Check("witnesses", "ok", f"{committee} on this epoch's committee")
     if "witness" in node.roles:
@@ -143,7 +143,7 @@ def check_witnesses(node: Node, committee: int) -> Check:
 
 
 def check_offer(node: Node, config: NodeConfig) -> list[Check]:
-    """Where the ledger and node.toml say different things."""
+    """Report differences between the ledger and node.toml."""
     checks = []
     roles = sorted(set(config.roles))
     if roles != list(node.roles):
@@ -159,6 +159,6 @@ def check_offer(node: Node, config: NodeConfig) -> list[Check]:
 
 
 def tell_missing(session: Session, found: NodeStanding) -> None:
-    """The next steps, on standard error."""
+    """Print the next steps on standard error."""
     for step in found.to_do():
         session.say(f"next: {command_hint(step.removeprefix('dds '), session) if step.startswith('dds ') else step}")

@@ -92,7 +92,7 @@ def _ask(network: str, node: NodeID, address: str) -> dict[str, object]:
 
 
 def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
-    """On the ledger that pays it; one that cannot be asked is what is missing."""
+    """Read the standing on the ledger that pays the node. An unreachable ledger is reported as the problem."""
     from dds.ledger.params import Params
     from dds.ledger_client.client import open_ledger
     from dds.runtime.tasks import within
@@ -114,7 +114,7 @@ def _standing(config: NodeConfig, node_id: bytes) -> NodeStanding:
 
 
 def _jobs(session: Session, network: str) -> list[dict[str, Any]]:
-    """What the origin daemon has taken over, as it tells its own home."""
+    """Return the origin daemon's jobs, which it reports only to its own home."""
     import msgspec
 
     from dds.client.write.origin_client import OriginClient
@@ -160,7 +160,7 @@ def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def _kept(health: dict[str, Any]) -> list[str]:
-    """Why the node keeps what the ledger pays it for no longer."""
+    """Explain why the node keeps shares that the ledger no longer pays for."""
     kept = health.get("kept", {})
     lines = []
     if size := kept.get("unreplaced_bytes"):
@@ -171,7 +171,7 @@ def _kept(health: dict[str, Any]) -> list[str]:
 
 
 def _to_know(health: dict[str, Any], session: Session) -> list[str]:
-    """What its operator has said, or has yet to say."""
+    """List the problems that need the operator's attention, and any graceful exit."""
     lines = [f"{'problem':<10} {each['found']}; {each['todo']}" for each in health.get("problems", ())]
     if leaving := health.get("leaving"):
         how = command_hint("node leave --status", session)

@@ -13,12 +13,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    capacity_bytes_min: int = GIB  # of a node that stores
+    capacity_bytes_min: int = GIB  # for a storage node
     bandwidth_bytes_per_s_min: int = MIB  # each way
 
 
 def requirements_of(params: Params | None) -> Requirements:
-    """None: no ledger, or one that cannot be asked."""
+    """Pass None if there is no ledger, or it is unreachable."""
     if params is None:
         return Requirements()
     from dds.ledger.requirements import requirements

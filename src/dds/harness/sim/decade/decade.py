@@ -36,7 +36,7 @@ class Report:
     broken: str
     epoch: int
     samples: tuple[Sample, ...]
-    fewest: dict[Shape, int]  # shares that a funded segment ever had
+    fewest: dict[Shape, int]  # the fewest shares that a funded segment ever had
     counts: Counter[str]
     refusals: Counter[str]
     unfindable_epochs_max: int

@@ -1,6 +1,6 @@
 """Honest operators and their nodes: outages, deaths and replacements, asks that follow the market, and collecting pay.
 
-Nobody tidies up. An operator brings a new node for a dead one, and never retires the dead one on the ledger.
+An operator replaces a dead node, but never retires the dead one on the ledger.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class Operators:
     # -- disasters ----------------------------------------------------------------------------------------------------------
 
     def lose_region(self) -> None:
-        """All of its nodes at once, with their disks."""
+        """Destroy all of a region's nodes at once, with their disks."""
         region = self.network.rng.choice(sorted({host.region for host in self.living}))
         self._moved[region] = f"region-{rates.REGIONS}"
         for host in [host for host in self.living if host.region == region]:
@@ -150,7 +150,7 @@ class Operators:
             self._die(host)
 
     def report_rollback(self) -> None:
-        """After a restore. Nodes that joined since the backup register again."""
+        """Tell the nodes of a restore. Those that joined since the backup register again."""
         network = self.network
         known = network.ledger.chain.nodes
         for host in [network.hosts.pop(number) for number in sorted(network.hosts) if number >= known]:
@@ -175,7 +175,7 @@ class Operators:
                 self.network.send(host.key, SetAsk(host.number, self._ask(), CAPACITY_BYTES, TERM_EPOCHS_MAX))
 
     def collect_pay(self) -> None:
-        """How often it is collected does not change the sum."""
+        """Collect the nodes' pay. The frequency does not change the total."""
         dead, self._uncollected = self._uncollected, []
         for host in (*self.living, *dead):
             if host.number >= 0 and self.network.ledger.find(EARNINGS, number_key(host.number)) is not None:

@@ -49,7 +49,7 @@ class Repairs:
             )
 
     def _repair(self, repairer: Host, stored: Stored) -> str:
-        """Why the segment is not healthy afterwards; empty if it is."""
+        """Repair a segment. Returns why it is still not healthy, or ""."""
         network, answers, known = self.network, Answers.of(stored), self.checkers.assigned(stored.segment_id)
         assert known is not None, "it is due"
         if len(stored.indices(online=True)) < stored.k:

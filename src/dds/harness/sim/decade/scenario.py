@@ -20,14 +20,14 @@ MONTH_EPOCHS: Final = 30 * DAY_EPOCHS
 NODES_PER_OPERATOR: Final = 4
 REGIONS: Final = 6
 WITNESSES: Final = 12  # operators whose first node is a witness too
-LIFE_EPOCHS: Final = EPOCHS_PER_YEAR  # of a node, on average; it dies without notice
-REPLACED_EPOCHS_MAX: Final = 2 * WEEK_EPOCHS  # until its operator brings a new one
-OUTAGE_EVERY_EPOCHS: Final = MONTH_EPOCHS  # of a node, on average
-OUTAGE_EPOCHS: Final = 3  # on average
+LIFE_EPOCHS: Final = EPOCHS_PER_YEAR  # a node's mean lifetime; it dies without notice
+REPLACED_EPOCHS_MAX: Final = 2 * WEEK_EPOCHS  # until its operator replaces it
+OUTAGE_EVERY_EPOCHS: Final = MONTH_EPOCHS  # mean time between a node's outages
+OUTAGE_EPOCHS: Final = 3  # mean length of an outage
 LONG_OUTAGE_CHANCE: Final = 0.03  # that an outage lasts days instead
 LONG_OUTAGE_EPOCHS_MAX: Final = 5 * DAY_EPOCHS
 BACKUP_AGE_EPOCHS: Final = DAY_EPOCHS
-ASK_SPREAD: Final = 0.05  # each ask is within so much of the market's level
+ASK_SPREAD: Final = 0.05  # each ask is within this fraction of the market's level
 
 # (fraction of the run, log2 of the market's level); straight lines in between
 LEVELS: Final = ((0.0, 0), (0.1, 0), (0.25, 2), (0.35, 2), (0.5, 0), (0.65, -2), (0.75, -2), (0.9, 0), (1.0, 0))
@@ -36,7 +36,7 @@ REGION_LOST: Final = "region lost"
 WITNESSES_LOST: Final = "half the witnesses lost"
 LEDGER_RESTORED: Final = "ledger restored"
 EVENTS: Final = {PUBLISHERS_GONE: 0.05, REGION_LOST: 0.28, WITNESSES_LOST: 0.47, LEDGER_RESTORED: 0.7}
-ROUNDS_MIN: Final = 40  # of asks, puts and samples in a run; they are weekly where that gives more
+ROUNDS_MIN: Final = 40  # rounds of asks, puts and samples per run; weekly if that gives more
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""What nodes do about shares that the ledger does not assign to them: take them up again, or garbage-collect them.
+"""What nodes do about shares that the ledger does not assign to them: reclaim them, or garbage-collect them.
 
 The product decides what may be deleted (`protocol/garbage_collection.py`, `protocol/rollback.py`). Nodes check once a day.
 """
@@ -22,7 +22,7 @@ TRASH_EPOCHS: Final = WEEK_EPOCHS  # the default of `trash_window_s`
 
 @dataclass(slots=True)
 class Unassigned:
-    """Since which epochs a share has been so."""
+    """The epochs since which a share has been unassigned."""
 
     since: int
     ended: int | None = None

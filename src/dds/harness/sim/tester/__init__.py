@@ -1,1 +1,1 @@
-"""The fault tester: users' commands and faults, drawn by a seed, on the real product (docs/fault-tester.md)."""
+"""The fault tester: users' commands and faults, chosen by a seed, on the real product (docs/fault-tester.md)."""

@@ -35,7 +35,7 @@ class Server:
 
 
 class Buckets:
-    """Of one user. `term`: what every server is started with."""
+    """One user's buckets. Every server is started with `term`."""
 
     def __init__(self, users: Users, user: User, term: str) -> None:
         self._users, self._world, self._random, self._user, self.term = users, users.world, users.random, user, term
@@ -54,7 +54,7 @@ class Buckets:
     # -- servers ------------------------------------------------------------------------------------------------------------
 
     async def start(self, home: Host) -> Server | None:
-        """Clients use it from now on. One that ran before is left to notice."""
+        """Start a server that clients use from now on. An earlier one must notice this by itself."""
         async with self._starting:
             began, began_ms = instant(), self._world.now_ms()
             program = self._world.launch(home, "s3 run", "--term", self.term, "--hide-keys")
@@ -75,7 +75,7 @@ class Buckets:
             await self.server.program.stop()
 
     async def restart(self) -> None:
-        """In any home; the present server is stopped, killed or left running."""
+        """Restart in any home. The current server is stopped, killed or left running."""
         how = self._random.choice(("stop", "kill", "leave"))
         if self.server is not None and how != "leave":
             self._world.history.note(f"{self.server.program.process.name} gets a {how}")
@@ -112,7 +112,7 @@ class Buckets:
     # -- writing ------------------------------------------------------------------------------------------------------------
 
     def _key(self, *, is_known: bool = False) -> str:
-        """Mostly a new one: overwriting hides a loss."""
+        """Choose a key, usually a new one: overwriting would hide a loss."""
         count = len(self._bucket.keys)
         return f"key-{self._random.randrange(count) if count and (is_known or self._random.random() < 1 / 4) else count}"
 
@@ -128,7 +128,7 @@ class Buckets:
         await self.put(SMALL_BYTES[2:5])
 
     async def stream(self) -> None:
-        """Small objects, one after the other, while other operations go on."""
+        """Write small objects one after another, while other operations continue."""
         for _ in range(self._random.randint(4, 12)):
             await self.put_small()
             await asyncio.sleep(self._random.uniform(0, STREAM_PAUSE_S_MAX))
@@ -160,17 +160,17 @@ class Buckets:
         await self._request(f"multipart upload {key}", upload, self._bucket.key(key).begin(data))
 
     async def maintain(self) -> None:
-        """The checkpoint and the upkeep that a fuller log would cause."""
+        """Run the checkpoint and upkeep that a fuller log would trigger."""
         await self._request("checkpoint", lambda store: store.maintain())
 
     async def repair(self) -> None:
-        """Nothing is missing, so it may give up nothing."""
+        """Run a repair. Nothing is missing, so it must not drop anything."""
         if self.server is not None:
             await self.server.program.stop()
             await self._users.dds(self._random.choice(self._user.homes), "s3 repair", "--term", self.term, "--yes")
 
     async def publish(self) -> None:
-        """The site has at least the objects that nobody wrote to meanwhile."""
+        """Publish the bucket. The site must have at least the objects that were not written meanwhile."""
         site, began = self._user.promises.sites.setdefault(BUCKET, Site(name=BUCKET)), instant()
         files: dict[str, bytes] = {}
         write, now_ms = site.shows.begin(files), self._world.now_ms()
@@ -197,10 +197,10 @@ class Buckets:
                 raise Violation(f"the bucket's {key} {what}")
         return problem
 
-    # -- a virtual machine that is put back with its memory -----------------------------------------------------------------
+    # -- a virtual machine restored from a memory snapshot ----------------------------------------------------------------
 
     def save_memory(self) -> Callable[[], bool]:
-        """What restores the idle server's store, log writer and index; it says whether it could."""
+        """Return a function that restores the idle server's store, log writer and index, and reports whether it could."""
         server = self.server
         if server is None or server.requests or not server.program.is_alive:
             return lambda: False
@@ -218,7 +218,7 @@ class Buckets:
 
 
 def _saved(thing: Any, seen: set[int]) -> list[Callable[[], object]]:
-    """Steps that put it back as it is now, with all of the writer's objects that it refers to. Tasks go on as they are."""
+    """Return steps that restore the value, and all writer objects that it refers to. Running tasks are not restored."""
     if id(thing) in seen:
         return []
     seen.add(id(thing))

@@ -14,9 +14,9 @@ from dds.primitives.ids import id_text
 NODES_MAX: Final = 40
 JOINING_MAX: Final = 6  # nodes at a time
 ABSENCE_DAYS: Final = (1, 2, 8, 20, 35, 100, 400)
-EXIT_S: Final = 8.0  # for its handovers
+EXIT_S: Final = 8.0  # time allowed for an exiting node's handovers
 EXIT_EPOCHS: Final = Params().reservation_epochs + 2
-WIDENED_NODES_MIN: Final = 13  # from which holders widen small objects
+WIDENED_NODES_MIN: Final = 13  # network size from which holders widen small objects
 WIDENING_EPOCHS: Final = 4  # a heartbeat, the votes and the move
 PRICE_FACTORS: Final = (0.25, 4)
 
@@ -59,7 +59,7 @@ class Changes:
         await world.dds(host, "node join", "--yes")
 
     async def shrink(self) -> None:
-        """A node exits gracefully. A day later its disk is thrown away, if it says that it may be."""
+        """Exit a node gracefully. A day later its disk is discarded, if the node says that this is safe."""
         world = self._world
 
         async def finish(host: Host) -> None:
@@ -83,7 +83,7 @@ class Changes:
             await self._world.dds(self._world.founder, "stake ask", number, "--price", price, "--wallet", f"operator-{number}")
 
     async def empty_wallet(self) -> None:
-        """Its escrow too, in half the cases."""
+        """Empty a wallet, and in half the cases its escrow too."""
         world, (user, home) = self._world, self._users.pick()
         for contract in await self._contracts(home) if self._random.random() < 1 / 2 else ():
             await world.dds(home, "contract withdraw", contract, "all")
@@ -125,12 +125,12 @@ class Changes:
         await self._world.pass_epochs(1)
 
     async def audited_day(self) -> None:
-        """Long enough for nodes that fail their audits to be replaced."""
+        """Pass a day with audits: long enough for nodes that fail them to be replaced."""
         self._note("more than a day passes with its audits")
         await self._world.pass_epochs(Params().down_epochs + 2 * Params().repair_turn_epochs)
 
     async def absence(self) -> None:
-        """Mostly the users' machines are off."""
+        """Let time pass, usually with the users' machines off."""
         world, days = self._world, self._random.choice(ABSENCE_DAYS)
         are_off = days > 8 or self._random.random() < 1 / 2
         self._note(f"{days} days pass" + (" while all users' machines are off" if are_off else ""))

@@ -18,7 +18,7 @@ from dds.primitives.ids import id_text
 TERM_EPOCHS: Final = 2
 AWAY_EPOCHS: Final = 8  # the term, what a server adds to it, and the two epochs that a verdict takes
 SITE: Final = "blog"
-CANCEL_CHANCE: Final = 1 / 3  # that ends the catalog and the posts too, which are paid for a month ahead
+CANCEL_CHANCE: Final = 1 / 3  # a cancellation also ends the catalog and the posts, which are paid a month ahead
 
 
 class Expiry:
@@ -99,7 +99,7 @@ class Expiry:
         await self._buckets.stop()
 
     async def _revive(self, home: Host, *, is_cancelled: bool) -> None:
-        """What was ended on purpose comes back only when the user says so."""
+        """Revive expired content. What was ended on purpose returns only at the user's request."""
         world, term = self._world, ("--term", self._users.term(), "--yes")
         if is_cancelled:
             require(await world.dds(home, "renew", "--all", *term))

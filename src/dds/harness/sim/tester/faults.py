@@ -1,4 +1,4 @@
-"""What goes wrong, and for how many steps of the run.
+"""The faults that the tester injects, and how many steps they last.
 
 Outages, delays and wrong clocks have no limit: they may make anything fail, and must lose nothing. Disks are damaged only on
 fewer nodes than users were told that their data survives.
@@ -20,7 +20,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
 from dds.storage.homes.home import load_node_config, write_node_config
 
-STEPS_MAX: Final = 5  # that a fault lasts
+STEPS_MAX: Final = 5  # the longest that a fault lasts
 RESET_CHANCE: Final = 0.02
 DELAYS_S: Final = (0.05, 0.2, 0.6)
 CLOCK_ERRORS_S: Final = (20.0, 600.0, 2 * HOUR_S, 3 * DAY_S)
@@ -36,11 +36,11 @@ class Faults:
         self._note = self._world.history.note
         self._pending: list[tuple[int, Undo]] = []  # by the step at which each is due
         self._step = 0
-        self.out: set[Host] = set()  # for now
-        self.damaged: set[Host] = set()  # for good
+        self.out: set[Host] = set()  # temporarily down
+        self.damaged: set[Host] = set()  # permanently damaged
         self.ever_struck: dict[Host, float] = {}  # since when
         self.is_ledger_restored = False
-        self.disturbances = 0  # faults that are not those of a few nodes
+        self.disturbances = 0  # faults that affect more than a few nodes
 
     @property
     def is_survivable(self) -> bool:
@@ -95,7 +95,7 @@ class Faults:
     # -- outages ------------------------------------------------------------------------------------------------------------
 
     async def outage(self) -> None:
-        """Mostly of as many nodes as the data survives; or of one, a region, or all."""
+        """Take nodes down: usually as many as the data survives, or else one, a region, or all."""
         nodes, random = self._sound_nodes(), self._random
         region = f"region-{random.randrange(REGIONS)}"
         survived = random.sample(nodes, min(len(nodes), max(1, self._users.losses_survived - len(self.out | self.damaged))))
@@ -131,7 +131,7 @@ class Faults:
         return bring_back
 
     async def ledger_restored(self) -> None:
-        """Once in a run, from a backup that is taken now. Afterwards everybody does what the recovery guide says."""
+        """Back up the ledger now and restore it later, once per run. Everybody then follows the recovery guide."""
         world = self._world
         snapshot, nodes = world.snapshot(world.ledger), len(world.nodes)
         self._note("the ledger is backed up")
@@ -169,7 +169,7 @@ class Faults:
         self._disturb("connections break at random", lambda: setattr(network, "reset_chance", 0.0))
 
     async def delays(self) -> None:
-        """Data must be readable all the same."""
+        """Add delays. Data must stay readable."""
         hosts = [each for each in (*self._world.nodes, self._world.ledger) if self._random.random() < 2 / 3]
         delay_s = self._random.choice(DELAYS_S)
 
@@ -210,7 +210,7 @@ class Faults:
     # -- nodes' disks -------------------------------------------------------------------------------------------------------
 
     def _to_damage(self) -> list[Host]:
-        """One node, preferably near the users, or none."""
+        """Choose a node to damage, preferably near the users; or none."""
         nodes = self._sound_nodes()
         if len(self.damaged) >= max(1, self._users.losses_survived - 1):
             nodes = [each for each in nodes if each in self.damaged]
@@ -241,7 +241,7 @@ class Faults:
         return restore
 
     async def node_damaged(self) -> None:
-        """It loses a database, a part of a file, or its whole store, and is started again."""
+        """Make a node lose a database, part of a file, or its entire store, and restart it."""
         world, random = self._world, self._random
         for host in self._to_damage():
             world.power_off(host)
@@ -289,7 +289,7 @@ class Faults:
         user.homes = [each for each in user.homes if each is not home] + [new]
 
     async def server_reverted(self) -> None:
-        """It goes on at once, before it can notice anything."""
+        """Revert a server to a snapshot. It continues at once, before it can notice anything."""
         await self._buckets.put()
         restore = self._buckets.save_memory()
         self._note("the S3 server's memory is saved")

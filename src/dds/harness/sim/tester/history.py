@@ -16,7 +16,7 @@ class Violation(Exception):
 
 
 class History(logging.Handler):
-    """It also gets the product's log: an exception there is a bug. `detail`: note that log's records of this level too."""
+    """Also receives the product's log, where any exception is a bug. Records of level `detail` are kept too."""
 
     def __init__(self, now_s: Callable[[], float], who: Callable[[], str], detail: int) -> None:
         super().__init__()

@@ -30,7 +30,7 @@ class Invariants:
         self._world, self._faults = world, faults
         self._replica: Replica
         self._seen, self._is_restored = 0, False
-        self._forfeits = Counter[tuple[bytes, int]]()  # by segment and index, what is not spent yet
+        self._forfeits = Counter[tuple[bytes, int]]()  # unspent forfeits, by segment and index
         self._failed: dict[tuple[bytes, int], int] = {}  # the node that forfeited it
         self._leaving: set[int] = set()
         commit = EmbeddedEngine._commit
@@ -123,7 +123,9 @@ class Invariants:
         self._forfeits[place] -= amount
 
     def _selected(self, event: Event) -> None:
-        """Nobody who leaves, and no more of one region than the rules allow, unless the event says that it had to be."""
+        """Check a selection: no exiting node, and no more per region than the rules allow, unless the event records an
+        exception.
+        """
         reservation = self._replica.find(RESERVATIONS, event.evidence) if event.name == "reserved" else None
         chosen = [event.node] if event.name == "redrawn" else () if reservation is None else reservation.chosen
         if leaving := self._leaving.intersection(chosen):

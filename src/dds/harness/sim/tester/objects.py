@@ -32,12 +32,12 @@ class Objects:
             await self._put(user, home, {"": self._users.data(SMALL_BYTES)}, "--append-log")
 
     async def put_again(self) -> None:
-        """Anybody's object or version of a site, also one that was removed."""
+        """Put any user's object or site version again, even a removed one."""
         if known := self._users.known_files():
             await self._put(*self._users.pick(), self._random.choice(known), *self._random.choice(((), ("--append-log",))))
 
     async def put_part(self) -> None:
-        """One small file of a larger object, for much longer: sharing its stripe would cost more than the quote."""
+        """Put one small file of a larger object, for much longer: sharing its stripe would cost more than the quote."""
         users, small = self._users, self._random.randbytes(300)
         user, home = users.pick()
         await self._put(user, home, {"small": small, "large": users.data(LARGE_BYTES)}, "--term", users.terms[0])
@@ -51,7 +51,7 @@ class Objects:
             self._stored(stored, write, home, answer)
 
     def _begin(self, user: User, name: str, files: Files) -> tuple[Object, Write[bool]]:
-        """A removal of equal files that is under way may remove this object too."""
+        """A concurrent removal of identical files may remove this object too."""
         stored = user.promises.objects[name] = Object(name=name, files=files)
         for other in user.promises.objects.values():
             if other is not stored and other.files == files:
@@ -180,7 +180,7 @@ class Objects:
                 write.acknowledge()
 
     async def _of(self, user: User) -> Object | None:
-        """One that may still be stored. A user who has none puts one first."""
+        """Choose an object that may still be stored. A user who has none puts one first."""
         for is_retry in (False, True):
             if known := [each for each in user.promises.objects.values() if each.content and any(each.is_stored.allowed())]:
                 return self._random.choice(known)

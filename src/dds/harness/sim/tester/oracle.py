@@ -1,7 +1,7 @@
-"""What users were told, and so what they may find. It knows commands' output and the time, and nothing of the product's state.
+"""The oracle: what users were promised, and so what they may find. It sees only the commands' output and the time.
 
-Everything that users name is a register: an object is there or removed, a site shows a version, a bucket's key has a body.
-A write that was not acknowledged may take effect at any time, or never.
+Everything that users name is a register: an object is there or removed, a site shows a version, a bucket's key has a body. A
+write that was not acknowledged may take effect at any time, or never.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Files = Mapping[str, bytes]  # by path; a single file has the path ""
 SLACK_MS: Final = 2 * 3_600_000  # dates are whole epochs, and checking takes time
 RECOVERED_MS: Final = 9 * 24 * 3_600_000  # less than any term that the tester pays for
 
-_order = count(1)  # of the beginnings and ends of all operations
+_order = count(1)  # orders the starts and ends of all operations
 
 
 def instant() -> int:
@@ -43,7 +43,7 @@ class Register(Generic[V]):
         return self._writes[-1]
 
     def doubt(self, value: V) -> None:
-        """It may have this value too, until the next acknowledged write."""
+        """Allow this value too, until the next acknowledged write."""
         self._writes.append(Write(value, 0, instant()))
 
     def share_pending(self, other: Register[V], value: V) -> None:
@@ -51,7 +51,7 @@ class Register(Generic[V]):
         self._writes += [each for each in other._writes if each.ended == inf and each.value == value]
 
     def allowed(self, read_began: float = inf) -> list[V]:
-        """Every value but those that an acknowledged write had replaced when the read began."""
+        """Return every value except those that an acknowledged write had replaced when the read began."""
         replaced_before = max(each.began for each in self._writes if each.ended < read_began)
         return [each.value for each in self._writes if each.ended >= replaced_before]
 
@@ -92,7 +92,7 @@ class Bucket(Dated):
 
 
 class Promises:
-    """To one identity. A date that counts on renewals is a promise too."""
+    """The promises made to one identity. A date that relies on renewals is a promise too."""
 
     def __init__(self) -> None:
         self.objects: dict[str, Object] = {}  # by name
@@ -100,7 +100,7 @@ class Promises:
         self.bucket = Bucket()
 
     def due(self, now_ms: int, read_began: float) -> list[Object]:
-        """What must read back."""
+        """Return the objects that must read back."""
         return [each for each in self.objects.values() if each.is_promised(now_ms) and all(each.is_stored.allowed(read_began))]
 
     def listed(self, rows: Iterable[Mapping[str, Any]]) -> None:
@@ -115,7 +115,7 @@ class Promises:
             each.until_ms = min(each.until_ms, now_ms + RECOVERED_MS)
 
     def lapse(self, now_ms: int) -> None:
-        """What is past its date may be gone from now on, whatever is shown or paid later."""
+        """Expire the promises that are past their date, whatever is shown or paid later."""
         for each in self.objects.values():
             if each.until_ms and not each.is_promised(now_ms):
                 each.is_stored.doubt(False)

@@ -19,8 +19,8 @@ from dds.harness.sim.tester.run import Options, Report, play
 from dds.harness.sim.virtual.system import load_product
 from dds.transport.open_files import need_open_files
 
-CPU_S_MAX: Final = 600  # of one run; then it counts as spinning
-OPEN_FILES_WANTED: Final = 16_384  # of 40 nodes, and of all processes that were killed
+CPU_S_MAX: Final = 600  # per run; beyond this it counts as spinning
+OPEN_FILES_WANTED: Final = 16_384  # for 40 nodes, plus all killed processes
 MEMORY_DISK: Final = "/dev/shm"  # noqa: S108 - only private directories are made there
 
 
@@ -31,7 +31,7 @@ class _Child(NamedTuple):
 
 
 def play_seeds(seeds: Iterable[int], options: Options, workers: int) -> Generator[Report]:
-    """In the order in which they end. A seed repeats only under PYTHONHASHSEED=0."""
+    """Yield results in order of completion. A seed is reproducible only with PYTHONHASHSEED=0."""
     load_product()
     need_open_files(0, OPEN_FILES_WANTED)
     gc.freeze()

@@ -1,6 +1,7 @@
 """Reads everything back on a new machine that has only the user's key, and compares it with the oracle.
 
-Wrong data is always a violation. Data that cannot be read is one only if users were told that it can be, and it stays so.
+Wrong data is always a violation. Data that cannot be read is a violation only if users were told that it can be read, and
+retries fail too.
 """
 
 from __future__ import annotations

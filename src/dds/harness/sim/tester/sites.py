@@ -44,7 +44,7 @@ class Sites:
                 site.until_ms = result["stored"]["payment"]["until_ms"]
 
     async def roll_back(self) -> None:
-        """Which version comes back is known only from the answer."""
+        """Roll a site back. Only the answer tells which version returns."""
         site, home = self._pick()
         if len(site.versions) < 2:
             await self._publish(site, home)
@@ -61,7 +61,7 @@ class Sites:
             await self._users.dds(home, "site renew", site.name, "--term", self._users.term(), "--yes")
 
     async def support(self) -> None:
-        """Anybody renews or endows it by its address."""
+        """Have any user renew or endow a site by its address."""
         (site, _), (_, home) = self._pick(), self._users.pick()
         if site.address and self._random.random() < 1 / 2:
             await self._users.dds(home, "renew", site.address, "--term", self._users.term(), "--yes")
@@ -69,7 +69,7 @@ class Sites:
             await self._users.dds(home, "endow", site.address, "0.001", "--yes")
 
     async def build_key(self) -> None:
-        """Give a site one, or revoke it."""
+        """Create or revoke a site's build key."""
         site, home = self._pick()
         if self._builders.pop(site, None) is not None:
             await self._users.dds(home, "site revoke", site.name, "--yes")

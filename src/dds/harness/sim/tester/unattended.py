@@ -16,7 +16,7 @@ from dds.harness.sim.tester.world import DAY_S, Host
 from dds.primitives.ids import id_text
 
 PREPAID_DAYS: Final = 365
-SHOWN_DAYS_MIN: Final = 300  # every way pays for longer, also the catalog, whose own term of a month no run outlasts
+SHOWN_DAYS_MIN: Final = 300  # every method pays for longer, also for the catalog, whose one-month term outlasts any run
 Rows = Sequence[Mapping[str, Any]]
 
 
@@ -49,7 +49,7 @@ class Unattended(Expiry):
         world.history.counts["absences provided for"] += 1
 
     async def _empty_escrows(self, home: Host) -> None:
-        """So that only the way under test renews anything, a short term at a time."""
+        """Empty the escrows, so that only the method under test renews anything, a short term at a time."""
         world = self._world
         for contract in require(await world.dds(home, "contract list")).results[0]["contracts"]:
             require(await world.dds(home, "contract set", contract["contract"], "--term", TERM_EPOCHS))
@@ -62,7 +62,7 @@ class Unattended(Expiry):
         require(await self._world.dds(home, "renew", "--all", "--keep"))
 
     async def _prepay(self, home: Host, rows: Rows) -> None:
-        """Only what the user thinks of. The bucket is then written once more, which rewrites its index."""
+        """Prepay only what a user would think of. The bucket is then written again, which rewrites its index."""
         wanted = [row["content"] for row in rows if not _is_dependency(row)]
         require(await self._world.dds(home, "renew", *wanted, "--term", f"{PREPAID_DAYS}d", "--yes"))
         await self._buckets.start(home)
@@ -76,7 +76,7 @@ class Unattended(Expiry):
             require(await self._world.dds(home, "endow", target, "0.1", "--yes"))
 
     async def _patron(self, home: Host, rows: Rows) -> None:
-        """A stranger, who knows only the address, keeps the site."""
+        """Have a stranger, who knows only the address, pay for the site."""
         world, address = self._world, self._user.promises.sites[SITE].address
         await self._prepay(home, [row for row in rows if not _is_of_site(row)])
         world.connect(patron := world.new_host("patron"))

@@ -30,7 +30,7 @@ class User:
 
 
 class Users:
-    """`kill_chance`: that a command which changes something is killed at a random moment."""
+    """`kill_chance` is the chance that a modifying command is killed at a random moment."""
 
     def __init__(self, world: World) -> None:
         self.world, self.random = world, world.random
@@ -43,7 +43,7 @@ class Users:
         self._earlier: list[bytes] = []
 
     async def add(self, name: str, home: Host) -> User:
-        """Whose key is in that home, or is made there."""
+        """Add a user whose key is in that home, or is created there."""
         user = User(name, [home], Promises(), self.world.root / f"{name}.backup")
         user.account = id_text(home.home.identity().public)
         self.all.append(user)
@@ -51,7 +51,7 @@ class Users:
         return user
 
     async def restore(self, user: User) -> Host:
-        """A new machine that has nothing but the key."""
+        """Restore a user on a new machine that has only the key."""
         home = self.world.new_host(f"{user.name}-{next(self._numbers)}", self.random.choice((0, 0, 1)))
         require(await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase))
         return home
@@ -61,7 +61,7 @@ class Users:
         return user, self.random.choice(user.homes)
 
     async def dds(self, home: Host, command: str, *words: object) -> Answer:
-        """A command that changes something."""
+        """Run a modifying command."""
         is_killed = self.random.random() < self.kill_chance
         return await self.world.dds(
             home, command, *words, kill_after_s=self.random.uniform(0, KILL_S_MAX) if is_killed else None
@@ -71,7 +71,7 @@ class Users:
         return self.random.choice(self.terms)
 
     def data(self, sizes: tuple[int, ...]) -> bytes:
-        """Some begin like earlier ones, so that they share blocks."""
+        """Generate file contents. Some start like earlier ones, so that they share blocks."""
         size, start = self.random.choice(sizes), b""
         if self._earlier and self.random.random() < 1 / 3:
             start = self.random.choice(self._earlier)[: max(0, size - 8)]
@@ -79,7 +79,7 @@ class Users:
         return self._earlier[-1]
 
     def tree(self) -> Files:
-        """Some share a whole file with an earlier object."""
+        """Generate a tree. Some share a file with an earlier object."""
         shared = {"shared": self.random.choice(self._earlier)} if self._earlier and self.random.random() < 1 / 2 else {}
         return {"index.html": self.random.randbytes(300), "a/b": self.data(SMALL_BYTES + LARGE_BYTES[:2]), **shared}
 
@@ -88,7 +88,7 @@ class Users:
         return objects + [files for user in self.all for site in user.promises.sites.values() for files in site.tried]
 
     def write(self, files: Files, stem: str) -> Path:
-        """Outside all homes."""
+        """Write files outside all homes."""
         root = self.world.root / f"{stem}-{next(self._numbers)}"
         for path, data in files.items():
             (root / path).parent.mkdir(parents=True, exist_ok=True)
@@ -97,7 +97,7 @@ class Users:
 
 
 def require(answer: Answer) -> Answer:
-    """Of a command that nothing should keep from succeeding."""
+    """Require success from a command that has no reason to fail."""
     if not answer.ok:
         raise Violation(f"a command fails without a fault: {answer.error or answer.stderr}")
     return answer

@@ -1,6 +1,6 @@
 """The machines of a run, and the programs on them: the ledger, nodes, and `dds` commands in users' homes.
 
-Everything has production parameters. Decides how time passes when nobody does anything; injects no faults.
+Everything has production parameters. This module advances idle time, and injects no faults.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ HOUR_S: Final = HOUR_MS / 1000
 DAY_S: Final = 24 * HOUR_S
 COMMAND_S_MAX: Final = 30 * 60.0  # then it counts as hung
 EPOCH_STOPS: Final = (0.06, 0.45, 0.72)  # parts of an epoch by which its reports, its proofs and its rechecks are due
-AWAKE_S: Final = 0.5  # after a leap, besides the time until no packet is under way
+AWAKE_S: Final = 0.5  # run time after a leap, plus the time until no packet is in flight
 QUIET_POLL_S: Final = 0.05
 QUIET_TRIES_MAX: Final = 400
 
@@ -122,7 +122,7 @@ class Host:
 
     machine: Machine
     daemon: Program | None = None
-    disk: object = field(default_factory=object)  # another one whenever the disk is put back
+    disk: object = field(default_factory=object)  # an identity that changes whenever the disk is restored
 
     @property
     def name(self) -> str:
@@ -152,11 +152,11 @@ class World:
         self._settings = ClientConfig(NETWORK)
 
     def now_ms(self) -> int:
-        """The right time. Only for the tester's own tasks."""
+        """Return the true time. Only for the tester's own tasks."""
         return wall_clock_ms()
 
     def new_host(self, name: str, region: int = 0) -> Host:
-        """With an empty disk."""
+        """Create a machine with an empty disk."""
         ip = f"198.18.{len(self.network.machines) + 1}.1"  # reserved for tests (RFC 2544), and never dialled
         machine = self.network.machines[ip] = Machine(name, ip, f"region-{region % REGIONS}", self.root / name)
         return Host(machine)
@@ -183,7 +183,7 @@ class World:
         await self.all_started()
 
     async def pay(self, account: str) -> Answer:
-        """Enough for a node's stake, or for all that a user stores."""
+        """Send enough tokens for a node's stake, or for all that a user stores."""
         return await self.dds(self.founder, "wallet send", account, GIFT_TOKENS, "--yes")
 
     def new_node(self) -> Member:
@@ -232,14 +232,14 @@ class World:
         return program
 
     def embed(self, host: Host, name: str) -> Program:
-        """A program that uses DDS as a library: see `Program.call`."""
+        """Start a program that uses DDS as a library: see `Program.call`."""
         process = Process(self.scheduler, host.machine, name)
         program = Program(process, self.kernel.create_future())
         process.ended[program] = lambda: resolve(program.exited)
         return program
 
     def start(self, host: Host) -> Program:
-        """Its daemon, unless that runs."""
+        """Start the host's daemon, unless it is running."""
         if host.daemon is None or not host.daemon.is_alive:
             if host is self.ledger:
                 today = datetime.fromtimestamp(self.now_ms() / 1000, UTC).date()
@@ -289,7 +289,7 @@ class World:
     # -- disks --------------------------------------------------------------------------------------------------------------
 
     def snapshot(self, host: Host) -> Path:
-        """Of its disk, at this instant."""
+        """Snapshot the host's disk."""
         copy = self.root / f"snapshot-{next(self.scheduler.serials)}"
         shutil.copytree(host.machine.disk, copy)
         return copy
@@ -299,7 +299,7 @@ class World:
             process.end()
 
     def restore(self, host: Host, snapshot: Path) -> None:
-        """It is off afterwards."""
+        """Restore the host's disk. The host is off afterwards."""
         self.power_off(host)
         shutil.rmtree(host.machine.disk)
         shutil.copytree(snapshot, host.machine.disk)
@@ -317,14 +317,14 @@ class World:
         await self.leap(HOUR_S)
 
     async def leap(self, seconds: float) -> None:
-        """Skip that time at a moment when no packet is under way, and let everybody catch up."""
+        """Skip ahead at a moment when no packet is in flight, and let every process catch up."""
         await self._until_quiet()
         self.scheduler.leap(seconds)
         await asyncio.sleep(AWAKE_S)
         await self._until_quiet()
 
     async def pass_epochs(self, count: int) -> None:
-        """With their audits."""
+        """Pass epochs, including their audits."""
         for _ in range(count):
             for part in EPOCH_STOPS:
                 await self.leap((part * HOUR_S - self.scheduler.now_s) % HOUR_S)

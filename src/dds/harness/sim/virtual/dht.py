@@ -1,4 +1,4 @@
-"""A DHT in the place of OpenDHT: one table for all machines, which loses a value only when it expires."""
+"""A stand-in for OpenDHT: one table for all machines, which loses a value only when it expires."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dds.harness.sim.virtual.network import Network
 from dds.primitives.errors import UnavailableError
 from dds.transport.dht import GET_TIMEOUT_S, PING_TIMEOUT_S, PUT_TIMEOUT_S, VALUE_LIFETIME, Listener, ValueType
 
-ROUND_TRIPS: Final = 3  # of a lookup
+ROUND_TRIPS: Final = 3  # per lookup
 
 
 class Table:
@@ -27,7 +27,7 @@ class Table:
 
 
 class Node:
-    """As transport/dht.py's DHTNode."""
+    """Mirrors DHTNode in transport/dht.py."""
 
     def __init__(self, table: Table, network: str, *, is_guest: bool = False) -> None:
         self.network, self.host, self.port = network, "", 0
@@ -42,7 +42,7 @@ class Node:
         return True
 
     def bootstrap(self, host: str, port: int) -> None:
-        """Every node has joined."""
+        """Nothing to do: every node has joined."""
 
     async def ping(self, ip: str, port: int) -> None:
         if not await self._reaches_others(PING_TIMEOUT_S):

@@ -1,4 +1,4 @@
-"""TCP connections in memory, in the place of transport/tls_socket.py. The product's HTTP client and server run on top.
+"""TCP connections in memory, replacing transport/tls_socket.py. The product's HTTP client and server run on top.
 
 Bytes arrive in order, after the delay between two machines. While one of them is disconnected they wait, as TCP would send them
 again. Nothing is encrypted: a handshake takes a round trip, and fails unless the server has the key that was dialled.
@@ -26,7 +26,7 @@ LOOPBACK: Final = "127.0.0.1"
 LOCAL_DELAY_S: Final = 0.000_05
 REGION_DELAY_S: Final = 0.001  # one way, within a region
 BYTES_PER_S: Final = 50e6
-JITTER: Final = 0.3  # of the delay, at most
+JITTER: Final = 0.3  # the largest fraction of the delay
 GARBLED_BYTES_MIN: Final = 8192
 FIRST_FREE_PORT: Final = 20_000
 _TCP_INFO: Final = struct.Struct("=68xI48xQQ12xI")
@@ -37,7 +37,7 @@ class Network:
 
     def __init__(self, scheduler: Scheduler, kernel: Process, distance_s: float) -> None:
         self.scheduler, self.kernel, self.distance_s = scheduler, kernel, distance_s
-        self.reset_chance = 0.0  # of a packet: it is lost, and its connection with it
+        self.reset_chance = 0.0  # per packet: it is lost, and its connection is reset
         self.machines: dict[str, Machine] = {}
         self.listeners: dict[tuple[str, int], Listener] = {}  # by the machine's address, whichever one was bound
         self._waiting: list[Callable[[], None]] = []
@@ -72,7 +72,7 @@ class Network:
         self.scheduler.in_flight += 1
         self.kernel.call_at(at_s, land)
 
-    # -- in the place of the product's functions --------------------------------------------------------------------------
+    # -- replacements for the product's functions -------------------------------------------------------------------------
 
     def listen(self, _family: int, _kind: int, _protocol: int, address: Any) -> Listener:
         process = self.scheduler.current
@@ -145,7 +145,7 @@ class Listener:
 
 
 class Connection:
-    """One end. It is the product's TlsSocket, and that one's socket and SSL object as well."""
+    """One end of a connection. It acts as the product's TlsSocket, and as its socket and SSL object."""
 
     is_full = False
 

@@ -22,7 +22,7 @@ from greenlet import getcurrent, greenlet
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
-CALLBACK_S: Final = 5e-6  # that a callback takes, so that code which spins still reaches its deadlines
+CALLBACK_S: Final = 5e-6  # virtual time per callback, so that spinning code still reaches its deadlines
 SLOW_JOB_CHANCE: Final = 0.1  # that a job of a thread pool is overtaken by other work
 SLOW_JOB_S: Final = 0.004  # at most
 
@@ -49,13 +49,13 @@ class Handle:
 
 
 class Scheduler:
-    """`on_error` hears of exceptions that nobody caught."""
+    """`on_error` receives uncaught exceptions."""
 
     def __init__(self, seed: int, on_error: Callable[[str, BaseException | None], None]) -> None:
         self.random, self.on_error = Random(f"schedule {seed}"), on_error  # noqa: S311 - it must repeat
         self.now_s = 0.0
         self.callbacks = 0
-        self.in_flight = 0  # packets: while there are any, somebody is about to continue
+        self.in_flight = 0  # packets; while there are any, some process is about to continue
         self.ready: deque[Handle] = deque()
         self.serials = count(1)
         self.current: Process
@@ -70,7 +70,7 @@ class Scheduler:
         self.now_s += seconds
 
     def run(self, main: asyncio.Future[Any]) -> None:
-        """Until `main` is done."""
+        """Run until `main` is done."""
         ready, timers, running = self.ready, self._timers, None
         while not main.done():
             if not ready:
@@ -167,7 +167,7 @@ class Process(asyncio.BaseEventLoop):
             self.ended.popitem()[1]()
 
     def signal(self, number: int) -> None:
-        """Without a handler it ends the process."""
+        """Deliver a signal. Without a handler, it ends the process."""
         if (handler := self._signals.get(number)) is None:
             self.end()
         else:
@@ -176,11 +176,11 @@ class Process(asyncio.BaseEventLoop):
     # -- threads ----------------------------------------------------------------------------------------------------------
 
     def start_thread(self, work: Callable[[], object]) -> None:
-        """Only from a callback of this process."""
+        """Call only from a callback of this process."""
         (_idle_threads.pop() if _idle_threads else greenlet(_serve)).switch(work)
 
     def wait(self, arrange: Callable[[Callable[..., None]], object]) -> None:
-        """Block the calling thread until the function that `arrange` is given has been called."""
+        """Block the calling thread until the wake-up function passed to `arrange` is called."""
         thread = getcurrent()
         assert thread.parent is not None, f"{self.name} blocks its event loop"
 
@@ -281,7 +281,7 @@ def _serve(work: Callable[[], object] | None) -> None:
 
 
 def resolve(future: asyncio.Future[Any]) -> None:
-    """With None, unless it is done."""
+    """Resolve the future with None, unless it is done."""
     _settle(future, None, None)
 
 

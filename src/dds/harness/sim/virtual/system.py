@@ -43,7 +43,7 @@ NOT_LOADED: Final = ("harness", "devnet", "gateway", "api", "abci", "nats", "com
 
 
 def load_product() -> None:
-    """Before forking, so that no run spends its time on imports."""
+    """Import the product before forking, so that no run spends time on imports."""
     for found in pkgutil.walk_packages(dds.__path__, "dds."):
         if not any(word in found.name for word in NOT_LOADED):
             with suppress(ImportError):  # an optional extension
@@ -74,7 +74,7 @@ def _patch(owner: object, **values: object) -> None:
 
 
 def _substitute(*pairs: tuple[object, object]) -> None:
-    """In every module of the product that has imported the first of a pair."""
+    """Replace the first of each pair with the second, in every product module that has imported it."""
     new = {id(old): substitute for old, substitute in pairs}
     for name, module in list(sys.modules.items()):
         if name.startswith("dds.") and not name.startswith("dds.harness."):
@@ -117,7 +117,7 @@ def _randomness(scheduler: Scheduler, seed: int) -> None:
 
 def _threads(scheduler: Scheduler) -> None:
     class Runner:
-        """As asyncio's, on the loop of the simulated process."""
+        """Like asyncio's Runner, on the loop of the simulated process."""
 
         def __init__(self, **_: object) -> None:
             self._process = scheduler.current
@@ -147,7 +147,7 @@ def _threads(scheduler: Scheduler) -> None:
 
 
 def _files(scheduler: Scheduler) -> None:
-    """A process that ends gives up its locks and databases."""
+    """Make a process release its locks and databases when it ends."""
     flock, connect = fcntl.flock, sqlite3.connect
     owners: dict[int, object] = {}  # by descriptor
 
