@@ -1,8 +1,8 @@
-"""Whether a manifest covers the whole DAG, and the choice of one that does.
+"""Checks whether a manifest covers the whole DAG, and chooses one that does.
 
-A manifest does not say that it is partial. The root block does: the ContentID binds the sizes in its links. Where these exceed
-what the manifest covers, or links have no sizes, the DAG is walked until a block is missing, because other software may write
-wrong sizes. Source: docs/spec/manifest.md, "Partial manifests".
+A manifest does not say that it is partial, but the root block shows it: the ContentID binds the sizes in its links. If these
+exceed what the manifest covers, or links have no sizes, the DAG is walked until a block is missing, because other software may
+write wrong sizes. Source: docs/spec/manifest.md, "Partial manifests".
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ WALKED_LINKS_MAX: Final = 65_536
 
 
 async def is_partial(blocks: ContentBlocks) -> bool:
-    """True only on evidence: False too where the root block cannot be read."""
+    """Whether there is evidence that the manifest is partial. False if the root block cannot be read."""
     is_short = False
     try:
         declared = _declared_bytes(blocks.root.cid, await blocks.root_block())
@@ -45,7 +45,7 @@ async def is_partial(blocks: ContentBlocks) -> bool:
 
 
 def _declared_bytes(cid: CID, root: bytes) -> int | None:
-    """Of the whole DAG, by its root block; None if that does not say."""
+    """Return the DAG's size according to its root block, or None if that does not record it."""
     if codec_of(cid) != DAG_PB:
         return len(root) if codec_of(cid) == RAW else None
     sizes = [link.tsize for link in decode_node(root).links]
@@ -53,7 +53,7 @@ def _declared_bytes(cid: CID, root: bytes) -> int | None:
 
 
 async def _has_gap(blocks: ContentBlocks) -> bool | None:
-    """None: a limit was reached first. Leaves are looked up, not fetched."""
+    """Whether a block is missing, or None if a limit was reached first. Leaves are looked up, not fetched."""
     stack = list(all_links(Wanted(blocks.root.cid, blocks.root), await blocks.root_block()))[::-1]
     seen, fetched = set[bytes](), 0
     while stack:
@@ -76,7 +76,7 @@ def _needs_no_block(link: Wanted) -> bool:
 
 
 class StoredBlocks:
-    """Tells blocks that were never stored from blocks that are unreachable now, by the content's best manifest."""
+    """Tells blocks that were never stored from blocks that are unreachable now, using the object's best manifest."""
 
     def __init__(self, network: Network, content: CID, hints: Sequence[NodeID]) -> None:
         self._network, self._content, self._hints = network, content, hints
@@ -84,10 +84,7 @@ class StoredBlocks:
         self._best: ContentBlocks | None = None
 
     async def lacks(self, link: Wanted) -> bool:
-        """
-        Raises:
-            DDSError: the manifest or an index cannot be read, so the answer is unknown.
-        """
+        """Whether the block was never stored. Raises DDSError if the manifest or an index cannot be read."""
         if _needs_no_block(link):
             return False
         if self._best is None:
@@ -108,7 +105,8 @@ async def _with_root(blocks: ContentBlocks) -> ContentBlocks:
 async def by_best_manifest(
     manifests: AsyncGenerator[Found, None], resolver: Resolver, fetcher: Fetcher, use: Callable[[ContentBlocks], Awaitable[T]]
 ) -> tuple[T, bool]:
-    """What `use` makes of the first complete manifest that serves, else of the largest partial one; and whether it is partial.
+    """Apply `use` to the first complete manifest that works, or else to the largest partial one. Returns its result, and
+    whether the manifest is partial.
 
     Raises:
         DDSError: there is no manifest, or `use` failed on each.
@@ -131,5 +129,5 @@ async def by_best_manifest(
                 break
     if largest is not None:
         return largest[1], True
-    assert first_error is not None  # without any manifest the resolver has raised
+    assert first_error is not None  # the resolver raises if there is no manifest
     raise first_error

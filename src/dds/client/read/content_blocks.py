@@ -1,8 +1,8 @@
-"""Blocks of one content, by reference: which segment and entry holds a block, then its bytes.
+"""Reads an object's blocks by reference: finds the segment and entry that hold a block, then fetches its bytes.
 
-A manifest lists runs of entries by their position in the DAG's post-order walk, so the run that should hold a block is found
-by bisection and only that segment's index is loaded. A block that repeats is stored once, at its first position; one that is
-not where its position says is looked for in the other segments, loaded ones first.
+A manifest lists runs of entries by their position in the DAG's post-order walk, so the run that should hold a block is found by
+bisection and only that segment's index is loaded. A repeated block is stored once, at its first position. A block that is not
+at its expected position is searched for in the other segments, loaded ones first.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ from dds.wire.segment import IndexEntry
 T = TypeVar("T")
 log = logging.getLogger(__name__)
 
-RECORDS_TRIED_MAX: Final = 8  # of one segment: more than the nodes that a segment of any class may lose lie at the same time
+RECORDS_TRIED_MAX: Final = 8  # per segment; more nodes than any class tolerates would have to lie at once
 SECTIONS_CACHED_MAX: Final = 64  # 16 MiB of manifest sections
-INDEXES_AT_ONCE: Final = 4  # so many full ones fit the smallest cache
+INDEXES_AT_ONCE: Final = 4  # this many full indexes fit the smallest cache
 SEGMENTS_CACHED_MAX: Final = 512
-ENTRIES_CACHED_MAX: Final = 200_000  # of loaded indexes together; some 400 bytes each
+ENTRIES_CACHED_MAX: Final = 200_000  # in all loaded indexes; about 400 bytes each
 
 
 class Kept(NamedTuple):
-    """How much of what was loaded is kept for further blocks: segments with their records, and entries of their indexes."""
+    """Cache limits for loaded segments and for their index entries."""
 
     segments: int
     entries: int
-    ahead: ReadAhead | None = None  # where blocks are kept too
+    ahead: ReadAhead | None = None  # set if blocks are cached too
 
 
 class ContentBlocks:
-    """The blocks that one manifest says make up a content."""
+    """An object's blocks according to one manifest."""
 
     def __init__(self, found: Found, resolver: Resolver, fetcher: Fetcher, kept: Kept | None = None) -> None:
         self.found, self._kept = found, kept or Kept(SEGMENTS_CACHED_MAX, ENTRIES_CACHED_MAX)
         self._resolver, self._fetcher = resolver, fetcher
         self._segments: dict[SegmentID, asyncio.Task[Segment]] = {}
         self._loading: dict[SegmentID, asyncio.Lock] = {}
-        self._rows: dict[SegmentID, SegmentRow] = {}  # of the segments that are in use
+        self._rows: dict[SegmentID, SegmentRow] = {}  # the segments in use
         self._replacing = asyncio.Lock()
         self._sections: dict[CID, Body] = {}
         self._root_block: bytes | DDSError | None = None
@@ -63,11 +63,11 @@ class ContentBlocks:
         self._section_starts = [section.position for section in manifest.sections]
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified bytes of the blocks, in order; blocks of one segment are fetched together.
+        """Return the verified blocks, in order. Blocks of one segment are fetched together.
 
         Raises:
-            NotFoundError: the manifest does not hold a block that the DAG needs.
-            LongBlockError: blocks are longer than their references have room for; nothing was fetched.
+            NotFoundError: the manifest lacks a block that the DAG needs.
+            LongBlockError: blocks are larger than their references allow; nothing was fetched.
             NotEnoughFragments, IntegrityError: see Fetcher.
         """
         await self._load_ahead(refs)
@@ -88,7 +88,7 @@ class ContentBlocks:
         return blocks
 
     async def root_block(self) -> bytes:
-        """Fetched once; a failure is remembered too. Raises as `fetch`."""
+        """Return the root block. The result, or the failure, is cached. Raises as `fetch`."""
         if self._root_block is None:
             try:
                 (self._root_block,) = await self.fetch([self.root])
@@ -103,36 +103,36 @@ class ContentBlocks:
         return await self._place_of(ref) is not None
 
     async def bodies(self) -> AsyncIterator[Body]:
-        """What the manifest says of the content's blocks, section by section."""
+        """Yield the manifest's bodies, section by section."""
         if not self._section_starts:
             yield self.found.manifest.body
         for at in range(len(self._section_starts)):
             yield await self._body(at)
 
     async def segment(self, row: SegmentRow) -> Segment:
-        """A segment with its encoding record."""
+        """Load a segment with its encoding record."""
         return await self._segment(row)
 
     async def load_index(self, row: SegmentRow) -> Segment:
-        """The same with its index."""
+        """Load a segment with its encoding record and its index."""
         return await self._loaded(row)
 
     def forget(self, segment_id: SegmentID) -> None:
-        """It is not needed any more."""
+        """Drop a segment from the cache."""
         self._drop(segment_id)
 
     async def rows(self) -> list[SegmentRow]:
-        """Every segment the content uses, those of the manifest's own sections last."""
+        """Return every segment that the object uses, with those of the manifest's own sections last."""
         bodies = [body async for body in self.bodies()]
         rows = {row.segment_id: row for body in (*bodies, self.found.manifest.meta) for row in body.segments}
         return list(rows.values())
 
     async def stored(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes | memoryview]:
-        """Blocks of a segment as they lie in its data space, verified; with another encoding record where this one fails."""
+        """Return verified blocks in their stored form, trying another encoding record if this one fails."""
         return await self._trying_others(segment, lambda current: self._fetcher.stored(current, entries))
 
     async def _read(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes]:
-        """Blocks of a segment, with another encoding record when what this one names is not to be had."""
+        """Return blocks of a segment, trying another encoding record if this one fails."""
         return await self._trying_others(segment, lambda current: self._fetcher.blocks(current, entries))
 
     async def _trying_others(self, segment: Segment, read: Callable[[Segment], Awaitable[T]]) -> T:
@@ -147,7 +147,7 @@ class ContentBlocks:
         return await read(segment)
 
     async def _other(self, failed: Segment) -> Segment | None:
-        """The segment with another encoding record than `failed` has, if anybody gives one; replaced once for all who ask."""
+        """Replace `failed` with the segment under another encoding record, if a node has one. Concurrent callers share it."""
         row = self._rows.get(failed.segment_id) or SegmentRow(failed.segment_id, tuple(failed.nodes()))
         async with self._replacing:
             current = await self._segment(row)
@@ -163,10 +163,10 @@ class ContentBlocks:
             self._segments[failed.segment_id] = asyncio.create_task(_at_hand(other))
             return other
 
-    # -- where a block is -------------------------------------------------------------------------------------------------
+    # -- locating a block -------------------------------------------------------------------------------------------------
 
     async def _load_ahead(self, refs: Sequence[Ref]) -> None:
-        """Indexes that a batch needs are loaded side by side: one after the other, each would cost two round trips."""
+        """Load a batch's indexes in parallel. In sequence, each would cost two round trips."""
         if len(refs) < 2 or len(self.found.manifest.body.segments) == 1:
             return
         rows = {body.segments[run.segment]: None for ref in refs for body, run in await self._likely(ref)}
@@ -192,7 +192,7 @@ class ContentBlocks:
         return await self._search(ref.cid)
 
     async def _likely(self, ref: Ref) -> list[tuple[Body, Run]]:
-        """The run that the block's position points to. A block is the last of its subtree in post-order."""
+        """Return the run that the block's position points to. A block is the last of its subtree in post-order."""
         if ref.start is None or ref.tsize is None:
             return []
         last = ref.start + max(ref.tsize, 1) - 1
@@ -203,7 +203,7 @@ class ContentBlocks:
         return [(body, body.runs[at])] if at >= 0 else []
 
     async def _search(self, cid: CID) -> tuple[Segment, IndexEntry] | None:
-        """Look everywhere the manifest names: indexes already loaded, then the others one by one."""
+        """Search all the manifest's segments: loaded indexes first, then the others one by one."""
         for task in list(self._segments.values()):
             if task.done() and not _has_failed(task):
                 entry = task.result().entry_of(cid)
@@ -218,10 +218,10 @@ class ContentBlocks:
                     return segment, entry
         return None
 
-    # -- what is loaded once ----------------------------------------------------------------------------------------------
+    # -- cached loads -----------------------------------------------------------------------------------------------------
 
     async def _loaded(self, row: SegmentRow) -> Segment:
-        """The segment with its index; loaded once however many blocks ask for it at the same time."""
+        """Return the segment with its index. Concurrent callers share one load."""
         segment = await self._segment(row)
         if segment.entries is None:
             async with self._loading.setdefault(row.segment_id, asyncio.Lock()):
@@ -232,7 +232,7 @@ class ContentBlocks:
         return segment
 
     def _make_room(self) -> None:
-        """Forget the oldest indexes when there are too many entries; their readers keep what they use."""
+        """Evict the oldest indexes when there are too many entries. Current readers keep their references."""
         loaded = {at: task.result() for at, task in self._segments.items() if task.done() and not _has_failed(task)}
         entries = sum(len(segment.by_cid) for segment in loaded.values())
         for at, segment in list(loaded.items())[:-1]:
@@ -259,7 +259,7 @@ class ContentBlocks:
         raise NotFoundError(f"segment {id_text(segment.segment_id)} has no usable encoding record ({RECORDS_TRIED_MAX} tried)")
 
     async def _segment(self, row: SegmentRow) -> Segment:
-        """Where nobody had its record and nodes were silent, they are asked again."""
+        """Load a segment, retrying if no node had its record and some timed out."""
         return await self._fetcher.patience.run(
             lambda: self._known_segment(row), SilentAnswers(self._fetcher.network.count_silent)
         )
@@ -274,7 +274,7 @@ class ContentBlocks:
         return await asyncio.shield(task)
 
     async def _body(self, at: int) -> Body:
-        """A section's body, read from the meta segments like any block."""
+        """Read a section's body from the meta segments, like any block."""
         section = self.found.manifest.sections[at]
         body = self._sections.get(section.cid)
         if body is None:

@@ -44,19 +44,19 @@ from dds.wire.segment import IndexEntry
 SEGMENTS_AT_ONCE: Final = 8
 
 KnownIndex = Callable[[SegmentID], Awaitable[bytes | None]]
-Payers = Callable[[Sequence[SegmentID]], Awaitable[Sequence[LedgerSegment | None]]]  # what the ledger has of segments
+Payers = Callable[[Sequence[SegmentID]], Awaitable[Sequence[LedgerSegment | None]]]  # returns the segments' ledger entries
 
 
 async def no_index(_segment_id: SegmentID) -> bytes | None:
-    """For who remembers none."""
+    """A KnownIndex for callers without a catalog."""
     return None
 
 
 @dataclass(slots=True)
 class Usage:
-    """Which rows of which segments are used: bit r of `bits` for row r."""
+    """The index rows in use in each segment: bit r of `bits` stands for row r."""
 
-    logical_bytes: int = 0  # of all blocks, repeats counted
+    logical_bytes: int = 0  # all blocks, including repeats
     rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
     bits: dict[SegmentID, int] = field(default_factory=dict)
 
@@ -75,7 +75,7 @@ class Usage:
 
 
 async def usage_of(blocks: ContentBlocks) -> Usage:
-    """What one content uses, its manifest's sections not counted.
+    """Return the rows that one object uses, excluding its manifest's sections.
 
     Raises:
         NotFoundError, NotEnoughFragments, FormatError: its root block or its manifest cannot be read.
@@ -92,7 +92,7 @@ async def usage_of(blocks: ContentBlocks) -> Usage:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts rows of segments; a block counts once, wherever else it lies too."""
+    """Sums the sizes of index rows. A block counts once, even if it is stored in several places."""
 
     distinct: DistinctBlocks
     unique_bytes: int = 0
@@ -110,10 +110,7 @@ class Tally:
 
 
 def used_entries(segment: Segment, bits: int) -> list[IndexEntry]:
-    """
-    Raises:
-        FormatError: the manifest names rows that the segment does not have.
-    """
+    """Return the entries in the bit mask. Raises FormatError if the manifest names rows that the segment lacks."""
     assert segment.entries is not None
     if bits >> len(segment.entries):
         raise FormatError(f"a manifest lists blocks that are not in segment {id_text(segment.segment_id)}")
@@ -122,20 +119,17 @@ def used_entries(segment: Segment, bits: int) -> list[IndexEntry]:
 
 @dataclass(slots=True)
 class ContentStatistics:
-    """One content, by one manifest."""
+    """Computes one object's statistics from one manifest."""
 
     network: Network
     blocks: ContentBlocks
     known: KnownIndex = no_index
     payers: Payers | None = None
     shares: dict[SegmentID, list[int]] = field(default_factory=dict)  # by stripe
-    stripes: dict[SegmentID, list[int]] = field(default_factory=dict)  # that the content lies in
+    stripes: dict[SegmentID, list[int]] = field(default_factory=dict)  # the stripes that the object uses
 
     async def run(self) -> ContentStat:
-        """
-        Raises:
-            NotFoundError, NotEnoughFragments, FormatError: this manifest does not serve.
-        """
+        """Raises NotFoundError, NotEnoughFragments or FormatError if this manifest is unusable."""
         manifest = self.blocks.found.manifest
         usage, findings = await self._usage()
         meta = Usage()
@@ -154,7 +148,7 @@ class ContentStatistics:
                         bits = usage.bits.get(row.segment_id, 0) | meta.bits.get(row.segment_id, 0)
                         self.shares[row.segment_id] = stripe_shares(segment.record, used_entries(segment, bits))
                         self.stripes[row.segment_id] = sorted(stripes_of(segment, set(rows_of(bits))))
-                    if manifest.class_name == LOGGED_CLASS:  # its encoding record does not know how many copies there are
+                    if manifest.class_name == LOGGED_CLASS:  # its encoding record does not count the copies
                         self.shares[row.segment_id] = [stat.encoded_bytes]
                     stats.append(stat)
                     self.blocks.forget(row.segment_id)
@@ -162,7 +156,7 @@ class ContentStatistics:
         return await self._with_payers(result)
 
     async def _with_payers(self, stat: ContentStat) -> ContentStat:
-        """What others pay for too, where a ledger knows it and answers."""
+        """Add the bytes that others also pay for, if the ledger is available."""
         if self.payers is None or not stat.is_measured:
             return stat
         try:
@@ -185,7 +179,9 @@ class ContentStatistics:
         return replace(segment, sponsors=len(entry.sponsors), shared_bytes=shared)
 
     async def _usage(self) -> tuple[Usage, list[str]]:
-        """With a logical size of 0 where the root block cannot be read: the places of a lost content are still shown."""
+        """Return the usage, with a logical size of 0 if the root block is unreadable, so that a lost object's holders are
+        shown.
+        """
         try:
             return await usage_of(self.blocks), []
         except (NotEnoughFragments, IntegrityError) as error:
@@ -195,7 +191,7 @@ class ContentStatistics:
             return usage, [f"the root block cannot be read: {error.message}"]
 
     async def _segment(self, row: SegmentRow) -> tuple[Segment, SegmentStat]:
-        """With its index, if that can be read."""
+        """Load the segment, with its index if that is readable, and its statistics."""
         segment = await self.blocks.segment(row)
         index = await self.known(row.segment_id)
         if index is None or not segment.accepts_index(index):
@@ -213,7 +209,7 @@ class ContentStatistics:
         labels = [self.network.labels(node) for node in nodes]
         logical, unique, stored = manifest.dag_bytes, manifest.unique_bytes, manifest.stored_bytes
         if tally is not None:
-            if usage.logical_bytes >= tally.unique_bytes:  # else its links are wrong, or say nothing: only the manifest knows
+            if usage.logical_bytes >= tally.unique_bytes:  # otherwise the link sizes are wrong or absent
                 logical = usage.logical_bytes
             findings += _differences(manifest, logical, tally)
             unique, stored = tally.unique_bytes, tally.stored_bytes
@@ -262,7 +258,7 @@ def _batches(rows: Sequence[SegmentRow]) -> Iterator[list[SegmentRow]]:
 
 
 async def segment_stat(network: Network, segment: Segment) -> SegmentStat:
-    """Who of a segment's holders is there now."""
+    """Poll a segment's holders."""
     record = segment.record
     k = max(shape.k for shape in record.stripes)
     live = await _live_holders(network, segment)
@@ -279,7 +275,7 @@ async def segment_stat(network: Network, segment: Segment) -> SegmentStat:
 
 
 async def _post_stat(network: Network, content: CID, segment: Segment) -> SegmentStat:
-    """Of a post in a log, which has no fixed holders: a copy for each node that serves it now."""
+    """A post in a log has no fixed holders, so count one copy for each node that serves it now."""
     room = asyncio.Semaphore(ASKED_AT_ONCE)
 
     async def has_it(node: NodeID) -> bool:
@@ -304,7 +300,7 @@ async def _post_stat(network: Network, content: CID, segment: Segment) -> Segmen
 
 
 async def _live_holders(network: Network, segment: Segment) -> dict[int, list[NodeID]]:
-    """By index, who of those we know of says that it has the fragment."""
+    """Return, by index, the known holders that confirm their fragment."""
     nodes = segment.nodes()
     held = await gather_all([indices_held(network, node, segment.segment_id) for node in nodes])
     live: dict[int, list[NodeID]] = {}

@@ -33,8 +33,7 @@ NODE_BYTES_TYPICAL: Final = 64 * KIB
 
 
 class Wanted(NamedTuple):
-    """The next of the walk: a link as it is spelled, and where its block is looked for. `span`: bytes of a file's part, for who
-    wants no more of it."""
+    """A link to visit: its CID as spelled, and where to look for its block. `span` limits a file node to a byte range."""
 
     cid: bytes
     ref: Ref
@@ -42,15 +41,15 @@ class Wanted(NamedTuple):
     is_optional: bool = False  # a complete DAG need not contain it
 
 
-Below = Callable[[Wanted, bytes], Iterable[Wanted]]  # what follows from a block
+Below = Callable[[Wanted, bytes], Iterable[Wanted]]  # returns the links to follow from a block
 Skip = Callable[[Wanted], Awaitable[bool]]  # whether to leave a link's target out
 
 
 async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"", skip: Skip | None = None) -> AsyncGenerator[bytes, None]:
-    """A CARv1 of `root` and all below it. `spelled`: the root's CID as whoever wants the file wrote it, of version 0 too.
+    """Yield a CARv1 of `root` and everything below it. `spelled`: the root's CID as the requester wrote it, possibly version 0.
 
     Raises:
-        FormatError: a block is not of its codec, or has a link to what no node keeps. Whatever `fetch` raises.
+        FormatError: a block does not match its codec, or links to a kind that nodes do not store. Whatever `fetch` raises.
     """
     if codec_of(root.cid) == DAG_CBOR and is_json((await fetch([root]))[0]):
         spelled = as_dag_json(root.cid)
@@ -71,8 +70,10 @@ async def walk_dag(
     window_bytes: int | None = None,
     skip: Skip | None = None,
 ) -> AsyncGenerator[tuple[bytes, bytes], None]:
-    """The blocks with their CIDs as they are spelled, in the order of `export_dag`: of all that is below `root`, or of what
-    `below` follows. With `repeats` each as often as it is linked to. `window_bytes`: fetched ahead. Raises as `export_dag`."""
+    """Yield (CID as spelled, block) in the order of `export_dag`, following all links or those that `below` returns.
+
+    With `repeats`, a block is yielded once per link. `window_bytes`: the read-ahead. Raises as `export_dag`.
+    """
     export = _Export(fetch, below or all_links, repeats=repeats, window_bytes=window_bytes or WINDOW_BYTES)
     try:
         async for found in export.blocks(root, skip):
@@ -86,7 +87,7 @@ class _Export:
         self._fetch, self._below, self._repeats, self._window_bytes = fetch, below, repeats, window_bytes
         self._line: deque[Wanted] = deque()
         self._written: set[bytes] = set()
-        self._coming: dict[CID, tuple[asyncio.Task[list[bytes]], int, int]] = {}  # with the place in it, and about how long
+        self._coming: dict[CID, tuple[asyncio.Task[list[bytes]], int, int]] = {}  # (batch, position in it, estimated size)
         self._coming_bytes = 0
 
     def under_way(self) -> list[asyncio.Task[list[bytes]]]:
@@ -118,7 +119,7 @@ class _Export:
         return block
 
     def _fetch_ahead(self, first: Wanted) -> None:
-        """Ask for what comes next, in batches, as far as there is room; for the first in any case."""
+        """Request the next blocks in batches, as far as the window allows. `first` is always requested."""
         batch: dict[CID, Ref] = {}
         sizes: list[int] = []
         for wanted in (first, *islice(self._line, AHEAD_BLOCKS_MAX)):
@@ -146,11 +147,7 @@ class _Export:
 
 
 def _at_hand(wanted: Wanted) -> bytes | None:
-    """The block, where nobody needs to be asked for it.
-
-    Raises:
-        FormatError: nobody can be.
-    """
+    """Return a block that needs no fetch, or None. Raises FormatError if nodes do not store its kind."""
     if kept_cid(wanted.cid) is not None:
         return b"" if wanted.ref.cid == EMPTY_BLOCK else None
     held = inline_block(CID(wanted.cid))
@@ -160,7 +157,7 @@ def _at_hand(wanted: Wanted) -> bytes | None:
 
 
 def all_links(wanted: Wanted, block: bytes) -> Iterator[Wanted]:
-    """What a block links to. Only dag-pb says where it is."""
+    """Yield a block's links. Only dag-pb links give positions."""
     links = block_links(wanted.cid, block)
     if codec_of(wanted.ref.cid) == DAG_PB:
         refs: Iterator[Ref] = child_refs(wanted.ref.start, decode_node(block).links)
@@ -172,6 +169,6 @@ def all_links(wanted: Wanted, block: bytes) -> Iterator[Wanted]:
 
 
 def _size_of(ref: Ref) -> int:
-    """About how long the block is: of a node, links say only what lies below it."""
+    """Estimate the block's size. For an inner node, a link gives only the size of the subtree."""
     most = BLOCK_BYTES_MAX if codec_of(ref.cid) == RAW else NODE_BYTES_TYPICAL
     return most if ref.tsize is None else min(ref.tsize, most)

@@ -28,10 +28,10 @@ Fetch = Callable[[Sequence[Ref]], Awaitable[list[bytes]]]
 
 
 async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | None = None) -> AsyncGenerator[Event, None]:
-    """The reader's events, in order. `is_bulk`, if given, chooses the reader's window as it goes.
+    """Yield the reader's events, in order. `is_bulk`, if given, adjusts the reader's window during the read.
 
     Raises:
-        Whatever `fetch` and the reader raise; requests under way are cancelled.
+        Whatever `fetch` and the reader raise; requests in flight are cancelled.
     """
     running: dict[asyncio.Task[list[bytes]], list[Request]] = {}
     held: list[Request] = []  # a short batch that waits for more while another runs
@@ -40,7 +40,7 @@ async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | N
         running[asyncio.ensure_future(fetch([bounded(request) for request in batch]))] = batch
 
     async def receive_next() -> None:
-        """A function of its own, so that no variable keeps a batch's blocks while the next ones are fetched."""
+        """A separate function, so that no variable keeps a batch's blocks alive while the next ones are fetched."""
         done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             batch = running.pop(task)
@@ -74,7 +74,7 @@ async def drive(reader: DagReader, fetch: Fetch, is_bulk: Callable[[], bool] | N
 
 
 async def drive_in_turn(reader: DagReader, fetch: Fetch) -> AsyncGenerator[Event, None]:
-    """The same for a window of one block: what comes next is asked for when the reader of the events wants it."""
+    """Like `drive`, with a window of one block: the next block is requested only when the consumer wants it."""
     while not reader.done:
         for request in reader.requests():
             try:
@@ -91,7 +91,7 @@ async def drive_in_turn(reader: DagReader, fetch: Fetch) -> AsyncGenerator[Event
 
 
 def _without_long(reader: DagReader, batch: Sequence[Request], error: LongBlockError) -> list[Request]:
-    """What of the batch is asked for again at once; what is longer than its link said has to wait for its room."""
+    """Defer the blocks that are larger than their links said, and return the rest of the batch to be requested again."""
     for request in batch:
         if request.ref.cid in error.cids:
             reader.put_off(request)
@@ -99,20 +99,21 @@ def _without_long(reader: DagReader, batch: Sequence[Request], error: LongBlockE
 
 
 def bounded(request: Request) -> Ref:
-    """The reference with the room that there is for the block: a link may say one size for the window and the block have
-    another, and thousands of large blocks would come at once. A leaf's own size is also better than a Tsize to find it by."""
+    """Return the reference with its size limit. A link may understate its block's size, and thousands of large blocks would
+    then arrive at once. A leaf's own size also locates it better than a Tsize.
+    """
     ref, is_leaf = request.ref, codec_of(request.ref.cid) == RAW
     return Ref(ref.cid, ref.start, request.bytes_max if is_leaf else ref.tsize, request.bytes_max)
 
 
 def _may_grow(batch: Sequence[Request]) -> bool:
-    """Only leaves wait: a node of the DAG leads to further requests."""
+    """Whether a short batch can wait for more requests. Only leaves can: an inner node leads to further requests."""
     has_room = len(batch) < BATCH_REQUESTS and sum(request.bytes_max for request in batch) + MIB <= BULK_BATCH_BYTES
     return has_room and all(codec_of(request.ref.cid) == RAW for request in batch)
 
 
 def batches(requests: Sequence[Request], bytes_max: int = BATCH_BYTES) -> list[list[Request]]:
-    """Neighbouring requests grouped up to `bytes_max` and BATCH_REQUESTS."""
+    """Group neighbouring requests, up to `bytes_max` and BATCH_REQUESTS each."""
     groups: list[list[Request]] = []
     size = 0
     for request in requests:

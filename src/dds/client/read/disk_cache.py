@@ -27,7 +27,7 @@ QUEUED_BYTES_MAX: Final = 64 * MIB
 
 
 class DiskCache:
-    """Of one client; `close` ends it."""
+    """One client's disk cache. Call `close` at the end."""
 
     def __init__(self, files: HomeCache) -> None:
         self._files = files
@@ -37,7 +37,7 @@ class DiskCache:
         self._is_closed = False
 
     async def fetch(self, content: CID, refs: Sequence[Ref], fetch: Fetch) -> tuple[list[bytes], int]:
-        """The blocks in order, and how many of their bytes came from the disk. Raises what `fetch` raises for the others."""
+        """Return the blocks in order, and how many bytes came from the disk. Raises what `fetch` raises for the others."""
         found = await asyncio.to_thread(self._files.get, [ref.cid for ref in refs if is_kept(ref.cid)])
         missing = [ref for ref in refs if ref.cid not in found or len(found[ref.cid]) > ref.bytes_max]
         fetched = dict(zip((ref.cid for ref in missing), await fetch(missing), strict=True)) if missing else {}

@@ -33,7 +33,7 @@ from dds.wire.retrieval import EDGE_BLOCKS_MAX, EDGE_REPLY_BYTES_MAX, EdgeReadRe
 log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 20.0
-REQUESTS_MAX: Final = 8  # side by side
+REQUESTS_MAX: Final = 8  # in parallel
 NODE_BYTES_TYPICAL: Final = 64 * KIB
 EDGE_READ: Final = "/v1/edge/read"
 REPLY_BYTES_MAX: Final = EDGE_REPLY_BYTES_MAX + 4 * (EDGE_BLOCKS_MAX + 1)
@@ -41,7 +41,7 @@ NOT_FOUND: Final = 404
 
 
 class BlockSource(Protocol):
-    """Where the blocks of a content come from: a manifest's segments, an origin, an edge."""
+    """A source of an object's blocks: a manifest's segments, an origin or an edge."""
 
     root: Ref
     kind: str  # empty: not known yet
@@ -51,17 +51,17 @@ class BlockSource(Protocol):
 
 
 class Edges:
-    """The edges that one read may ask, one at a time; another when that one fails."""
+    """The edges available to one read. One is used at a time, and the next when it fails."""
 
     def __init__(self, network: Network, content: CID, culprits: list[Culprit]) -> None:
         self.content = content
-        self.used_bytes = 0  # of blocks that were taken from edges
-        self.heard_at = 0.0  # when the last answer came; in the loop's time
+        self.used_bytes = 0  # block bytes taken from edges
+        self.heard_at = 0.0  # event loop time of the last answer
         self._network, self._culprits = network, culprits
         self._room = asyncio.Semaphore(REQUESTS_MAX)
 
     def current(self) -> NodeID | None:
-        """Whom to ask now."""
+        """Return the edge to ask now."""
         order = self._network.edge_choice.order(self._network.edges(), self.content, self._now())
         return order[0] if order else None
 
@@ -73,11 +73,11 @@ class Edges:
         return self._network.connections.progress([node])
 
     def too_late(self, node: NodeID) -> None:
-        """Nothing came from it in time, and others had given the blocks meanwhile."""
+        """Record that the edge timed out and other sources supplied the blocks."""
         self._network.edge_choice.failed(node, self._now())
 
     async def ask(self, node: NodeID, refs: Sequence[Ref]) -> dict[CID, bytes]:
-        """Those of the blocks that the edge has, verified."""
+        """Fetch and verify those of the blocks that the edge has."""
         if len(refs) == 1 and refs[0].cid == self.content and codec_of(self.content) != RAW:
             return await self._ask_root(node)
         wanted = list({ref.cid: ref for ref in refs}.values())
@@ -101,7 +101,7 @@ class Edges:
         return self._checked(node, began, [self.content], [block])
 
     async def _ask_group(self, node: NodeID, cids: Sequence[CID], sizes: Mapping[CID, int]) -> dict[CID, bytes]:
-        """What one answer has no room for is asked for again."""
+        """Fetch a group, requesting again whatever did not fit in one reply."""
         blocks: dict[CID, bytes] = {}
         waiting = list(cids)
         while waiting and self._network.edge_choice.is_usable(node, self._now()):
@@ -130,7 +130,7 @@ class Edges:
             except asyncio.CancelledError:
                 if (
                     self._network.purse is not None and transfer.admitted.is_set()
-                ):  # the edge has read and sent it, and counts it
+                ):  # the edge has sent it and will charge for it
                     self._network.purse.took(node, EDGE_READ, min(about_bytes, EDGE_REPLY_BYTES_MAX))
                 raise
             except DDSError as error:
@@ -164,17 +164,14 @@ class Edges:
 
 
 class Upcoming:
-    """The next of the ordinary sources, looked for when it is first needed."""
+    """The next ordinary source, which is looked up on first use."""
 
     def __init__(self, sources: AsyncGenerator[BlockSource, None]) -> None:
         self._sources = sources
         self._found: asyncio.Task[BlockSource | None] | None = None
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """
-        Raises:
-            NotFoundError, UnavailableError: there is none. Whatever the source raises.
-        """
+        """Raises NotFoundError or UnavailableError if there is no source, and whatever the source raises."""
         if self._found is None:
             self._found = asyncio.create_task(_next(self._sources))
         source = await asyncio.shield(self._found)
@@ -190,9 +187,9 @@ class Upcoming:
 
 
 class EdgeFirst:
-    """A content's blocks, from an edge where one has them."""
+    """A BlockSource that prefers an edge."""
 
-    kind = ""  # what the content is shows only when its root is read
+    kind = ""  # unknown until the root is read
     content_bytes: int | None = None
 
     def __init__(self, edges: Edges, upcoming: Upcoming) -> None:
@@ -200,11 +197,7 @@ class EdgeFirst:
         self._edges, self._upcoming = edges, upcoming
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified bytes of the blocks, in order.
-
-        Raises:
-            As the ordinary sources do, for what no edge gives.
-        """
+        """Return the verified blocks, in order. For blocks that no edge has, raises as the ordinary sources do."""
         node = self._edges.current()
         if node is None:
             return await self._upcoming.fetch(refs)
@@ -216,7 +209,7 @@ class EdgeFirst:
                 ordinary = asyncio.create_task(self._upcoming.fetch(refs))
                 await asyncio.wait((asking, ordinary), return_when=asyncio.FIRST_COMPLETED)
                 if not asking.done() and ordinary.exception() is None:
-                    if patience_s:  # it was waited for, in vain: the next batch does not wait again
+                    if patience_s:  # the wait was wasted, so the next batch skips it
                         self._edges.too_late(node)
                     return ordinary.result()
             return await self._merged(refs, await asking, ordinary)
@@ -226,7 +219,7 @@ class EdgeFirst:
     async def _merged(
         self, refs: Sequence[Ref], got: dict[CID, bytes], ordinary: asyncio.Task[list[bytes]] | None
     ) -> list[bytes]:
-        """What the edge gave, and the rest, which is on its way already where `ordinary` is."""
+        """Combine the edge's blocks with the rest, which `ordinary`, if set, is already fetching."""
         absent = [ref for ref in refs if ref.cid not in got]
         if absent and ordinary is not None:
             return await ordinary
@@ -235,7 +228,7 @@ class EdgeFirst:
         return [got[ref.cid] if ref.cid in got else rest[ref.cid] for ref in refs]
 
     async def _in_time(self, node: NodeID, asking: asyncio.Task[dict[CID, bytes]], patience_s: float) -> bool:
-        """Wait for the edge as long as it keeps answering, here or to other requests of this read. Whether it is done."""
+        """Wait while the edge makes progress on any request of this read. Returns whether this request has finished."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         while not asking.done():
@@ -250,13 +243,13 @@ class EdgeFirst:
 
 
 def open_edges(network: Network, content: CID, culprits: list[Culprit]) -> Edges | None:
-    """What a read of `content` can ask, if this network has an edge; what it finds wrong is added to `culprits`."""
+    """Return the edges for a read of `content`, or None if there are none. Corrupt edges are added to `culprits`."""
     edges = Edges(network, content, culprits)
     return edges if edges.current() is not None else None
 
 
 def _groups(refs: Sequence[Ref]) -> list[list[CID]]:
-    """What one answer probably has room for."""
+    """Group the blocks so that each group probably fits in one reply."""
     groups: list[list[CID]] = []
     room = 0
     for ref in refs:
@@ -270,7 +263,7 @@ def _groups(refs: Sequence[Ref]) -> list[list[CID]]:
 
 
 def _size_of(ref: Ref) -> int:
-    """A raw block's size is in its link; of a node the link says what lies below it."""
+    """Estimate a block's size. A link gives a raw block's size, but for an inner node that of the subtree."""
     if codec_of(ref.cid) == RAW:
         return BLOCK_BYTES_MAX if ref.tsize is None else min(ref.tsize, BLOCK_BYTES_MAX)
     return NODE_BYTES_TYPICAL if ref.tsize is None else min(ref.tsize, NODE_BYTES_TYPICAL)

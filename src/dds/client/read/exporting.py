@@ -29,7 +29,7 @@ from dds.storage.trees.sink import StreamWriter, TreeWriter
 
 @dataclass(frozen=True, slots=True)
 class ExportResult:
-    content: CID  # the root of what was written
+    content: CID  # the root of the exported DAG
     blocks: int
     car_bytes: int
     seconds: float
@@ -47,10 +47,10 @@ async def export_car(
     stored: StoredBlocks | None = None,
     partial: bool = False,
 ) -> ExportResult:
-    """A block that `stored` lacks is left out if its link is optional, or with `partial`. Any other gap is an error.
+    """Export a CAR. A block that `stored` lacks is omitted if its link is optional, or with `partial`; other gaps are errors.
 
     Raises:
-        InputError: no such path, or something is in the way. Whatever reading and writing raise.
+        InputError: the path does not exist, or the output does. Whatever reading and writing raise.
     """
     began, absent = time.monotonic(), set[bytes]()
 
@@ -79,10 +79,7 @@ async def export_car(
 async def _write(
     held: ContentHandle, root: Ref, spelled: bytes, skip: Skip, writer: Writer, progress: Callable[[Progress], None]
 ) -> tuple[int, int]:
-    """
-    Returns:
-        blocks, and bytes of the file.
-    """
+    """Write the CAR, and return its block count and size."""
     pieces = size = 0
     async with WriteBehind(writer) as behind, contextlib.aclosing(export_dag(root, held.fetch, spelled, skip)) as car:
         await behind.write(OpenFile(b"", 0, root))

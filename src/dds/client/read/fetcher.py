@@ -44,7 +44,7 @@ T = TypeVar("T")
 LEAVES_TIMEOUT_S: Final = 5.0
 PIECE_CACHE_BYTES_MAX: Final = 64 << 20
 BATCH_ENDS_KEPT: Final = 2  # stripes; two batches run at once, and may end in either order
-REREADS_MAX: Final = 8  # a read follows each conviction; it may be tried this often, plus once for each parity fragment
+REREADS_MAX: Final = 8  # rereads after corrupt data, plus one for each parity fragment
 INDEX_LEAD_BYTES: Final = 8 << 10  # read with the index on a distant link: the root block is stored just before it
 GAPS_BYTES_MAX: Final = 4 << 20
 DECODE_IN_THREAD_BYTES: Final = 1 << 20
@@ -52,10 +52,10 @@ VERIFY_IN_THREAD_BYTES: Final = 2 << 20
 
 
 class PieceCache:
-    """Pieces fetched for decoding, by stripe. A sequential read comes back to the same columns slot by slot; without this,
-    each lost slot would cost k slots of traffic again. Bounded; the stripe that was longest untouched goes first.
-
-    A segment is named by its encoding record: under another record the same indices are other bytes."""
+    """Pieces fetched for decoding, by stripe, with LRU eviction. A sequential read returns to the same columns slot by slot, so
+    without this each lost slot would cost k slots of traffic again. Segments are keyed by their encoding record, because the
+    same indices mean other bytes under another record.
+    """
 
     def __init__(self, bytes_max: int = PIECE_CACHE_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -87,7 +87,7 @@ class PieceCache:
 
 @dataclass(slots=True)
 class Fetcher:
-    """Block reads over one network; keeps score of what happened."""
+    """Reads blocks from segments, and counts decoded stripes and corrupt nodes."""
 
     network: Network
     patience: Retry = NONE
@@ -97,7 +97,7 @@ class Fetcher:
     downloader: Downloader = field(init=False)
     _decoded: set[tuple[bytes, int]] = field(init=False, default_factory=set)  # a stripe may be decoded in several parts
     _batch_ends: list[tuple[bytes, int]] = field(init=False, default_factory=list)
-    _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # it takes memory beyond the read's window
+    _unpacking: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)  # unpacking needs memory beyond the window
 
     def __post_init__(self) -> None:
         self.downloader = Downloader(self.network, Operation(waiting=self.patience.tell))
@@ -105,16 +105,16 @@ class Fetcher:
             self.patience = replace(self.patience, link=self.network.client.link)
 
     async def blocks(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes]:
-        """The verified blocks of `entries`, in order.
+        """Return the verified blocks of `entries`, in order.
 
         Raises:
-            NotEnoughFragments: fewer than k fragments of some stripe could be had.
-            IntegrityError: the nodes are honest, but the encoding record or index is not.
+            NotEnoughFragments: fewer than k fragments of some stripe are available.
+            IntegrityError: the nodes are honest, but the encoding record or index is wrong.
         """
         return [block for block, _ in await self._both(segment, entries)]
 
     async def stored(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes | memoryview]:
-        """The same as it lies in the data space, compressed or not: each gives the block that its CID names."""
+        """Like `blocks`, but return the verified blocks in their stored, possibly compressed, form."""
         return [stored for _, stored in await self._both(segment, entries)]
 
     async def _both(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
@@ -124,7 +124,9 @@ class Fetcher:
         return await self._read_or_derive(segment, lambda: self._read_both(segment, entries), derive)
 
     async def _read_or_derive(self, segment: Segment, read: Callable[[], Awaitable[T]], derive: Callable[[Room], T]) -> T:
-        """A room has no fragments. If the listed holders are gone, the failed read finds those that say so."""
+        """Read from fragments, or derive the data if the segment is a room. A failed read may find new holders that name a
+        room.
+        """
         if (room := await find_room(self.network, segment)) is None:
             try:
                 return await read()
@@ -140,7 +142,7 @@ class Fetcher:
         return [found[at] for at in range(len(entries))]
 
     async def _neighbours(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[tuple[bytes, bytes | memoryview]]:
-        """`entries` are in the order of their offsets."""
+        """`entries` must be in offset order."""
         plans = list(map(Layout.of(segment.record).locate_entry, entries))
         verified: list[tuple[bytes, bytes | memoryview]] = []
         for attempt in range(_reads_max(segment)):
@@ -154,13 +156,13 @@ class Fetcher:
             if len(found) == len(entries):
                 return verified
             entries, plans = entries[len(found) :], plans[len(found) :]
-            # A proof is as large as its data, so at first only the bad block is examined. A second failure means more liars.
+            # A proof is as large as its data, so check only the bad block at first. A second failure means more bad nodes.
             suspects = all_pieces(stripes) if attempt else pieces_of(stripes, plans[0])
             await self._convict(segment, stripes, suspects, f"block {cid_text(entries[0].cid)}")
         raise IntegrityError(f"segment {id_text(segment.segment_id)} returned corrupt data {_reads_max(segment)} times")
 
     async def index(self, segment: Segment) -> bytes:
-        """The segment's index bytes, checked against the segment id by the caller's `Segment.load_index`."""
+        """Load the segment's index, verified against its ID, and return its bytes."""
         raw = await self._read_or_derive(segment, lambda: self._read_index(segment), lambda room: find_anchor(room).index_raw)
         if segment.room is not None:
             segment.accepts_index(raw)
@@ -184,7 +186,7 @@ class Fetcher:
     # -- stripes ----------------------------------------------------------------------------------------------------------
 
     async def _stripes(self, segment: Segment, plans: Sequence[Sequence[SlotRange]]) -> dict[int, StripeBytes]:
-        """The columns that these ranges lie in, by stripe."""
+        """Fetch the columns that contain these ranges, by stripe."""
         wanted: dict[int, dict[int, tuple[int, int]]] = {}
         for plan in plans:
             for part in plan:
@@ -199,15 +201,16 @@ class Fetcher:
         return stripes
 
     def _drop_passed(self, stripes: list[tuple[bytes, int]]) -> None:
-        """A bulk read never comes back to a stripe. Only the last of a batch is kept a while, for the next batch."""
+        """A bulk read never returns to a stripe. Only a batch's last stripe is kept briefly, for the next batch."""
         self._batch_ends.append(stripes.pop())
         passed, self._batch_ends = self._batch_ends[:-BATCH_ENDS_KEPT], self._batch_ends[-BATCH_ENDS_KEPT:]
         for stripe in {*stripes, *passed} - {*self._batch_ends[-1:]}:
             self.pieces.drop(*stripe)
 
     async def _ahead(self, segment: Segment, wants: dict[int, list[Wanted]]) -> dict[int, list[Piece]]:
-        """Pieces of several stripes, with one request to each node. Not of a part of a stripe that must be decoded: reads
-        of its other parts need the same pieces, so they take turns."""
+        """Prefetch pieces of several stripes with one request per node. Skips partial stripes that must be decoded, because
+        reads of their other parts need the same pieces and take turns.
+        """
         plans = {}
         for number, wanted in wants.items():
             plan = self._plan(segment, number, wanted)
@@ -217,11 +220,11 @@ class Fetcher:
         return await read_together(self.downloader, segment.record, plans)
 
     async def _stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
-        """Columns of a stripe. Where k fragments would be there if silent nodes answered, these are waited for."""
+        """Read columns of a stripe, retrying if unreachable nodes would make up k fragments."""
         return await self.patience.run(lambda: self._any_stripe(segment, number, wanted, ahead), _silence)
 
     async def _any_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
-        """From the holders we know of or, when those are too few, from whoever else has fragments."""
+        """Read from the known holders and, if they are too few, search for others."""
         try:
             return await self._known_stripe(segment, number, wanted, ahead)
         except NotEnoughFragments:
@@ -230,7 +233,7 @@ class Fetcher:
             return await self._known_stripe(segment, number, wanted, ahead)
 
     async def _search(self, segment: Segment) -> bool:
-        """Whether more holders are known now; they are looked for once."""
+        """Search for more holders, once per segment, and return whether any was found."""
         if segment.search is None:
             segment.search = asyncio.create_task(search_holders(self.network, segment))
         return await asyncio.shield(segment.search)
@@ -241,11 +244,11 @@ class Fetcher:
             return await self._read(segment, number, machine, ahead)
         turn = self.pieces.turn(segment.encoding, number)
         waits = turn.locked()
-        async with turn:  # the one before may have fetched what this one needs, and found out who hangs
+        async with turn:  # the previous read may have fetched these pieces, or found hung nodes
             return await self._read(segment, number, self._plan(segment, number, wanted) if waits else machine, ahead)
 
     def _plan(self, segment: Segment, number: int, wanted: list[Wanted]) -> StripeRead:
-        """By what is known of the holders now."""
+        """Plan a stripe read from the current holders and their ranking."""
         shape = segment.record.stripes[number]
         ranking, now = self.network.ranking, asyncio.get_running_loop().time()
         width = shape.k + shape.m
@@ -299,7 +302,7 @@ class Fetcher:
         for index in range(len(segment.record.records[number])):
             rows = stuck.tried.get(index)
             if rows is not None:
-                seen = [f"{names(node)} ({why})" for node, why in dict(rows).items()]  # of a node asked twice, the later reason
+                seen = [f"{names(node)} ({why})" for node, why in dict(rows).items()]  # the last reason per node
                 where.append(f"{index} at " + (", ".join(seen) or "no known node"))
         short = stuck.need - stuck.have
         return NotEnoughFragments(
@@ -313,7 +316,7 @@ class Fetcher:
         )
 
     def _at_hand(self, segment: Segment, number: int, ahead: Sequence[Piece] = ()) -> list[Piece]:
-        """`ahead`, what earlier reads of the stripe fetched for decoding, and small fragments that came with the manifest."""
+        """Return `ahead`, pieces cached by earlier decodes of the stripe, and small fragments that came with the manifest."""
         pieces = [*ahead, *self.pieces.of(segment.encoding, number)]
         for record in segment.record.records[number] if segment.inline else ():
             if record.root in segment.inline:
@@ -321,18 +324,18 @@ class Fetcher:
         return [piece for piece in pieces if piece.node not in segment.shunned]
 
     def _copies(self, width: int, speed: dict[int, float]) -> list[int]:
-        """Verbatim copies: fastest first, strangers by turns so that not one node serves every small thing."""
+        """Order full copies fastest first, rotating among equals so that one node does not serve every small read."""
         self.network.turn += 1
         turn = self.network.turn
         return sorted(range(width), key=lambda index: (round(speed[index], 3), (index + turn) % width))
 
-    # -- finding the liar -------------------------------------------------------------------------------------------------
+    # -- tracing corrupt data ---------------------------------------------------------------------------------------------
 
     async def _convict(self, segment: Segment, stripes: Iterable[int], pieces: Sequence[tuple[int, Piece]], what: str) -> None:
-        """Find who sent wrong bytes among `pieces` (by stripe) and shun them; returns when a new read may come out better.
+        """Find and shun the nodes that sent corrupt `pieces` (by stripe). Returns if a new read may succeed.
 
         Raises:
-            IntegrityError: every piece is what the record says: the record is wrong.
+            IntegrityError: every piece matches the record, so the record is wrong.
         """
         verdicts = await gather_all([self._check(segment, number, piece) for number, piece in pieces])
         unproven = False
@@ -355,7 +358,7 @@ class Fetcher:
             )
 
     async def _check(self, segment: Segment, number: int, piece: Piece) -> str | None:
-        """None: the piece is right. Text: why the node is convicted. Empty: it would not prove what it sent."""
+        """Return None if the piece is correct, the reason if the node is at fault, or "" if it gave no proof."""
         record = segment.record.records[number][piece.index]
         first, last = piece.lo // LEAF_BYTES, (piece.lo + len(piece.data) - 1) // LEAF_BYTES
         client, count = self.network.client, last - first + 1
@@ -378,7 +381,7 @@ def _reads_max(segment: Segment) -> int:
 
 
 def _silence(error: UnavailableError) -> str | None:
-    """Whether a stripe could be had if nodes answered that did not."""
+    """Describe the unreachable nodes, if the stripe would be readable with them."""
     silent, missing = error.fields.get("silent"), error.fields.get("missing")
     if not isinstance(silent, int) or not isinstance(missing, int) or silent < missing:
         return None
@@ -386,13 +389,14 @@ def _silence(error: UnavailableError) -> str | None:
 
 
 def neighbours(entries: Sequence[IndexEntry], slot_bytes: int) -> list[list[int]]:
-    """Which entries to fetch together, by place in `entries`: a slot is asked for everything from its first wanted byte to its
-    last, so what lies between blocks that are far apart comes too. Of that a group has at most about GAPS_BYTES_MAX."""
+    """Group the entries to fetch together, by position in `entries`. A slot is read from its first wanted byte to its last, so
+    the gaps between blocks are downloaded too. A group has at most about GAPS_BYTES_MAX of gaps.
+    """
     groups: list[list[int]] = []
     gaps, end = 0, 0
     for at in sorted(range(len(entries)), key=lambda at: entries[at].offset):
         gap = max(0, entries[at].offset - end)
-        gaps += gap if gap < slot_bytes else 0  # further off it is another slot
+        gaps += gap if gap < slot_bytes else 0  # a larger gap is in another slot
         if not groups or gaps > GAPS_BYTES_MAX:
             groups.append([])
             gaps = 0
@@ -402,5 +406,5 @@ def neighbours(entries: Sequence[IndexEntry], slot_bytes: int) -> list[list[int]
 
 
 def unpack(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
-    """The block, or None where the stored bytes do not give the block that the CID names."""
+    """Return the block, or None if the stored bytes do not match its CID."""
     return unpack_all([entry], [stored])[0]

@@ -16,16 +16,16 @@ from dds.content.block import Ref
 from dds.primitives.errors import FormatError, LongBlockError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.runtime.tasks import cancel_all
 
-STALL_S: Final = 5.0  # without a byte from anybody, and the other source is asked as well
+STALL_S: Final = 5.0  # without a byte from any node for this long, the other source is asked too
 
 
 class HedgedSource:
     """A BlockSource.
 
     Args:
-        first: asked first. What the content is, and how large, is its word.
-        find_second: the other source, looked for when it is needed; None: there is none now.
-        received: bytes that have come from all nodes so far.
+        first: the source to ask first. It supplies the object's kind and size.
+        find_second: looks up the other source when it is needed; returns None if there is none now.
+        received: returns the bytes received from all nodes so far.
     """
 
     def __init__(
@@ -41,15 +41,11 @@ class HedgedSource:
         self._patience_s = STALL_S if patience_s is None else patience_s
         self._second: BlockSource | None = None
         self._looking = asyncio.Lock()
-        self._second_leads = False  # the first has failed where the second had the blocks
-        self._both = False  # the second was sooner than a silent leader: they are asked together until that one is sooner
+        self._second_leads = False  # the first failed where the second succeeded
+        self._both = False  # the leader stalled and lost, so both are asked until it wins again
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified bytes of the blocks, in order.
-
-        Raises:
-            What the source raises that is asked first, when neither has them.
-        """
+        """Return the verified blocks, in order. If both sources fail, raises the leader's error."""
         second_leads = self._second_leads
         order = (self._from_second, self._from_first) if second_leads else (self._from_first, self._from_second)
         leader = asyncio.create_task(order[0](refs))
@@ -67,7 +63,7 @@ class HedgedSource:
             await cancel_all([task for task in tasks if not task.done()])
 
     async def _while_it_comes(self, leader: asyncio.Task[list[bytes]]) -> None:
-        """Until it is done, or no byte has come for as long as we wait."""
+        """Wait until the leader finishes or stalls."""
         before = -1
         while not leader.done() and not self._both and before != (received := self._received()):
             before = received
@@ -77,7 +73,7 @@ class HedgedSource:
         return await self._first.fetch(as_named_by(self._first, refs))
 
     async def _from_second(self, refs: Sequence[Ref]) -> list[bytes]:
-        async with self._looking:  # once for all batches that need it
+        async with self._looking:  # one lookup for all batches
             if self._second is None:
                 self._second = await self._find_second()
         if self._second is None:
@@ -86,10 +82,10 @@ class HedgedSource:
 
 
 async def _sooner(tasks: Sequence[asyncio.Task[list[bytes]]]) -> asyncio.Task[list[bytes]]:
-    """The first that has a result, in their order where several have.
+    """Return the first task to succeed, preferring earlier ones in a tie.
 
     Raises:
-        What the first of them raised, or rather which fragments lack, when none has. LongBlockError: one has it, but for room.
+        If all fail: LongBlockError or NotEnoughFragments if any raised one, otherwise the first task's error.
     """
     while True:
         for task in tasks:
@@ -111,5 +107,5 @@ def _may_be_elsewhere(task: asyncio.Task[list[bytes]]) -> bool:
 
 
 def as_named_by(source: BlockSource, refs: Sequence[Ref]) -> list[Ref]:
-    """What the root's size and place are is one source's word, and may be wrong; all below it is said by verified blocks."""
+    """Use this source's own size and position for the root, which are unverified. Verified blocks give all the others."""
     return [source.root._replace(bytes_max=ref.bytes_max) if ref.cid == source.root.cid else ref for ref in refs]

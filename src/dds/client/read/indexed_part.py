@@ -24,7 +24,7 @@ from dds.primitives.ids import SegmentID
 from dds.wire.annotations import Purpose
 
 SEGMENTS_OPEN_MAX: Final = 8
-POINTERS_TRIED_MAX: Final = 8  # for one block
+POINTERS_TRIED_MAX: Final = 8  # per block
 BLOCKS_WALKED_MAX: Final = 1 << 20
 
 
@@ -39,7 +39,7 @@ class IndexedPart:
         self._open: list[Segment] = []
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified bytes of the blocks, in order.
+        """Return the verified blocks, in order.
 
         Raises:
             NotFoundError, UnavailableError, FormatError: no pointer leads to one of them. LongBlockError: as any source.
@@ -50,7 +50,7 @@ class IndexedPart:
         return [blocks[ref.cid] for ref in refs]
 
     async def segments(self) -> set[SegmentID]:
-        """Where the part and all below it lie. Reads only the blocks that may have links.
+        """Return the segments that hold the part and everything below it. Reads only blocks that may have links.
 
         Raises:
             As `fetch`. LimitError: it has more than BLOCKS_WALKED_MAX blocks.
@@ -83,7 +83,7 @@ class IndexedPart:
         raise problem
 
     async def _listing(self, cid: CID) -> AsyncGenerator[Segment, None]:
-        """Segments whose index has the block: the open ones, then those that its pointers lead to."""
+        """Yield the segments whose index has the block: open ones first, then those that its pointers lead to."""
         for segment in [each for each in self._open if cid in each.by_cid]:
             yield segment
         network, tried = self._fetcher.network, 0

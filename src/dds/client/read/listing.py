@@ -24,21 +24,21 @@ from dds.primitives.units import KIB
 from dds.runtime.tasks import gather_all
 
 DESCRIBED_AT_ONCE: Final = 64
-SMALL_BYTES: Final = 16 * KIB  # with all that is below it
+SMALL_BYTES: Final = 16 * KIB  # an entry's size, including everything below it
 MISSING: Final = "missing"
 MALFORMED: Final = "malformed"
 
 
 async def list_entries(root: Ref, path: str, fetch: Fetch) -> list[Entry]:
-    """What `stream_entries` gives."""
+    """Collect `stream_entries` into a list."""
     return [entry async for entry in stream_entries(root, path, fetch)]
 
 
 async def stream_entries(root: Ref, path: str, fetch: Fetch, window: Window = READ_WINDOW) -> AsyncGenerator[Entry, None]:
-    """A directory's entries in stored order, as they come; anything else shows as itself. `path`: where it lies.
+    """Yield the entries of the directory at `path` in stored order, as they arrive. Anything else is listed as itself.
 
     Raises:
-        Whatever `fetch` raises for blocks of the directory itself, and FormatError for what is wrong with them.
+        Whatever `fetch` raises for the directory's own blocks, and FormatError if they are malformed.
     """
     here = path.strip("/")
     waiting: list[tuple[str, Ref]] = []
@@ -46,7 +46,7 @@ async def stream_entries(root: Ref, path: str, fetch: Fetch, window: Window = RE
         async for event in events:
             match event:
                 case TreeEntry(entry_name, ref):
-                    waiting.append((os.fsdecode(entry_name), ref))  # lossless: it can be given back as a path
+                    waiting.append((os.fsdecode(entry_name), ref))  # lossless, so it can be passed back as a path
                 case OpenFile() | Symlink() | Unreadable():
                     yield replace(_entry(here.rpartition("/")[2], root, event), path=here)
                 case _:
@@ -70,7 +70,7 @@ async def _describe_all(refs: Sequence[tuple[str, Ref]], here: str, fetch: Fetch
 
 
 async def _fetch_together(refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]:
-    """Root blocks of small entries: they lie side by side, and come with one request. None where one of them can't be had."""
+    """Fetch the root blocks of small entries, which are adjacent, in one request. Empty if any is unavailable."""
     small = [
         ref._replace(bytes_max=SMALL_BYTES)
         for ref in refs
@@ -83,12 +83,12 @@ async def _fetch_together(refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]
 
 
 def _is_told(ref: Ref) -> bool:
-    """Whether the link to an entry says all of it: a file of a single block."""
+    """Whether the link fully describes the entry, as it does for a single-block file."""
     return is_kept(ref.cid) and codec_of(ref.cid) == RAW and bool(ref.tsize or ref.cid == EMPTY_BLOCK)
 
 
 def missing(entries: Sequence[Entry]) -> int:
-    """How many entries nobody has."""
+    """Count the unavailable entries."""
     return sum(entry.kind == MISSING for entry in entries)
 
 
@@ -103,7 +103,7 @@ def _entry(name: str, ref: Ref, event: OpenFile | Symlink | Unreadable) -> Entry
 
 
 async def _describe(name: str, ref: Ref, fetch: Fetch) -> Entry:
-    """Kind and size: the entry's root block tells; a single block of a file needs none, the link to it has its size."""
+    """Read an entry's kind and size from its root block, or from the link for a single-block file."""
     if _is_told(ref):
         return Entry(name, "file", ref.tsize or 0, ref.cid)
     try:

@@ -9,10 +9,7 @@ from dds.wire.manifest import Manifest
 
 
 def check_packed(manifest: Manifest) -> None:
-    """
-    Raises:
-        UnavailableError: it has no segment on the ledger yet.
-    """
+    """Raise UnavailableError if the object has no segment on the ledger yet."""
     if manifest.class_name == LOGGED_CLASS:
         raise UnavailableError(
             f"{cid_text(manifest.content)} is still in its publisher's log of small objects, so it has no segment yet",

@@ -13,7 +13,7 @@ from dds.primitives.cid import DAG_CBOR, RAW, cid_from_digest, codec_of, digest_
 
 
 class LoneBlock:
-    """A source whose root has the name that a file of the same bytes would have."""
+    """A source whose root has the CID that a file of the same bytes would have."""
 
     def __init__(self, source: BlockSource) -> None:
         self.root = source.root._replace(cid=cid_from_digest(digest_of(source.root.cid), RAW))
@@ -21,13 +21,13 @@ class LoneBlock:
         self._source = source
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Of the root; raises what the source does."""
+        """Return the root block for each ref. Raises what the source raises."""
         root = self._source.root
         return await self._source.fetch([root._replace(bytes_max=ref.bytes_max) for ref in refs])
 
 
 def as_file(source: BlockSource, root: Ref) -> tuple[BlockSource, Ref]:
-    """What is to be read, `root` of `source`, so that it can be read as a file where it is data with links."""
+    """Return the source and ref to read. A root that is an IPLD data block is presented as a file."""
     if root.cid != source.root.cid or codec_of(root.cid) != DAG_CBOR:
         return source, root
     alone = LoneBlock(source)

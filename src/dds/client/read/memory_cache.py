@@ -20,22 +20,22 @@ SHELF_BYTES_MAX: Final = 64 * MIB
 
 class MemoryCache:
     def __init__(self, bytes_max: int = SHELF_BYTES_MAX) -> None:
-        self.streams = 0  # for which something is fetched ahead now
+        self.streams = 0  # streams that are reading ahead now
         self._bytes_max, self._bytes = bytes_max, 0
-        self._blocks: dict[CID, bytes] = {}  # asked for last at the end
-        self._in_hand: dict[CID, tuple[int, bytes]] = {}  # by how many streams
+        self._blocks: dict[CID, bytes] = {}  # most recently used last
+        self._in_hand: dict[CID, tuple[int, bytes]] = {}  # pinned blocks, with their stream counts
         self._coming: dict[CID, asyncio.Future[Mapping[CID, bytes]]] = {}
 
     def share_bytes(self) -> int:
-        """How much one more stream may have fetched ahead: a half of the room stays for what is read again."""
+        """Return one more stream's read-ahead allowance. Half of the cache is left for blocks that are read again."""
         return self._bytes_max // 2 // (self.streams + 1)
 
     def has(self, cid: CID) -> bool:
-        """Whether the block is here, or on its way."""
+        """Whether the block is cached or being fetched."""
         return cid in self._blocks or cid in self._coming or cid in self._in_hand
 
     def take_in_hand(self, cid: CID, block: bytes) -> None:
-        """A stream is at this block, and keeps it for as long as its reader is busy: others need none of their own."""
+        """Pin the block that a stream is at while its reader is busy, so that other streams can share it."""
         self._in_hand[cid] = self._in_hand.get(cid, (0, block))[0] + 1, block
 
     def let_go(self, cid: CID) -> None:
@@ -44,11 +44,7 @@ class MemoryCache:
             self._in_hand[cid] = count - 1, block
 
     async def fetch(self, refs: Sequence[Ref], fetch: Fetch) -> list[bytes]:
-        """The blocks, in order; what is not here comes by `fetch`.
-
-        Raises:
-            Whatever `fetch` raises.
-        """
+        """Return the blocks in order, using `fetch` for cache misses. Raises whatever `fetch` raises."""
         got: dict[CID, bytes] = {}
         while True:
             got |= {ref.cid: block for ref in refs if ref.cid not in got and (block := self._take(ref.cid)) is not None}
@@ -59,7 +55,7 @@ class MemoryCache:
                 got |= await self._bring(own, fetch)
                 continue
             done, _ = await asyncio.wait({self._coming[cid] for cid in missing}, return_when=asyncio.FIRST_COMPLETED)
-            for arrival in done:  # empty where it failed, or was given up: then it is ours to fetch
+            for arrival in done:  # empty if that fetch failed or was cancelled; then we fetch them
                 got |= {cid: block for cid, block in arrival.result().items() if cid in missing}
 
     async def _bring(self, refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]:

@@ -1,8 +1,8 @@
 """An open file or directory on the network, with random access at the reader's pace.
 
 Memory: an open file holds one block (1 MiB; 2 MiB for some imported content), whatever its size. Read-ahead goes into the
-client's shared block cache (shelf.py), where it may be evicted and fetched again. A slow reader therefore holds no connection
-and only that block, and readers at the same position share it.
+client's shared block cache (memory_cache.py), where it may be evicted and fetched again. A slow reader therefore holds no
+connection and only that block, and readers at the same position share it.
 
 Read-ahead starts with the blocks that the reader is certain to need, and grows while they are consumed, up to AHEAD_BYTES_MAX
 and the reader's share of the cache. It starts only after a cache miss, and pauses when a block was evicted before use.
@@ -33,13 +33,13 @@ log = logging.getLogger(__name__)
 
 AHEAD_BYTES_MAX: Final = 20 * MIB  # two full stripes of whole chunks
 AHEAD_BYTES_FIRST: Final = 2 * MIB
-MODEST_BLOCKS: Final = 16  # after something was fetched ahead in vain so many come one by one: others need the room
+MODEST_BLOCKS: Final = 16  # blocks without read-ahead after a prefetched one was evicted, since the cache is contended
 BLOCK_BY_BLOCK: Final = Window(bytes_max=1, requests_max=1)
 LIST_WINDOW: Final = Window(bytes_max=4 * MIB, requests_max=64)
 
 
 class ReadableContent(Protocol):
-    """A content as the network has it (held.py), or decrypted (private.py)."""
+    """An object as the network stores it (handles.py), or decrypted (private.py)."""
 
     root: Ref
     shelf: MemoryCache
@@ -50,8 +50,9 @@ class ReadableContent(Protocol):
 
 
 class OpenedContent:
-    """Use `open_content`. `kind`: "file", "directory" or "symlink"; `size`: of a file, or of all blocks below a directory
-    as its links say. Nothing needs to be closed; a range that is not read to its end is left by `aclose`, as any generator."""
+    """Create it with `open_content`. `kind`: "file", "directory" or "symlink". `size`: of a file, or of all blocks below a
+    directory according to its links. It needs no closing; abandon an unfinished range with `aclose`, like any generator.
+    """
 
     def __init__(self, held: ReadableContent, ref: Ref, path: str, kind: str, size: int, target: bytes = b"") -> None:
         self.cid, self.path, self.kind, self.size = ref.cid, path, kind, size
@@ -62,11 +63,12 @@ class OpenedContent:
     async def read_range(
         self, start: int = 0, stop: int | None = None, *, sure: int | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Bytes [start, stop) of a file, in pieces of at most one block; (-n, None) are its last n. What lies behind the end is
-        left out, as in a slice. `sure`: how many the reader wants for certain, by default all where `stop` says how many.
+        """Yield bytes [start, stop) of a file, at most one block at a time; (-n, None) selects the last n. The range is clipped
+        like a slice. `sure`: how many bytes the reader will certainly consume; by default all, if `stop` is given.
 
         Raises:
-            InputError: not a file, or not a range. NotFoundError, UnavailableError: nobody has the next block now.
+            InputError: this is not a file, or the range is invalid.
+            NotFoundError, UnavailableError: the next block is unavailable.
         """
         window = self._checked(start, stop)
         if sure is None:
@@ -82,26 +84,26 @@ class OpenedContent:
             await ahead.close()
 
     async def read(self, start: int = 0, stop: int | None = None) -> bytes:
-        """The same at once: as much memory as bytes."""
+        """Like `read_range`, but return the whole range in memory."""
         async with contextlib.aclosing(self.read_range(start, stop)) as pieces:
             return b"".join([piece async for piece in pieces])
 
     async def entries(self) -> AsyncGenerator[Entry, None]:
-        """A directory's entries in stored order, as they come, however many there are; a file shows as itself."""
+        """Yield a directory's entries in stored order, as they arrive. A file is listed as itself."""
         async with contextlib.aclosing(stream_entries(self.ref, self.path, self.fetch, LIST_WINDOW)) as entries:
             async for entry in entries:
                 yield entry
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Blocks of the content, verified: `ref`, then what its links say (content/block.py, `child_refs`).
+        """Return verified blocks of the object: `ref`, or those below it (content/block.py, `child_refs`).
 
         Raises:
-            NotFoundError, UnavailableError, FormatError: they are not to be had. LongBlockError: see there.
+            NotFoundError, UnavailableError, FormatError: they are unavailable. LongBlockError.
         """
         return await self._held.fetch(refs)
 
     def _checked(self, start: int, stop: int | None) -> tuple[int, int]:
-        """The range with both ends inside the file."""
+        """Validate the range and clip it to the file."""
         if self.kind != "file":
             raise InputError(
                 f"{self.path or 'this'} is a {self.kind}, not a file", hint="list a directory's entries with: dds ls"
@@ -115,25 +117,25 @@ class OpenedContent:
 
 
 class _Ahead:
-    """Fetches what one stream will want next, and forgets it: it lies on the shelf then."""
+    """Prefetches one stream's next blocks into the shared cache."""
 
     def __init__(self, held: ReadableContent, ref: Ref, window: tuple[int, int], sure: int) -> None:
         self._held, self._ref = held, ref
         self._at, self._stop = window
         self._sure_until = self._at + sure
-        self._until = self._at  # fetched, or on its way, up to there
+        self._until = self._at  # the end of the fetched or requested bytes
         self._room = max(AHEAD_BYTES_FIRST, min(sure, AHEAD_BYTES_MAX))
         self._under_way: set[asyncio.Task[None]] = set()
         self._in_hand: list[CID] = []
-        self._modest = 0  # so many blocks are fetched one by one
-        self._start = self._at  # the first block has the way to itself
-        self._is_needed = False  # not while all that is wanted is at hand
+        self._modest = 0  # blocks left to fetch without read-ahead
+        self._start = self._at  # no read-ahead competes with the first block
+        self._is_needed = False  # False until the first cache miss
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """What the stream wants now. It comes by itself, so that nobody waits for what is asked for at the same time."""
-        if refs[0].cid != self._ref.cid:  # its links say what comes next
+        """Fetch the block that the stream needs now, in its own request, so that it does not wait for the read-ahead."""
+        if refs[0].cid != self._ref.cid:  # below the root, the next blocks are known
             if self._at < self._until and not all(self._held.shelf.has(ref.cid) for ref in refs):
-                self._until, self._room, self._modest = self._at, AHEAD_BYTES_FIRST, MODEST_BLOCKS  # it was thrown away
+                self._until, self._room, self._modest = self._at, AHEAD_BYTES_FIRST, MODEST_BLOCKS  # read-ahead was evicted
             self._modest -= 1
             self._is_needed = self._is_needed or not all(self._held.shelf.has(ref.cid) for ref in refs)
             self._go_on()
@@ -149,13 +151,13 @@ class _Ahead:
             self._held.shelf.let_go(self._in_hand.pop())
 
     def took(self, size: int) -> None:
-        """The stream has come so many bytes further."""
+        """Advance the stream by `size` bytes."""
         self._at += size
         if self._at < self._sure_until:
             self._go_on()
 
     def _go_on(self) -> None:
-        """Fetch more, where there is too little for what the stream wants next."""
+        """Start more read-ahead if too little is left."""
         if not self._is_needed or self._at == self._start:
             return
         room = min(self._room, self._held.shelf.share_bytes())
@@ -177,7 +179,7 @@ class _Ahead:
                 async for _ in events:
                     pass
         except DDSError as error:
-            log.debug("read-ahead failed: %s", error.message)  # the stream will see for itself
+            log.debug("read-ahead failed: %s", error.message)  # the stream will hit the error itself
         finally:
             self._held.shelf.streams -= 1
 
@@ -187,10 +189,10 @@ class _Ahead:
 
 
 async def open_content(held: ReadableContent, path: str) -> OpenedContent:
-    """What lies at `path` of a content.
+    """Open `path` in an object.
 
     Raises:
-        InputError: nothing does, or it is no file, directory or symbolic link.
+        InputError: the path does not exist, or is not a file, directory or symbolic link.
         NotFoundError, UnavailableError, FormatError: as any read.
     """
     check_readable(held.root.cid)
@@ -198,7 +200,7 @@ async def open_content(held: ReadableContent, path: str) -> OpenedContent:
 
 
 async def open_ref(held: ReadableContent, ref: Ref, path: str) -> OpenedContent:
-    """What a part of a content is, where it is known already what lies at `path`. Raises as `open_content`."""
+    """Open `path`, which is already resolved to `ref`. Raises as `open_content`."""
     check_readable(ref.cid)
     async with contextlib.aclosing(drive(list_directory(ref, BLOCK_BY_BLOCK), held.fetch)) as events:
         async for event in events:

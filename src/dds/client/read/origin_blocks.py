@@ -2,7 +2,7 @@
 
 Origins are tried one at a time, starting with the last that responded, and another is added when one does not respond within
 PATIENCE_S. An origin that sends corrupt data is reported and not used again. Neither is one that has gone, because a put's
-origin does not return. get.py and beside.py decide when to use an origin.
+origin does not return. sources.py and hedged.py decide when to use an origin.
 Source: docs/spec/origin.md.
 """
 
@@ -25,16 +25,16 @@ from dds.transport.link import Transfer
 
 log = logging.getLogger(__name__)
 
-ORIGINS_MAX: Final = 8  # of those the DHT names; anybody may name himself
-REQUESTS_MAX: Final = 8  # side by side
+ORIGINS_MAX: Final = 8  # of those in the DHT, where anyone can announce
+REQUESTS_MAX: Final = 8  # in parallel
 BLOCK_TIMEOUT_S: Final = 30.0
 PATIENCE_S: Final = 1.0  # before another origin is asked as well
 
 
 class OriginBlocks:
-    """Reads one content from the nodes that say they are its origin. Wrong ones are added to `culprits`."""
+    """Reads one object from the nodes that claim to be its origin. Corrupt ones are added to `culprits`."""
 
-    kind = ""  # what the content is shows only when its root is read
+    kind = ""  # unknown until the root is read
     content_bytes: int | None = None
 
     def __init__(self, network: Network, content: CID, origins: Sequence[NodeID], culprits: list[Culprit]) -> None:
@@ -44,10 +44,10 @@ class OriginBlocks:
         self._room = asyncio.Semaphore(REQUESTS_MAX)
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified bytes of the blocks, in order.
+        """Return the verified blocks, in order.
 
         Raises:
-            NotFoundError: none of the origins gives a block. LongBlockError: one is longer than its reference has room for.
+            NotFoundError: no origin serves a block. LongBlockError: one is larger than its reference allows.
         """
         return await gather_all([self._block(ref) for ref in refs])
 

@@ -23,25 +23,25 @@ SEGMENTS_KEPT_MAX: Final = 8  # with their indexes, for all parts together
 
 
 class OwnParts:
-    """Of one client."""
+    """One client's reader of its home's own blocks."""
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._segments: dict[SegmentID, Segment] = {}  # used last at the end
+        self._segments: dict[SegmentID, Segment] = {}  # most recently used last
 
     async def has(self, cid: CID) -> bool:
-        """Whether the home has stored this block, and not as a content by itself."""
+        """Whether the home has stored this block as a part, and not as an object of its own."""
         return await asyncio.to_thread(lambda: self._catalog.content(cid) is None and bool(self._catalog.lookup([cid])))
 
     async def stored(self, cids: Sequence[CID]) -> list[CID]:
-        """Those that the home has stored, as content or as a part."""
+        """Return the CIDs that the home has stored, as objects or as parts."""
         return list(await asyncio.to_thread(self._catalog.lookup, cids))
 
     async def fetch(self, refs: Sequence[Ref], fetcher: Fetcher) -> list[bytes]:
-        """Verified bytes of the blocks, in order.
+        """Return the verified blocks, in order.
 
         Raises:
-            NotFoundError: the catalog does not know one. LongBlockError, NotEnoughFragments, IntegrityError: as any source.
+            NotFoundError: one is not in the catalog. LongBlockError, NotEnoughFragments, IntegrityError: as any source.
         """
         places = await asyncio.to_thread(self._catalog.lookup, [ref.cid for ref in refs])
         groups: dict[SegmentID, list[Ref]] = {}
@@ -80,7 +80,7 @@ class OwnParts:
 
 
 class OwnPart:
-    """A BlockSource: one part, and all below it."""
+    """A BlockSource for one part and everything below it."""
 
     kind = ""
     content_bytes: int | None = None

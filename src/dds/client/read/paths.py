@@ -1,4 +1,4 @@
-"""Paths inside content: how they are written, and what lies at one, wherever the blocks come from."""
+"""Parses and resolves paths inside an object, for any block source."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from dds.primitives.foreign_cid import is_kept, why_unreadable
 
 
 async def find_path(root: Ref, names: Sequence[bytes], fetch: Fetch) -> Ref:
-    """What lies at `names` below `root`.
+    """Resolve `names` below `root`.
 
     Raises:
-        InputError: nothing does. FormatError: the DAG is malformed. Whatever `fetch` raises.
+        InputError: the path does not exist. FormatError: the DAG is malformed. Whatever `fetch` raises.
     """
     steps = resolve(root, names)
     block: bytes | None = None
@@ -31,10 +31,7 @@ async def find_path(root: Ref, names: Sequence[bytes], fetch: Fetch) -> Ref:
 
 
 def check_readable(cid: CID) -> None:
-    """
-    Raises:
-        InputError: it names something else than a file, directory or symbolic link.
-    """
+    """Raise InputError unless the CID can name a file, directory or symbolic link."""
     what = why_unreadable(cid)
     if what is not None:
         raise InputError(
@@ -43,10 +40,7 @@ def check_readable(cid: CID) -> None:
 
 
 def check_kept(cid: CID) -> None:
-    """
-    Raises:
-        InputError: no node keeps such a block.
-    """
+    """Raise InputError if nodes do not store this kind of block."""
     if not is_kept(cid):
         check_readable(cid)
 

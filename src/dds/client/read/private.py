@@ -1,6 +1,6 @@
-"""Reading private content: the plain DAG as a source of blocks like any other, above the source of its encrypted file.
+"""Reads private content: presents the plaintext DAG as an ordinary block source, on top of its encrypted file's source.
 
-Decides which pieces are fetched together, and that plain blocks never lie where blocks are looked up by their CID alone.
+Decides which pieces are fetched together, and keeps plaintext blocks out of any cache that is keyed by CID alone.
 Format: content/private.py.
 """
 
@@ -27,13 +27,13 @@ from dds.primitives.ids import ID_TEXT_CHARS
 from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import gather_all
 
-GAP_BYTES_MAX: Final = 64 * KIB  # pieces that lie nearer are read as one range
+GAP_BYTES_MAX: Final = 64 * KIB  # pieces closer than this are read as one range
 RANGES_AT_ONCE: Final = 8
 GET_SHELF_BYTES: Final = 32 * MIB  # neighbouring pieces share chunks of the file
-OPEN_MAX: Final = 8  # private contents whose tables and plain blocks a client keeps
-PLAIN_SHELF_BYTES: Final = 16 * MIB  # of each
+OPEN_MAX: Final = 8  # private objects whose tables and plaintext blocks a client caches
+PLAIN_SHELF_BYTES: Final = 16 * MIB  # per object
 
-# As a link has it, or what finds it by the content's salt; empty: there is none.
+# The key from a link, or a function that finds it from the object's salt; empty if there is none.
 Key = bytes | Callable[[bytes], bytes]
 
 
@@ -42,7 +42,7 @@ def _may_be_private(root: Ref) -> bool:
 
 
 async def find_envelope(root: Ref, fetch: Fetch) -> Envelope | None:
-    """None: the content is public. Raises what reading its root raises."""
+    """Return the envelope, or None for public content. Raises what reading the root raises."""
     return envelope_of(root.cid, (await fetch([root]))[0]) if _may_be_private(root) else None
 
 
@@ -70,7 +70,7 @@ async def _read_table(envelope: Envelope, fetch: Fetch, key: bytes) -> Table:
 
 
 class PlainBlocks:
-    """The blocks that `file` has encrypted; `fetch` gives the file's own."""
+    """The plaintext blocks inside the encrypted `file`, whose own blocks come from `fetch`."""
 
     def __init__(self, table: Table, file: Ref, fetch: Fetch) -> None:
         self.root, self.kind, self.content_bytes = table.root, "", table.root.tsize
@@ -78,7 +78,7 @@ class PlainBlocks:
         self._room = asyncio.Semaphore(RANGES_AT_ONCE)
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
-        """Verified, in order."""
+        """Return the verified blocks, in order."""
         spans = {ref: self._table.span(ref) for ref in refs if ref.cid != EMPTY_BLOCK}
         runs: list[list[Ref]] = []
         for ref in sorted(spans, key=spans.__getitem__):
@@ -111,10 +111,10 @@ class _WithRoot:
 
 
 async def plain_source(source: BlockSource, key: Key) -> BlockSource:
-    """For one read: a public content as it is, a private one decrypted.
+    """Return a source for one read: `source` itself for public content, or a decrypting one for private content.
 
     Raises:
-        PrivateError: the key is missing, or another. Whatever the source raises.
+        PrivateError: the key is missing or wrong. Whatever the source raises.
     """
     if not _may_be_private(source.root):
         return source
@@ -143,11 +143,12 @@ class _PlainHeld:
 
 
 class PlainContents:
-    """The same for contents that a client opens again and again. Each has a shelf of its own: a link in one content must not
-    lead to a plain block of another."""
+    """Like `plain_source`, for objects that a client opens repeatedly. Each has its own cache, so that a link in one object
+    cannot reach a plaintext block of another.
+    """
 
     def __init__(self) -> None:
-        self._open: dict[tuple[CID, bytes], tuple[Table, MemoryCache]] = {}  # opened last at the end
+        self._open: dict[tuple[CID, bytes], tuple[Table, MemoryCache]] = {}  # most recently opened last
 
     async def of(self, held: ReadableContent, key: Key) -> ReadableContent:
         """Raises as `plain_source`."""

@@ -1,4 +1,4 @@
-"""Reading a small segment whole once a reader, typically a browser, starts on its files one by one.
+"""Reads a whole small segment once a reader, typically a browser, starts on its files one by one.
 
 The files of a small site are spread over k nodes, so each would cost a new connection and TCP's slow start. One request to each
 node brings them all. On a link too slow for that the attempt is abandoned. Source: docs/spec/reading.md.
@@ -29,14 +29,14 @@ PAUSE_S: Final = 600.0  # after a timeout
 
 
 class ReadAhead:
-    """Of one client. The blocks go to its cache."""
+    """One client's segment read-ahead. The blocks go to its cache."""
 
     def __init__(self, shelf: MemoryCache) -> None:
         self._shelf = shelf
         self._paused_until_s = -math.inf
 
     async def block(self, fetcher: Fetcher, segment: Segment, entry: IndexEntry) -> bytes | None:
-        """The block, fetched with the rest of its segment; None if it is to be fetched alone."""
+        """Fetch the block with the rest of its segment, or return None if it should be fetched alone."""
         now, connections = asyncio.get_running_loop().time, fetcher.network.connections
         if codec_of(entry.cid) != RAW or entry.stored_bytes > FILE_BYTES_MAX or segment.record.data_bytes > SEGMENT_BYTES_MAX:
             return None
@@ -59,5 +59,5 @@ class ReadAhead:
         except TimeoutError:
             self._paused_until_s = now() + PAUSE_S
         except (FormatError, UnavailableError):
-            return None  # the fault may lie in blocks that nobody wants
+            return None  # the failure may concern only unwanted blocks
         return block

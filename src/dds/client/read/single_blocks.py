@@ -17,19 +17,20 @@ from dds.primitives.cid import CID, DAG_PB, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import kept_cid
 
-PLACES_MAX: Final = 65_536  # some 300 bytes each
+PLACES_MAX: Final = 65_536  # about 300 bytes each
 
 
 class SingleBlocks:
     def __init__(self, contents: ContentHandles) -> None:
         self._contents = contents
-        self._places: dict[CID, tuple[CID, Ref]] = {}  # by block: a content, and where in it
+        self._places: dict[CID, tuple[CID, Ref]] = {}  # block -> its object and its position there
 
     async def block(self, cid: CID, within: CID | None) -> bytes:
-        """A block of the content `within`; None: of one that a block linked to it was given of, else it is a content itself.
+        """Return a block of the object `within`. By default that is the object of an earlier block that linked to it, or else
+        the block itself.
 
         Raises:
-            NotFoundError, UnavailableError, FormatError: it is not to be had.
+            NotFoundError, UnavailableError, FormatError: the block is unavailable.
         """
         content, ref = self._places.get(cid, (None, Ref(cid, None)))
         if content is None or within not in (None, content):
@@ -42,12 +43,12 @@ class SingleBlocks:
         return block
 
     def place(self, cid: CID) -> tuple[CID, Ref]:
-        """The content that a block is known to be in, and where; else it is one itself."""
+        """Return the block's known object and position, or else treat the block as an object of its own."""
         return self._places.get(cid) or (cid, Ref(cid))
 
     def remember(self, content: CID, ref: Ref, block: bytes) -> None:
-        """What a block of a content links to can be asked for by itself from now on."""
-        with suppress(FormatError):  # what it says is the business of whoever asked
+        """Record the block's links, so that their targets can be requested by CID alone."""
+        with suppress(FormatError):  # a malformed block is the requester's concern
             for child in _children(ref, block):
                 self._places.pop(child.cid, None)
                 self._places[child.cid] = content, child

@@ -14,17 +14,18 @@ from dds.primitives.errors import DiskFullError, FormatError, InputError, LimitE
 from dds.primitives.units import human_bytes
 from dds.storage.trees.sink import Room
 
-NO_ROOM_NEEDED = Room(None, None)  # of a stream: whoever reads it has to know
+NO_ROOM_NEEDED = Room(None, None)  # for a stream, whose consumer is responsible for space
 
 
 class UnsignedSizeError(DiskFullError):
-    """Links say that there is no room, and nobody else has said so yet: a source with a manifest is to be asked."""
+    """The content is too large according to its links alone. A source with a manifest should be asked to confirm."""
 
 
 @dataclass(slots=True)
 class SizeGuard:
-    """One attempt at reading a content. `signed_bytes`: of all of it, as its manifest says; None: nothing is said.
-    `is_whole`: all of it is read, not what lies at a path in it."""
+    """Checks one attempt to read an object. `signed_bytes`: its total size according to the manifest, if any. `is_whole`: the
+    whole object is read, not a path in it.
+    """
 
     room: Room = NO_ROOM_NEEDED
     size_max: int | None = None
@@ -35,12 +36,12 @@ class SizeGuard:
     _entries: int = 0
 
     def see(self, event: Event) -> None:
-        """Take the next event, before it is written.
+        """Check the next event before it is written.
 
         Raises:
-            InputError: the range lies behind the file's end.
-            DiskFullError: there is no room for what is announced. LimitError: it is more than `size_max`.
-            FormatError: the blocks say more than the manifest.
+            InputError: the range starts past the end of the file.
+            DiskFullError: the declared size does not fit. LimitError: it exceeds `size_max`.
+            FormatError: the blocks exceed the size in the manifest.
         """
         match event:
             case OpenFile(_, size, _):
@@ -78,8 +79,9 @@ class SizeGuard:
         return max(0, (size if stop is None else min(stop, size)) - first)
 
     def _look_ahead(self, below_bytes: int) -> None:
-        """Of a tree only its links say how much it has, directories' own blocks included, and some software writes them
-        wrongly; the manifest has the exact sum, but anybody can sign one. What both say counts."""
+        """Check a tree against the smaller of two sizes. Its links include the directories' own blocks, and some software
+        writes them wrongly; the manifest has the exact sum, but anyone can sign one.
+        """
         if self.signed_bytes is None:
             try:
                 self._check(below_bytes)
@@ -119,6 +121,6 @@ class SizeGuard:
 
 
 def _told_apart(one: int, other: int) -> tuple[str, str]:
-    """Two sizes for people, to the byte where they would look the same."""
+    """Format two sizes, in exact bytes if they would otherwise look the same."""
     texts = human_bytes(one), human_bytes(other)
     return texts if texts[0] != texts[1] else (f"{one:,} bytes", f"{other:,} bytes")

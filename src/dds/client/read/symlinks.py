@@ -1,4 +1,4 @@
-"""Follows symbolic links inside one content, as a file system does. A link that is absolute or leaves the content dangles."""
+"""Follows symbolic links inside one object, as a file system does. A link that is absolute or leaves the object dangles."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def open_following(held: ReadableContent, path: str) -> OpenedContent:
 
 
 async def _resolve(held: ReadableContent, names: Sequence[bytes]) -> OpenedContent | None:
-    """None: the path does not exist, leaves the content, or has a loop."""
+    """Resolve a path. Returns None if it does not exist, leaves the object, or has a loop."""
     todo, followed = list(reversed(names)), 0
     trail: list[tuple[bytes, Ref]] = [(b"", held.root)]  # from the root down, without links
     while todo:

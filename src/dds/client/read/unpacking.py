@@ -1,4 +1,4 @@
-"""From downloaded columns of stripes to verified blocks. No I/O; a large batch runs in a thread."""
+"""Turns downloaded stripe columns into verified blocks. No I/O; a large batch runs in a thread."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dds.primitives.cid import cids_of, digest_of
 from dds.primitives.errors import FormatError
 from dds.wire.segment import IndexEntry
 
-BLOCKS_AT_ONCE: Final = 16  # that the widest hashing kernel takes
+BLOCKS_AT_ONCE: Final = 16  # the width of the widest hashing kernel
 
 
 @dataclass(slots=True)
@@ -49,13 +49,13 @@ def _drop_before(stripes: dict[int, StripeBytes], start: SlotRange) -> None:
     for number in [number for number in stripes if number < start.stripe]:
         del stripes[number]
     stripe = stripes[start.stripe]
-    if not stripe.decoded:  # else every piece has gone into the later slots too
+    if not stripe.decoded:  # otherwise every piece also fed the later slots
         stripe.slots = {slot: columns for slot, columns in stripe.slots.items() if slot >= start.slot}
         stripe.pieces = [piece for piece in stripe.pieces if piece.index >= start.slot]
 
 
 def unpack_all(entries: Sequence[IndexEntry], stored: Sequence[bytes | memoryview]) -> list[bytes | None]:
-    """The blocks; None where the stored bytes do not give what the CID names. Hashed side by side, without the GIL."""
+    """Return the blocks, with None for any that does not match its CID. Hashes them in parallel, without the GIL."""
     blocks = [_decompressed(entry, data) for entry, data in zip(entries, stored, strict=True)]
     cids = cids_of([block or b"" for block in blocks])
     return [
@@ -81,7 +81,7 @@ def joined(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> bytes 
 
 
 def all_pieces(stripes: dict[int, StripeBytes]) -> list[tuple[int, Piece]]:
-    """Each with the number of its stripe."""
+    """Return every piece with its stripe number."""
     return [(number, piece) for number, stripe in stripes.items() for piece in stripe.pieces]
 
 
@@ -90,7 +90,7 @@ def pieces_of(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> lis
     found = []
     for part in plan:
         stripe = stripes[part.stripe]
-        is_any_index = stripe.decoded or len(stripe.pieces) == 1  # the latter: where k is 1, every fragment is the slot
+        is_any_index = stripe.decoded or len(stripe.pieces) == 1  # with k = 1, every fragment is the slot
         for piece in stripe.pieces:
             lo, hi = max(part.lo, piece.lo), min(part.hi, piece.lo + len(piece.data))
             if lo < hi and (is_any_index or piece.index == part.slot):

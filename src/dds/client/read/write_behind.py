@@ -1,7 +1,7 @@
-"""Writes events to a tree or stream in a thread of their own, so that a busy disk does not hold up the network.
+"""Writes events to a tree or stream in a dedicated thread, so that a busy disk does not stall the network.
 
-Events are handed over in order and in groups; at most two groups (one being written, one waiting) are held, so the memory is
-bounded and a slow disk slows the reading down in the end.
+Events are handed over in order and in groups. At most two groups are held (one being written, one waiting), so memory is
+bounded and a slow disk eventually slows the download.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ class Writer(Protocol):
 
 
 class WriteBehind:
-    """`async with WriteBehind(writer) as out: await out.write(event)`. Leaving it writes what was handed over, also
-    after an error inside the block (which goes on), so that all that was taken is written; only a cancellation, or a write
-    that failed, drops it."""
+    """`async with WriteBehind(writer) as out: await out.write(event)`. On exit it flushes all accepted events, even if the
+    block raised. Only a cancellation or a failed write drops them.
+    """
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
@@ -47,14 +47,14 @@ class WriteBehind:
                 await self._hand_over()
             await self._settle()
         except Exception:
-            # The disk's word counts before a failed read's: another manifest would be tried then, and go on behind a gap.
+            # A write error overrides a read error, which would make the get try another manifest and continue after a gap.
             if error is None or isinstance(error, Exception):
                 raise
         finally:
             self._thread.shutdown(wait=True)
 
     async def write(self, event: Event) -> None:
-        """Take the next event. Raises what writing an earlier one raised."""
+        """Queue the next event. Raises the error of an earlier write."""
         self._group.append(event)
         self._group_bytes += len(event.data) if isinstance(event, Data) else 0
         if self._group_bytes >= GROUP_BYTES or len(self._group) >= GROUP_EVENTS:
@@ -66,7 +66,7 @@ class WriteBehind:
         self._under_way = asyncio.get_running_loop().run_in_executor(self._thread, self._write_all, group)
 
     async def _settle(self) -> None:
-        """Wait for the group under way, even when we are cancelled meanwhile: its writer must be idle when it is closed."""
+        """Wait for the current group even if cancelled, because the writer must be idle when it is closed."""
         under_way, self._under_way = self._under_way, None
         if under_way is not None:
             try:
@@ -76,7 +76,7 @@ class WriteBehind:
                 raise
 
     def _write_all(self, group: Sequence[Event]) -> None:
-        """In the thread. Behind a write that failed nothing more is written: it would leave a gap."""
+        """Runs in the thread. Nothing is written after a failed write, since that would leave a gap."""
         if self._failed:
             return
         self._failed = True

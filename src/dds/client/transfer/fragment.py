@@ -18,7 +18,7 @@ from dds.transport.link import Operation, Transfer
 from dds.wire.api import FOR_REPAIR
 
 FETCH_TIMEOUT_S: Final = 20.0  # without progress
-RANGE_S: Final = 0.1  # one range request is for what the whole link carries in this time
+RANGE_S: Final = 0.1  # one range request asks for what the whole link carries in this time
 RANGE_BYTES_MIN: Final = 256 * KIB  # each range costs its connection a round trip
 LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB  # socket buffers take a range at the link's full speed, whatever the rate limit
 JOURNAL_AFTER_S: Final = 0.5  # a range that arrives sooner, queue included, costs less to download again than to write twice
@@ -36,10 +36,10 @@ class Downloader:
     journal: DownloadJournal | None = None
     for_repair: bool = False  # nodes serve these reads free of charge, after other readers
     resumed_bytes: int = 0  # taken from the journal
-    asked_singly: set[NodeID] = field(default_factory=set)  # refused or garbled a request for several fragments
+    asked_singly: set[NodeID] = field(default_factory=set)  # nodes that refused or garbled a multi-fragment request
 
     def is_bulk(self) -> bool:
-        """Whether so much is arriving so fast that fragments are requested several at a time (ranges.py)."""
+        """Whether the download is large and fast enough to request several fragments at a time (ranges.py)."""
         client = self.network.client
         is_fast = client.link.down.bytes_per_s >= BULK_BYTES_PER_S_MIN and not client.bytes_per_s_max
         return is_fast and (self.for_repair or self.operation.moved_bytes >= BULK_BYTES_MIN)
@@ -49,14 +49,14 @@ class Downloader:
         return max(self.network.ranking.hedge_s(), REPAIR_HEDGE_S_MIN * self.for_repair)
 
     def transfer(self, node: NodeID, size_bytes: int) -> Transfer:
-        """A handle for `read`, which shows whether the node is lagging."""
+        """Create a handle for `read`, which also shows whether the node is lagging."""
         return self.network.client.download(node, size_bytes, self.operation)
 
     async def read(self, transfer: Transfer, root: FragmentRoot, lo: int = 0) -> bytes:
-        """Exactly the transfer's size, from offset `lo`.
+        """Download exactly the transfer's size, from offset `lo`.
 
         Raises:
-            RemoteError: the node's fault. LinkDown: ours.
+            RemoteError: the node failed. LinkDown: our own link did.
         """
         request, journal, now = transfer.request, self.journal, asyncio.get_running_loop().time
         source, hi, began_s, kept = request.node + root, lo + request.size_bytes, now(), b""
@@ -76,7 +76,7 @@ class Downloader:
         return kept + data
 
     async def _download(self, transfer: Transfer, root: FragmentRoot, lo: int, parts: list[bytes]) -> None:
-        """Appends to `parts`, also what arrived before a failure."""
+        """Append the downloaded bytes to `parts`, including those that arrived before a failure."""
         client, request, node = self.network.client, transfer.request, transfer.request.node
         path = f"/v1/fragments/{root.hex()}"
         path = path + FOR_REPAIR if self.for_repair else marked(path)
@@ -90,7 +90,7 @@ class Downloader:
             while left := request.size_bytes - sum(map(len, parts)):  # a split reduces the size
                 at, size = lo + request.size_bytes - left, self._range_bytes(left)
                 request.unrequested_bytes = 0 if client.bytes_per_s_max else left - size
-                try:  # always a range: a root does not bind zeros behind the fragment's end
+                try:  # always a range: a root does not bind zeros past the fragment's end
                     data = await client.get(
                         node, path, range=(at, at + size), max_bytes=size, timeout_s=FETCH_TIMEOUT_S, flow=flow
                     )
@@ -116,7 +116,7 @@ class Downloader:
             self.network.ranking.succeeded(node, transfer.first_byte_s)
 
     def _range_bytes(self, left_bytes: int) -> int:
-        """The size of the next range. What has not been requested yet can move to another connection at no cost."""
+        """Return the size of the next range. Unrequested bytes can move to another connection at no cost."""
         client = self.network.client
         if client.bytes_per_s_max:
             return min(left_bytes, max(int(client.bytes_per_s_max * RANGE_S), LIMITED_RANGE_BYTES_MIN))

@@ -20,8 +20,8 @@ log = logging.getLogger(__name__)
 
 
 async def takes_manifest(network: Network, node: NodeID, raw: bytes, silent: set[NodeID] | None = None) -> bool:
-    """Offer a signed manifest to a holder of a segment that it names; whether the node holds this very one now. One that
-    says neither yes nor no is added to `silent`.
+    """Send a signed manifest to a holder of one of its segments, and return whether the node now keeps this exact one. A node
+    that gives no definite answer is added to `silent`.
 
     Raises:
         LinkDown

@@ -50,7 +50,7 @@ class _Range(NamedTuple):
 async def read_together(
     downloader: Downloader, record: EncodingRecord, plans: Mapping[int, StripeRead]
 ) -> dict[int, list[Piece]]:
-    """What each stripe's read would ask for first, as far as it arrives. `plans` are by stripe, and are used up.
+    """Prefetch the first ranges of each stripe's read, and return those that arrive. `plans` are by stripe, and are consumed.
 
     Raises:
         LinkDown
@@ -84,7 +84,7 @@ def _first_ranges(downloader: Downloader, record: EncodingRecord, plans: Mapping
 
 
 def _by_node(ranges: Iterable[_Range]) -> Iterator[list[_Range]]:
-    """As many as one reply has room for."""
+    """Group the ranges by node, as many as fit in one reply."""
     groups: dict[NodeID, list[_Range]] = {}
     for each in ranges:
         node = each.fetch.node
@@ -95,7 +95,7 @@ def _by_node(ranges: Iterable[_Range]) -> Iterator[list[_Range]]:
 
 
 class _Request:
-    """To one node. What arrives goes into `pieces`."""
+    """One request to one node. Received ranges go into `pieces`."""
 
     def __init__(self, downloader: Downloader, ranges: Sequence[_Range], pieces: Mapping[int, list[Piece]]) -> None:
         self._downloader, self._network, self._ranges, self._pieces = downloader, downloader.network, ranges, pieces
@@ -105,7 +105,7 @@ class _Request:
         self._on_time_s = self._now()
 
     def strike_if_late(self) -> bool:
-        """Whether it has been lagging for as long as a single fragment's request may before it is hedged."""
+        """Penalize the node and return True if it has lagged for as long as a single fragment's request may before hedging."""
         if not self._transfer.is_lagging:
             self._on_time_s = self._now()
         hedge_s = self._downloader.hedge_s()
@@ -133,7 +133,7 @@ class _Request:
                 self._pieces[stripe].append(Piece(fetch.index, self._node, fetch.lo, frame))
 
     async def _ask(self) -> list[bytes]:
-        """The reply in parts, cut where the frames would begin if the node had them all."""
+        """Return the reply in parts, split where the frames would begin if the node had them all."""
         client, purse, node, flow = self._network.client, self._network.purse, self._node, self._transfer.flow
         body = encode(ReadRequest([ReadItem(each.root, each.fetch.lo, each.size_bytes) for each in self._ranges]))
         path = REPAIR_READ_PATH if self._downloader.for_repair else marked(READ_PATH)
@@ -147,13 +147,13 @@ class _Request:
             raise
         except (asyncio.CancelledError, DDSError):
             if purse is not None and (flow.sent_bytes or flow.received_bytes):
-                purse.gave_up(node, path, sum(sizes))  # the node may have read it, and counts it
+                purse.gave_up(node, path, sum(sizes))  # the node may have read it, and will charge for it
             raise
 
     def _frames(self, parts: list[bytes]) -> Sequence[bytes | None]:
-        """Each in its own memory: a reader caches single pieces, and a whole piece is often a block as it is."""
+        """Return each frame in its own buffer, because readers cache single pieces and a piece is often a whole block."""
         frames: Sequence[bytes | None] = parts[1:]
-        if parts[0] != frames_head(frames):  # some are absent, so the cuts fell elsewhere
+        if parts[0] != frames_head(frames):  # some are absent, so the splits are misaligned
             views = decode_frames(b"".join(parts), max_frame_bytes=self._size_bytes)
             frames = [None if view is None else bytes(view) for view in views]
         sizes = [each.size_bytes for each in self._ranges]

@@ -20,7 +20,7 @@ TakeStripe = Callable[[EncodedStripe], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class StoredSegment:
-    """A segment in the encoding that the ledger pays for, to be read as a repair reads."""
+    """A segment in the encoding that the ledger pays for, readable stripe by stripe as in a repair."""
 
     record: EncodingRecord
     stripe_data: Callable[[int], Awaitable[bytes]]  # verified; raises NotEnoughFragments, IntegrityError
@@ -29,7 +29,7 @@ class StoredSegment:
 async def restripe(
     stored: StoredSegment, class_name: str, geometry: Geometry, take: TakeStripe | None = None
 ) -> EncodingRecord:
-    """The new encoding's record. `take` gets its stripes in order.
+    """Return the new encoding's record, passing its stripes to `take` in order.
 
     Raises:
         NotEnoughFragments, IntegrityError: the segment cannot be read.

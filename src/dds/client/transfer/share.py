@@ -1,6 +1,6 @@
 """Uploads one share of a segment to one node: shows the ticket, stages fragments, commits, and checks the receipt.
 
-Does not decide which node gets the share, nor what follows from a failure.
+The caller chooses the node and handles failures.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ REPLY_BYTES_MAX: Final = 64 * KIB
 
 
 class Source(NamedTuple):
-    """Of a request's fragments, where they can be made again."""
+    """Regenerates a request's fragments for a retry."""
 
     again: Callable[[], Awaitable[list[bytes]]]
-    on_sent: Callable[[int], None]  # the connection has taken the fragment at this position; the node may not have it yet
+    on_sent: Callable[[int], None]  # the connection took the fragment at this position; the node may not have it yet
 
 
 @dataclass(slots=True)
@@ -62,16 +62,16 @@ class ShareUpload:
         return any(transfer.is_lagging for transfer in self._transfers)
 
     async def show_ticket(self, paid_by: bytes, ticket: bytes) -> None:
-        """Claim the staging space that a node keeps for paying writers. A refusal is no error: the commit decides."""
+        """Claim the staging space that a node keeps for paying writers. A refusal is ignored, since the commit decides."""
         with suppress(PeerRefused, PeerProtocolError):
             await self._call("/v1/tickets", TicketRequest(paid_by, ticket), TicketReply, 0, CONTROL_TIMEOUT_S)
 
     async def staged(self) -> set[bytes]:
-        """Roots of the fragments that an interrupted run left under this upload."""
+        """Return the roots of the fragments that an interrupted run staged under this upload."""
         return set(decode(await self._get(f"/v1/uploads/{self.upload.hex()}"), StagedReply, max_bytes=REPLY_BYTES_MAX).roots)
 
     async def holds(self, root: FragmentRoot) -> bool:
-        """Whether the node serves the fragment. What an interrupted run committed is no longer listed as staged."""
+        """Whether the node serves the fragment. Fragments that an interrupted run committed are no longer listed as staged."""
         with suppress(PeerRefused):
             return bool(await self._get(f"/v1/fragments/{root.hex()}", (0, 1)))
         return False
@@ -89,7 +89,7 @@ class ShareUpload:
         post, path = self.network.client.post, f"/v1/uploads/{self.upload.hex()}"
 
         def on_taken(position: int) -> None:
-            if source is not None and position:  # the head is first
+            if source is not None and position:  # position 0 is the header
                 source.on_sent(position - 1)
 
         async def attempt(flow: Flow) -> bytes:
@@ -105,7 +105,7 @@ class ShareUpload:
             raise IntegrityError("the node staged other fragments than were sent")
 
     async def commit(self, request: CommitRequest, ticket: bytes, record: EncodingRecord, root: SegmentRoot) -> CommitAnswer:
-        """The node's answer, with a verified receipt. `ticket` proves payment, and is empty where nobody pays."""
+        """Commit, and return the node's answer with a verified receipt. `ticket` proves payment, and is empty if unpaid."""
         path = ("/v1/commit/paid" if ticket else "/v1/commit") + FULL_ANSWER
         message = PaidCommitRequest(request, ticket) if ticket else request
         size = sum(map(len, (*request.inline, request.encoding, request.manifest or b"")))

@@ -17,7 +17,7 @@ from dds.wire.segment import FragmentRecord
 
 @dataclass(slots=True)
 class Piece:
-    """Bytes that one node gave of a fragment, from offset `lo`."""
+    """Bytes of a fragment received from one node, starting at offset `lo`."""
 
     index: int
     node: NodeID
@@ -41,11 +41,8 @@ class StripeDownload:
         self._done: asyncio.Future[Ready | Stuck] = asyncio.get_running_loop().create_future()
 
     async def run(self) -> Ready | Stuck:
-        """
-        Raises:
-            LinkDown
-        """
-        timer = asyncio.get_running_loop().call_later(TICK_S, self._start_ticker)  # most small reads end before
+        """Run the read. Raises LinkDown."""
+        timer = asyncio.get_running_loop().call_later(TICK_S, self._start_ticker)  # most small reads end sooner
         try:
             self._perform(self._machine.start(self._now()))
             return await self._done
@@ -63,7 +60,7 @@ class StripeDownload:
         return task
 
     def _fail_on_fault(self, task: asyncio.Task[None]) -> None:
-        """A failure on our side ends the read: the machine would wait for ever for a report."""
+        """Fail the read on a local error. Otherwise the machine would wait forever for a report."""
         error = None if task.cancelled() else task.exception()
         if error is not None and not self._done.done():
             self._done.set_exception(error)

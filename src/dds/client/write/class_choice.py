@@ -29,37 +29,37 @@ from dds.storage.homes.policy_file import is_built_in
 from dds.storage.trees.source import SourceOptions, measure_dag
 from dds.storage.trees.source_facts import STREAM, look_at
 
-NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # for which an explanation says how likely a loss of data is
+NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """`options` names a class; `decision` is None where the creator did."""
+    """The chosen class, in `options`. `decision` is None if the creator named the class."""
 
     options: PutOptions
     facts: Facts
     decision: Decision | None
-    where: str  # the rule file, or who chose
-    said: tuple[str, ...] = ()  # of the source: what its content will not have
-    sized: str = ""  # what it survives, where the network's size chose the geometry
+    where: str  # the policy file or other source of the rules
+    said: tuple[str, ...] = ()  # notes about parts of the source that will be left out
+    sized: str = ""  # the durability, if the network's size determined the geometry
     is_narrowed: bool = False  # below the network's default
 
     @property
     def notes(self) -> list[str]:
-        """What a put's result says of both."""
+        """The notes for a put's result."""
         return [*filter(None, (self.note, self.sized)), *self.said]
 
     @property
     def note(self) -> str | None:
-        """Of the class: something, where it is not simply standard."""
+        """Explains the class, unless it is simply standard."""
         chosen = self.decision
         if chosen is None or (chosen.class_name == FALLBACK_CLASS and not chosen.refused_class):
             return None
         return f"class {chosen.class_name} by rule {chosen.rule} ({chosen.label or 'no label'}) of {self.where}: {chosen.why}"
 
     def warning(self, confirm: Confirm) -> Confirm:
-        """`confirm`, whose quote says so if the put is narrowed."""
+        """Wrap `confirm` so that its quote warns of a narrowed geometry."""
         if not self.is_narrowed or confirm is accept:
             return confirm
         return lambda offer: confirm(replace(offer, narrowed=self.sized))
@@ -73,20 +73,20 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class LossChance:
-    node_loss: float  # of each node
-    segment: float  # that one segment is lost
-    content: float  # that anything of the content is
+    node_loss: float  # the failure probability of each node
+    segment: float  # the probability of losing one segment
+    content: float  # the probability of losing any part of the object
 
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """What a put of this source would be; sizes in bytes, before deduplication and compression, which can only save."""
+    """A preview of a put. Sizes are in bytes, before deduplication and compression, which can only reduce them."""
 
     facts: Facts
     class_name: str
     k: int
     m: int
-    rules: str  # the file that they are from; empty: the creator chose
+    rules: str  # the policy file; empty if the creator chose the class
     rule: int
     label: str
     why: str
@@ -95,22 +95,22 @@ class Explanation:
     archive_after_days: int | None
     content_bytes: int
     block_bytes: int
-    packed_bytes: int  # of the blocks and their rows in segments: what the quote is made for
-    stored_bytes: int  # by all nodes together
+    packed_bytes: int  # the blocks and their index rows: the size that is quoted
+    stored_bytes: int  # on all nodes together
     segments: int
     nodes_per_segment: int
-    losses_survived: int  # nodes of any segment
+    losses_survived: int  # node failures per segment
     loss_chances: tuple[LossChance, ...]
     assumption: str
-    offer: Offer | None = None  # where the network is paid
-    no_offer: str = ""  # why there is none, where it is
-    notes: tuple[str, ...] = ()  # what of the source would not be stored
+    offer: Offer | None = None  # on a paid network
+    no_offer: str = ""  # why a paid network gave no quote
+    notes: tuple[str, ...] = ()  # parts of the source that would not be stored
 
 
 async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, policy: Policy, *, has_archive: bool) -> Choice:
-    """`options` with a class in place of "auto"; the same source under the same rules always gets the same one.
+    """Replace "auto" in `options` with a class. The same source and rules always give the same class.
 
-    `source`: also what is known of one that is no file here. `has_archive`: the network has enough archive nodes for one
+    `source` may be the Facts of something that is not a local file. `has_archive`: the network has enough archive nodes for one
     segment.
 
     Raises:
@@ -135,10 +135,10 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
 
 
 async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int) -> Choice:
-    """The choice on a network that has registered so many nodes of its class's role. Only the default is ever changed.
+    """Fit the choice to a network with `nodes` registered nodes of the class's role. Only the default class is ever changed.
 
     Raises:
-        LedgerRefused: the class cannot fit, or no default does; the same refusal as a reservation's.
+        LedgerRefused: the class, or every default, needs more nodes. This is the same refusal as a reservation's.
     """
     options = choice.options
     geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
@@ -167,7 +167,7 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
 
 
 def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) -> Choice:
-    """A default that came to class standard, on a network of `nodes` of which `available` can take data now."""
+    """Widen a default of class standard for a network of `nodes`, of which `available` can accept data now."""
     usual, (name, geometry) = class_within(nodes, nodes, data_bytes), class_within(nodes, available, data_bytes)
     if geometry != usual.geometry:
         nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual.geometry))
@@ -182,7 +182,7 @@ def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) ->
 
 
 async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:
-    """The most nodes that a segment of this put takes; None if that is not known beforehand."""
+    """Return the most nodes that a segment of this put needs, or None if that is not known in advance."""
     if isinstance(source, Path):
         width = (await explain_put(source, choice)).nodes_per_segment
         return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
@@ -190,10 +190,10 @@ async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geom
 
 
 async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
-    """What would be stored, and how safely, without storing it.
+    """Report what would be stored, and how durably, without storing it.
 
     Raises:
-        InputError, SourceChangedError: about the source.
+        InputError, SourceChangedError: the source cannot be read.
     """
     if not isinstance(source, Path):
         raise InputError("cannot explain a put from standard input: its size is unknown", hint="write it to a file first")
@@ -233,7 +233,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
 
 
 def loss_chances(geometry: Geometry, widths: Sequence[int]) -> tuple[LossChance, ...]:
-    """For segments of so many nodes each: a binomial tail for one, and that any of them goes, drawn independently."""
+    """Compute the chance of losing one segment (a binomial tail) and of losing any, assuming independent node selection."""
     rows = []
     for node_loss in NODE_LOSSES:
         each = [loss_probability(Geometry(width - geometry.m, geometry.m), node_loss) for width in widths]

@@ -53,41 +53,41 @@ HOME: Final = "home"
 OFF: Final = "off"
 MODES: Final = (NETWORK, HOME, OFF)
 
-LEARN_TIMEOUT_S: Final = 5.0  # a segment's record, who holds it, its index
+LEARN_TIMEOUT_S: Final = 5.0  # to load a segment's record, holders and index
 VERSION_TIMEOUT_S: Final = 10.0  # the manifest of the previous version
 READ_BACK_TIMEOUT_S: Final = 15.0  # without progress
-FIND_PATIENCE_S: Final = 0.06  # a put is held up so long by questions that nobody answers, all together,
-FIND_PATIENCE_SHARE: Final = 0.02  # and by this share of its duration
-VET_PATIENCE_S: Final = 2.0  # and so long by answers that come to nothing
-SEGMENTS_IN_VAIN_MAX: Final = 16  # segments tried and not used; then this put asks no more
+FIND_PATIENCE_S: Final = 0.06  # total time that unanswered lookups may delay a put,
+FIND_PATIENCE_SHARE: Final = 0.02  # plus this share of its duration
+VET_PATIENCE_S: Final = 2.0  # total time that useless answers may delay it
+SEGMENTS_IN_VAIN_MAX: Final = 16  # segments tried but not used; after that the put stops looking
 SEGMENTS_OPEN_MAX: Final = 16  # learned segments whose indexes are in memory
-SEGMENTS_AHEAD_MAX: Final = 48  # checked before the put has come to them
+SEGMENTS_AHEAD_MAX: Final = 48  # checked before the put reaches them
 SEGMENTS_LEARNED_AT_ONCE: Final = 4  # of the previous version
 EDGES_PER_BATCH_MAX: Final = 2
 
 
 @dataclass(slots=True)
 class Batch:
-    """Neighbouring blocks of a content, decided together."""
+    """Neighbouring blocks of an object that are decided together."""
 
     sizes: dict[CID, int]  # raw bytes
-    home: dict[CID, Location]  # where the catalog has them
+    home: dict[CID, Location]  # locations in the catalog
     lookups: list[CID] = field(default_factory=list)  # blocks that may be hooks
-    checks: dict[CID, asyncio.Task[bool] | None] = field(default_factory=dict)  # None: needs none
+    checks: dict[CID, asyncio.Task[bool] | None] = field(default_factory=dict)  # None: no read-back is needed
     segments: dict[CID, _Known] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class _Known:
-    """A segment on the network that may be relied on."""
+    """A segment on the network that can be reused."""
 
     segment: Segment
     holders: tuple[NodeID, ...]
     is_ours: bool
-    stored_sizes: Sequence[int]  # of the index's rows: 4 bytes each
-    verified: set[CID] = field(default_factory=set)  # read back; everything where it is ours
+    stored_sizes: Sequence[int]  # by index row; 4 bytes each
+    verified: set[CID] = field(default_factory=set)  # blocks read back; our own segments need none
     announcer: bytes = b""
-    changed: bool = False  # the catalog does not know all of it
+    changed: bool = False  # not yet saved to the catalog
     given_up: bool = False
 
     @property
@@ -99,7 +99,7 @@ class _Known:
 
 
 class Reuse:
-    """One put's reuse. All methods belong to the event loop."""
+    """Deduplication for one put. All methods run on the event loop."""
 
     def __init__(
         self, network: Network, catalog: Catalog, geometry: Geometry, mode: str, notes: list[str], stored: StoredSegments
@@ -107,29 +107,29 @@ class Reuse:
         if mode not in MODES:
             raise InputError(f"unknown deduplication mode: {mode[:20]!r}", hint="choose one of " + ", ".join(MODES))
         self.mode = mode
-        self.rows: dict[SegmentID, SegmentRow] = {}  # of the segments that are reused
-        self.geometries: dict[SegmentID, Geometry] = {}  # of the same
+        self.rows: dict[SegmentID, SegmentRow] = {}  # the reused segments
+        self.geometries: dict[SegmentID, Geometry] = {}  # their geometries
         self.from_others: set[SegmentID] = set()
-        self.ended: list[EndedSegment] = []  # that nobody pays for any more, and nodes have yet
+        self.ended: list[EndedSegment] = []  # expired segments that nodes still hold
         self._network, self._catalog, self._geometry, self._notes = network, catalog, geometry, notes
         self._stored = stored
         self._hooks, self._resolver, self._fetcher = Hooks(network), Resolver(network), Fetcher(network)
         self._at_home: dict[SegmentID, asyncio.Task[_Known | None]] = {}
         self._entry_counts: dict[SegmentID, int] = {}
-        self._open: dict[SegmentID, _Known] = {}  # by hooks, oldest first
-        self._learning: dict[tuple[SegmentID, bytes], asyncio.Task[_Known | None]] = {}  # by segment and who says so
+        self._open: dict[SegmentID, _Known] = {}  # found through hooks, oldest first
+        self._learning: dict[tuple[SegmentID, bytes], asyncio.Task[_Known | None]] = {}  # by segment and announcer
         self._asked: set[CID] = set()
         self._lookups: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._liars: set[bytes] = set()
-        self._at_end = False  # the last block decided on is the last of a segment
+        self._at_end = False  # the last decided block ends a segment
         self._started = asyncio.get_running_loop().time()
-        self._news = asyncio.Event()  # a lookup has got further
+        self._news = asyncio.Event()  # set when a lookup makes progress
         self._find_waited_s, self._vet_patience_s = 0.0, VET_PATIENCE_S
         self._vetting = self._learned = self._in_vain = 0
 
     async def close(self) -> None:
-        """End what is under way; remember what was learned, so that the next put need not ask."""
+        """Cancel the lookups, and save what was learned so that the next put need not ask again."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -140,9 +140,9 @@ class Reuse:
             )
 
     async def remember(self) -> None:
-        """Bring what has been learned into the catalog."""
+        """Save the learned segments to the catalog."""
         for known in list(self._open.values()):
-            with contextlib.suppress(DDSError):  # a memory only
+            with contextlib.suppress(DDSError):  # only a cache
                 await self._remember(known)
 
     @upkeep
@@ -169,7 +169,7 @@ class Reuse:
     # -- batches ----------------------------------------------------------------------------------------------------------
 
     def begin(self, batch: Batch) -> None:
-        """Start looking for a batch that will be decided later."""
+        """Start the lookups for a batch that will be decided later."""
         if not self._asks():
             return
         for block in batch.lookups:
@@ -178,7 +178,7 @@ class Reuse:
         self._check(batch, batch.home)
 
     async def decide(self, batch: Batch, *, at_home: bool = False) -> dict[CID, BlockPlace]:
-        """Where blocks of the batch lie; those left out must be sent."""
+        """Return the locations of the batch's reusable blocks. The others must be uploaded."""
         places = await self._from_home(batch)
         if not at_home and self.mode == NETWORK:
             if self._asks():
@@ -202,8 +202,9 @@ class Reuse:
         }
 
     def _likely(self, new: Sequence[SegmentID]) -> dict[SegmentID, tuple[NodeID, ...]]:
-        """These segments and their holders, and those that the put will probably come to: a version needs most of what the one
-        before it needed."""
+        """Return the holders of these segments and of those that the put will probably reach, since a version needs most of
+        what the previous one did.
+        """
         beside = [each for each in self._catalog.terms.segments_beside(new[0]) if each not in self._at_home]
         unasked = [each for each in beside if not self._stored.has_answer(each)]
         return self._catalog.holders(list(dict.fromkeys([*new, *unasked[:SEGMENTS_AHEAD_MAX]])))
@@ -219,7 +220,7 @@ class Reuse:
             await self._settle(batch, places)
 
     async def _settle(self, batch: Batch, places: dict[CID, BlockPlace]) -> None:
-        """Wait for lookups while patience lasts. An answer that comes later still helps the blocks behind."""
+        """Wait for lookups while the time budget lasts. A late answer still helps later blocks."""
         self._check(batch, places)
         loop = asyncio.get_running_loop()
         while self._lookups and any(block not in places and block not in batch.segments for block in batch.sizes):
@@ -245,7 +246,7 @@ class Reuse:
             self._find_waited_s += waited_s
 
     def _edge(self, batch: Batch, places: dict[CID, BlockPlace]) -> CID | None:
-        """A block that nothing is known of, right behind the last one of a segment."""
+        """Return an unknown block that directly follows the last block of a segment."""
         at_end = self._at_end
         for block in batch.sizes:
             if at_end and block not in places and block not in batch.segments and block not in self._asked:
@@ -261,7 +262,7 @@ class Reuse:
         return place is not None and place.entry == self._entry_counts.get(place.segment, 0) - 1
 
     async def _from_network(self, batch: Batch, places: dict[CID, BlockPlace]) -> None:
-        """Take what the checks confirm."""
+        """Reuse the blocks that passed their read-back."""
         for block, known in batch.segments.items():
             task = batch.checks[block]
             if block not in places and (task is None or await task) and not known.given_up:
@@ -278,7 +279,7 @@ class Reuse:
     # -- reading back -----------------------------------------------------------------------------------------------------
 
     def _check(self, batch: Batch, have: Iterable[CID]) -> None:
-        """Begin to read back what open segments have of the batch."""
+        """Start reading back the batch's blocks that are in open segments."""
         groups: dict[SegmentID, list[CID]] = {}
         for block in batch.sizes.keys() - set(have) - batch.segments.keys():
             known = self._in_open(block)
@@ -344,7 +345,7 @@ class Reuse:
                 return
 
     async def _pursue_pointers(self, block: CID, *, is_first: bool) -> None:
-        """An index node says no as fast as yes, so a put can afford to wait for its first lookup."""
+        """An index node reports a miss as fast as a hit, so a put can afford to wait for its first lookup."""
         search, tried = PointerSearch(self._network, Purpose.HOOKS, block), 0
         if not is_first and not await search.has_holder():
             return
@@ -359,7 +360,7 @@ class Reuse:
             self._vetting -= 1
 
     async def _follow(self, block: CID, hook: Pointer) -> bool:
-        """Whether the search for the block is over."""
+        """Follow a hook, and return whether the search for the block is over."""
         if not self._asks() or self._in_open(block) is not None:
             return True
         known = None if hook.publisher in self._liars else await self._learn(hook)
@@ -370,7 +371,7 @@ class Reuse:
         return known is not None
 
     async def _learn(self, hook: Pointer) -> _Known | None:
-        """The segment that a hook names; tried once, however many hooks of its publisher lead to it."""
+        """Load the segment that a hook names. It is tried once per publisher, however many hooks lead to it."""
         segment_id = hook.row.segment_id
         key = segment_id, hook.publisher
         task = self._learning.get(key)
@@ -417,7 +418,7 @@ class Reuse:
         return _Known(segment, stored.holders, is_ours, sizes, announcer=hook.publisher, changed=is_ours)
 
     async def _remember(self, known: _Known) -> None:
-        """Into the catalog: of a foreign segment, only what was read back."""
+        """Save a segment to the catalog. For another publisher's segment, only blocks that were read back are saved."""
         if not known.changed or known.segment.entries is None:
             return
         segment = known.segment
@@ -435,7 +436,7 @@ class Reuse:
         return await asyncio.shield(task)
 
     async def _recall(self, segment_id: SegmentID) -> _Known | None:
-        """A segment that the catalog knows, if it is still held well enough and coded as well as is asked for now."""
+        """Load a segment from the catalog, if it is still healthy and at least as redundant as requested."""
         cached = await asyncio.to_thread(self._catalog.segment, segment_id)
         segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, self._network.name)
         if cached is None or segment is None:
@@ -468,7 +469,7 @@ class Reuse:
         return None
 
     async def _follow_move(self, segment_id: SegmentID, stored: Stored) -> bool:
-        """Whether its holders have moved a segment that this put's contract pays for, and the catalog has learned of it."""
+        """If holders have moved a segment that this put's contract pays for, update the catalog and return True."""
         desk, entry = self._stored.desk, stored.entry
         if desk is None or entry is None or entry.former is None:
             return False
@@ -476,7 +477,7 @@ class Reuse:
         return is_paid and await follow_move(self._network, self._catalog, desk.ledger, segment_id, entry)
 
     def _is_strong(self, record: EncodingRecord) -> bool:
-        """Survives as many losses as asked for, and as large a share of its holders unless it is wider in class wide."""
+        """Whether it survives as many losses as requested and, unless wider in class wide, as large a share of holders."""
         k, m = self._geometry
         is_wide = self._geometry == WIDE_SHORT and record.class_name == WIDE_CLASS
         return record.loss_tolerance >= m and (is_wide or record.loss_tolerance * (k + m) >= m * record.width)
@@ -489,12 +490,12 @@ class Reuse:
 
 
 def _is_present_encoding(stored: Stored, record: EncodingRecord) -> bool:
-    """A segment that was moved to another class since has other fragments than `record` says."""
+    """Whether `record` is current. A segment that has since moved to another class has other fragments."""
     return stored.entry is None or stored.entry.segment_root == record.root()
 
 
 def _holders(segment: Segment) -> tuple[NodeID, ...]:
-    """By fragment index; one that nobody is known to hold is named at a wrong place, which costs a wasted question."""
+    """Return a holder for each index. An unknown one is filled with another node, which costs one wasted query."""
     known = [segment.holders_of(index)[:1] for index in range(segment.record.width)]
     anybody = segment.nodes()[0]
     return tuple(nodes[0] if nodes else anybody for nodes in known)

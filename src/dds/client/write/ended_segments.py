@@ -21,30 +21,30 @@ from dds.wire.segment import EncodingRecord
 
 @dataclass(frozen=True, slots=True)
 class EndedSegment:
-    """`places`: who says now that it has which fragment index."""
+    """An expired segment. `places`: the fragment index that each node still claims to hold."""
 
     record: EncodingRecord
     places: dict[NodeID, int]
 
     def begins_with(self, stripe: EncodedStripe) -> bool:
-        """Whether a new segment whose first stripe is this one may be the same."""
+        """Whether a new segment that starts with this stripe may be the same segment."""
         return [each.root for each in self.record.records[0]] == [each.root for each in stripe.records]
 
     def in_place(self, order: Draw) -> Draw:
-        """The same nodes, each at the index that it has; the others as they were drawn."""
+        """Reorder the selected nodes so that each keeps the index that it holds. The others stay in their order."""
         width = len(order.chosen)
         kept = {self.places[node]: node for node in order.chosen if self.places.get(node, width) < width}
         others = iter([node for node in order.chosen if node not in kept.values()])
         return Draw(tuple(kept.get(index) or next(others) for index in range(width)), order.spares, order.bends)
 
     def there(self) -> dict[NodeID, frozenset[FragmentRoot]]:
-        """What each of them has."""
+        """Return the fragment roots that each node holds."""
         held = {node: self.record.fragments_of(index) for node, index in self.places.items()}
         return {node: frozenset(each.root for _, each in rows) for node, rows in held.items()}
 
 
 async def look_for_ended(network: Network, record: EncodingRecord, holders: Sequence[NodeID]) -> EndedSegment:
-    """`holders`: who had it, by index."""
+    """Ask the former `holders`, given by index, which fragments they still have."""
     nodes = list(dict.fromkeys(holders))
     said = await gather_all([indices_held(network, node, record.segment_id) for node in nodes])
     return EndedSegment(record, {node: indices[0] for node, indices in zip(nodes, said, strict=True) if indices})

@@ -31,12 +31,12 @@ CarSources = Path | BinaryIO | Sequence[Path | BinaryIO]
 
 @dataclass(frozen=True, slots=True)
 class ImportedRoot:
-    """`root`: the CID as the file has it. `source`: the index of the first file that names it."""
+    """`root`: the CID as the file spells it. `source`: the index of the first file that names it."""
 
     root: bytes
     result: PutResult
     source: int = 0
-    blocks: int = 0  # distinct ones in its DAG
+    blocks: int = 0  # distinct blocks in its DAG
 
     @property
     def root_text(self) -> str:
@@ -44,7 +44,7 @@ class ImportedRoot:
 
     @property
     def content(self) -> str:
-        """The ContentID for people: that of IPFS, also where DDS keeps the block under another codec."""
+        """The ContentID to display: the IPFS one, even if DDS stores the block under another codec."""
         kept = self.result.content
         return cid_text(kept) if split_cid(self.root).codec == split_cid(kept).codec else self.root_text
 
@@ -53,7 +53,7 @@ class ImportedRoot:
 async def read_car(
     source: CarSources, spool_dir: Path, progress: Callable[[Progress], None], *, partial: bool = False
 ) -> AsyncIterator[list[CarDag]]:
-    """The DAGs below the roots of one or more CAR files, in their order. A DAG may be split across the files.
+    """Yield the DAGs below the roots of one or more CAR files, in order. A DAG may be split across the files.
 
     Raises:
         InputError, FormatError, LimitError, StorageError: see CarFile.
@@ -86,7 +86,7 @@ async def read_car(
 
 
 def notes_of(dag: CarDag, *, is_last: bool) -> list[str]:
-    """What an import does not store. Blocks outside every DAG are reported once, with the last root."""
+    """Describe what an import does not store. Blocks outside every DAG are reported once, with the last root."""
     counts = (
         (dag.missing, "the content is partial; missing blocks"),
         (dag.external, "linked blobs or earlier commits that the repository's CAR file does not include"),
@@ -96,12 +96,12 @@ def notes_of(dag: CarDag, *, is_last: bool) -> list[str]:
 
 
 def facts_of_dag(dag: CarDag) -> Facts:
-    """For the class policy: the file's name says nothing of what is in it."""
+    """Return the facts for the class policy. The CAR file's name says nothing about its contents."""
     kind = "directory" if dag.kind == "directory" else "file"
     return Facts(dag.name, kind, UNKNOWN, dag.sums.content_bytes)
 
 
 def kept_source(dag: CarDag, options: PutOptions, publisher: bytes) -> KeptSource:
-    """As a put takes it. The same DAG with the same options goes on where a put of it stopped, whichever file it comes from."""
+    """Wrap the DAG as a put's source. The same DAG and options resume an interrupted put, even from another file."""
     packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), dag.unique_bytes, dag.blocks)
     return KeptSource(dag, dag.name, dag_key(publisher, dag.content, options), packed, dag.missing > 0)

@@ -57,7 +57,7 @@ async def index_rows(network: Network, catalog: Catalog, segment: Segment, bits:
     """Add these rows of a segment's index to its annotation, on all its holders.
 
     Raises:
-        UnavailableError: too few of them keep it.
+        UnavailableError: too few holders accepted it.
     """
     segment_id, record = segment.segment_id, segment.record
     keys = {pointer_key(Purpose.BLOCKS, entry.cid) for at, entry in enumerate(segment.entries or ()) if bits >> at & 1}
@@ -79,7 +79,7 @@ async def _manifest(network: Network, catalog: Catalog, resolver: Resolver, note
 
 
 async def _holders(network: Network, segment_id: SegmentID) -> list[NodeID]:
-    """The present ones."""
+    """Return the segment's current holders."""
     if registered := await registered_holders(network, segment_id):
         return [node for _, node in registered]
     held = (await held_anywhere(network, [segment_id])).get(segment_id, {})

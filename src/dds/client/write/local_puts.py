@@ -27,12 +27,12 @@ LOST_HINT: Final = "it was damaged on this machine's disk before it was sent: pu
 
 
 def held_here(home: Home, contents: Collection[CID] | None = None) -> list[HeldPut]:
-    """Those of `contents`, or all, oldest first."""
+    """Return the queued puts of `contents`, or all of them, oldest first."""
     return [held for held in held_puts(home.node.origin_dir) if contents is None or held.content in contents]
 
 
 def hint_of(home: Home, content: CID) -> str | None:
-    """What to do about a content that no node has; None: this home knows nothing of it."""
+    """Return advice for an object that no node has, or None if it is not in this home's queue."""
     held = held_here(home, [content])
     if not held:
         return None
@@ -40,7 +40,7 @@ def hint_of(home: Home, content: CID) -> str | None:
 
 
 def notes_of(held: Iterable[HeldPut]) -> list[ContentNote]:
-    """As the home's list would have them, each content once."""
+    """Convert queued puts to catalog entries, one per object."""
     found = {
         each.content: ContentNote(each.content, each.name, each.size_bytes, each.class_name, each.kind, each.created_ms)
         for each in held
@@ -49,12 +49,12 @@ def notes_of(held: Iterable[HeldPut]) -> list[ContentNote]:
 
 
 def removal_of_held(held: Iterable[HeldPut]) -> RemovalPlan:
-    """Nothing was paid for it."""
+    """Return the removal plan for queued puts, which have cost nothing."""
     return RemovalPlan(notes_of(held), 0, 0, 0, 0, None, [], [])
 
 
 async def give_up(home: Home, network: Network, held: Iterable[HeldPut]) -> None:
-    """Have it sent no more. What the daemon has sent meanwhile is a content of this home like any other.
+    """Cancel queued puts. An object that the daemon has uploaded meanwhile stays in the catalog like any other.
 
     Raises:
         StorageError, RemoteError
@@ -66,18 +66,18 @@ async def give_up(home: Home, network: Network, held: Iterable[HeldPut]) -> None
         try:
             async with own_daemon(home, network) as origin:
                 await origin.forget(content)
-        except InputError:  # no daemon runs: it will find this when it does
+        except InputError:  # no daemon is running; it will see this when it starts
             directory = await asyncio.to_thread(JobDirectory, home.node.origin_dir)
             for name in names:
                 await asyncio.to_thread(directory.give_up, name, wall_clock_ms())
 
 
 async def send_held(home: Home, network: Network, progress: Callable[[Progress], None]) -> list[CID]:
-    """Have all of it sent now, and wait until it is on the network; returns what was.
+    """Upload all queued puts now, wait for them, and return their ContentIDs.
 
     Raises:
-        InputError: no daemon runs.
-        UnavailableError: a try has failed; the daemon goes on trying.
+        InputError: no daemon is running.
+        UnavailableError: an attempt failed; the daemon keeps retrying.
     """
     async with own_daemon(home, network) as origin:
         return await _send(origin, progress)

@@ -29,7 +29,7 @@ Await = Callable[[Coroutine[Any, Any, dict[CID, BlockPlace]]], dict[CID, BlockPl
 
 @dataclass(slots=True)
 class LookAhead:
-    """Use: `into` the packer, `block` for each block, `finish`; meanwhile the packer asks `known`."""
+    """Call `block` for each block, then `finish`. Meanwhile the packer calls `known`."""
 
     reuse: Reuse
     catalog: Catalog
@@ -41,11 +41,11 @@ class LookAhead:
     _filled_bytes: int = 0
     _lookups: Lookups = field(default_factory=Lookups)
     _waiting: deque[tuple[Batch, deque[tuple[Block, int]]]] = field(default_factory=deque)
-    _sizes: dict[CID, int] = field(default_factory=dict)  # of the batch that is being packed
+    _sizes: dict[CID, int] = field(default_factory=dict)  # for the batch being packed
     _places: dict[CID, BlockPlace] = field(default_factory=dict)
 
     def block(self, packer: Packer, block: Block, position: int) -> None:
-        """Take the next block of the content; older ones are packed when their fate is known."""
+        """Take the object's next block. Earlier blocks are packed once their lookups are decided."""
         if self.reuse.mode == OFF:
             packer.block(block, position)
             return
@@ -57,7 +57,7 @@ class LookAhead:
                 self._pack(packer)
 
     def finish(self, packer: Packer) -> None:
-        """Pack what is left."""
+        """Pack the remaining blocks."""
         if self._filling:
             self._begin(is_last=True)
         while self._waiting:
@@ -65,10 +65,10 @@ class LookAhead:
         self._sizes, self._places = {}, {}
 
     def known(self, block: CID) -> BlockPlace | None:
-        """Where the network already has a block, if it is worth relying on."""
+        """Return the block's location on the network, if it can be reused."""
         if self.reuse.mode == OFF:
             return None
-        if block not in self._sizes:  # a section of the manifest, which comes unannounced
+        if block not in self._sizes:  # a manifest section, which bypasses the batches
             batch = Batch({block: 0}, dict(self.catalog.lookup([block])))
             return self.wait(self.reuse.decide(batch, at_home=True)).get(block) if batch.home else None
         place = self._places.get(block)

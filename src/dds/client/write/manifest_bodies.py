@@ -13,13 +13,13 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.units import SECTION_BYTES_MAX
 from dds.wire.manifest import Body, Run, SegmentRow
 
-RUN_BYTES_MAX: Final = 40  # of a run in a section, encoded
-SECTION_HEAD_BYTES: Final = 16  # the map, its keys and the heads of its lists
-ROW_BYTES_MAX: Final = 40  # of a segment row, its holders not counted
+RUN_BYTES_MAX: Final = 40  # one encoded run in a section
+SECTION_HEAD_BYTES: Final = 16  # the map, its keys and its list headers
+ROW_BYTES_MAX: Final = 40  # a segment row without its holders
 
 
 def body_of(runs: list[PlacedRun], row_of: Callable[[int | SegmentID], SegmentRow]) -> Body:
-    """A body with the rows of the segments that `runs` name, numbered in the order of first use."""
+    """Build a body with the rows of the segments that `runs` name, numbered in order of first use."""
     rows: list[SegmentRow] = []
     numbers: dict[int | SegmentID, int] = {}
     out: list[Run] = []
@@ -32,7 +32,7 @@ def body_of(runs: list[PlacedRun], row_of: Callable[[int | SegmentID], SegmentRo
 
 
 def split_runs(runs: list[PlacedRun], width: int) -> list[list[PlacedRun]]:
-    """Runs in groups whose bodies fit a section, when no segment has more than `width` holders."""
+    """Split the runs into groups that each fit a section, given at most `width` holders per segment."""
     parts: list[list[PlacedRun]] = []
     segments: set[int | SegmentID] = set()
     room = 0

@@ -62,7 +62,7 @@ T = TypeVar("T")
 LOCAL: Final = "local"
 POLL_S: Final = 0.1
 REQUEST_TIMEOUT_S: Final = 10.0
-FORGET_TIMEOUT_S: Final = 60.0  # what is being sent at that moment ends first
+FORGET_TIMEOUT_S: Final = 60.0  # an upload in progress has to end first
 NOT_FOUND_STATUS: Final = 404
 _JOBS: Final = "/v1/origin/jobs"
 _KEPT: Final = "/v1/origin/kept"
@@ -76,19 +76,16 @@ _KINDS: Final = {
 
 @asynccontextmanager
 async def own_daemon(home: Home, network: Network) -> AsyncIterator[OriginClient]:
-    """Over a connection of its own: the session's may go to the node's public address, where the daemon takes no jobs."""
+    """Connect to the daemon separately. The session's connection may use the node's public address, which accepts no jobs."""
     async with PeerClient(network.key, network=network.name) as client:
         yield OriginClient(home, client)
 
 
 class OriginClient:
-    """This home's daemon, asked with this home's identity."""
+    """A client of this home's daemon, authenticated with this home's identity."""
 
     def __init__(self, home: Home, client: PeerClient) -> None:
-        """
-        Raises:
-            InputError: this home runs no origin daemon.
-        """
+        """Raises InputError if this home runs no origin daemon."""
         state = home.node.read_state()
         if state is None or "origin" not in state.roles:
             raise _no_daemon()
@@ -99,14 +96,14 @@ class OriginClient:
     async def put(
         self, source: Path | BinaryIO, options: PutOptions, progress: Callable[[Progress], None], cost_max: int | None = None
     ) -> PutResult:
-        """Hand `source` over. With ack "fast" wait until every segment has k + ceil(2m/3) receipts, with "local" until the
-        daemon has a copy of its own on the disk; it does the rest, for at most `cost_max` base units.
+        """Hand `source` to the daemon. With ack "fast", wait until every segment has k + ceil(2m/3) receipts; with "local",
+        until the daemon has its own copy on disk. The daemon does the rest, for at most `cost_max` base units.
 
         Raises:
-            InputError: not a path, no daemon, or what the daemon found wrong with the source.
+            InputError: the source is not a path or is invalid, or no daemon is running.
             SourceChangedError, LimitError, StorageError: the daemon could not copy the source.
-            NotEnoughNodes: with "fast", its first try failed; it goes on trying.
-            UnavailableError: it went away.
+            NotEnoughNodes: with "fast", the first attempt failed; the daemon keeps retrying.
+            UnavailableError: the connection to the daemon was lost.
         """
         if not isinstance(source, Path):
             raise InputError(f"--ack {options.ack} needs a file or directory", hint="write standard input to a file first")
@@ -176,10 +173,10 @@ class OriginClient:
             raise _no_daemon() from None
 
     async def send_now(self) -> list[OriginJob]:
-        """Have the daemon send what it keeps, without waiting for others; returns all that is not on the network yet.
+        """Make the daemon upload its queue without waiting for more puts. Returns the jobs that are not on the network yet.
 
         Raises:
-            InputError: no daemon runs. RemoteError
+            InputError: no daemon is running. RemoteError
         """
         try:
             raw = await self._client.post(self._node, _SEND, b"", max_bytes=ORIGIN_JOBS_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S)
@@ -188,10 +185,10 @@ class OriginClient:
         return decode(raw, OriginJobs, max_bytes=ORIGIN_JOBS_BYTES_MAX).jobs
 
     async def forget(self, content: CID) -> Forgotten:
-        """Have it send a content no more.
+        """Make the daemon stop uploading an object.
 
         Raises:
-            InputError: no daemon runs. RemoteError
+            InputError: no daemon is running. RemoteError
         """
         try:
             return await self._client.call(
@@ -201,11 +198,7 @@ class OriginClient:
             raise _no_daemon() from None
 
     async def jobs(self) -> list[OriginJob]:
-        """What the daemon has.
-
-        Raises:
-            RemoteError
-        """
+        """Return the daemon's jobs. Raises RemoteError."""
         raw = await self._client.get(self._node, _JOBS, max_bytes=ORIGIN_JOBS_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S)
         return decode(raw, OriginJobs, max_bytes=ORIGIN_JOBS_BYTES_MAX).jobs
 
@@ -234,10 +227,7 @@ class OriginClient:
             raise PeerProtocolError(error.message, peer=id_text(self._node)) from None
 
     def _check(self, job: OriginJob) -> None:
-        """
-        Raises:
-            DDSError: there is nothing to wait for.
-        """
+        """Raise the job's error if it has failed or is waiting to retry."""
         if job.state == FAILED:
             kind: type[DDSError] = _KINDS.get(job.error_code, UnavailableError)
             raise kind(job.error, hint=job.hint or None)

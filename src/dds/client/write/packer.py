@@ -1,7 +1,7 @@
-"""From blocks to segments, in a worker thread: leaves out what is already stored, compresses, packs, encodes, keeps the runs.
+"""Packs blocks into segments in a worker thread: skips stored blocks, then compresses, packs and encodes the rest.
 
-Decides which blocks are sent and remembers where every block of the content lies, as the runs of the future manifest. It does
-not send anything: finished stripes and segments are handed to `Outlet`, which blocks when the network is slower than we are.
+Decides which blocks are uploaded, and records each block's location as the runs of the future manifest. It sends nothing
+itself: finished stripes and segments go to an `Outlet`, which blocks when the network is slower than the packer.
 """
 
 from __future__ import annotations
@@ -27,36 +27,36 @@ from dds.wire.segment import EncodingRecord
 
 @dataclass(frozen=True, slots=True)
 class BlockPlace:
-    """Where a block already lies."""
+    """The location of a block that is already stored."""
 
     segment: SegmentID
     entry: int
-    stored_bytes: int  # what it takes there
+    stored_bytes: int  # its size there
 
 
 class Twin(Enum):
-    """What the network has under a new segment's id: the same blocks in the same order, from an earlier put or another's."""
+    """The network's copy of a new segment: the same blocks in the same order, from an earlier put or another publisher."""
 
     NONE = auto()
-    WHOLE = auto()  # encoded like this, and every fragment is held: nothing need be stored
-    UNFIT = auto()  # damaged, not paid for, or encoded otherwise: it must not be mistaken for what is stored now
+    WHOLE = auto()  # same encoding, and every fragment is held: nothing needs to be stored
+    UNFIT = auto()  # damaged, unpaid or encoded differently: the new segment needs another ID
 
 
 class Outlet(Protocol):
-    """What becomes of the packer's work. Called from its thread; may block; raises to stop it."""
+    """Receives the packer's output, in the packer's thread. Methods may block, and raise to stop the packer."""
 
     def known(self, cid: CID) -> BlockPlace | None:
-        """Where the network already has this block, if it is worth relying on."""
+        """Return the block's location on the network, if it can be reused."""
 
     def stripe(self, segment: int, stripe: EncodedStripe, last: bool) -> None: ...
 
     def room(self, segment: int, record: EncodingRecord, room: Room) -> None:
-        """In place of the segment's stripes."""
+        """Receive a room instead of the segment's stripes."""
 
     def twin(self, record: EncodingRecord) -> Twin: ...
 
     def found(self, segment: int, closed: ClosedSegment) -> None:
-        """The segment's twin is whole: what was sent of it is not needed."""
+        """The segment has a healthy twin, so anything already sent of it is not needed."""
 
     def closed(self, segment: int, closed: ClosedSegment, final: bool) -> None: ...
 
@@ -73,7 +73,7 @@ class PlacedRun:
 
 @dataclass(slots=True)
 class Packer:
-    """One content's (or one manifest's) packing. `first_segment` numbers the new segments."""
+    """Packs one object or one manifest. New segments are numbered from `first_segment`."""
 
     geometry: Geometry
     class_name: str
@@ -84,14 +84,14 @@ class Packer:
     unique_bytes: int = 0
     stored_bytes: int = 0  # of new blocks, after compression
     reused_bytes: int = 0
-    reused_stored_bytes: int = 0  # of reused blocks, as they lie there
+    reused_stored_bytes: int = 0  # of reused blocks, as stored
     _seen: set[CID] = field(default_factory=set)
     _earlier: list[PlacedRun] = field(default_factory=list)  # the runs that a second pass replaces
     _builder: SegmentBuilder | None = None
     _number: int = -1
 
     def block(self, block: Block, position: int) -> None:
-        """Take the next block of the post-order walk; a repeat within the content costs nothing."""
+        """Take the next block of the post-order walk. A repeat within the object costs nothing."""
         if block.cid in self._seen:
             return
         self._seen.add(block.cid)
@@ -105,8 +105,9 @@ class Packer:
             self._store(block, position)
 
     def second_pass(self, copies: Mapping[SegmentID, Mapping[int, int]]) -> Callable[[Block, int], SegmentID | None]:
-        """Before `finish`: a sink for the same blocks once more. It stores those that were reused from these index rows, which
-        come with the bytes that they take there, and returns the segment that such a block leaves."""
+        """Return a sink for a second pass over the same blocks; call before `finish`. The sink stores again the blocks that
+        were reused from `copies` (stored sizes by segment and index row), and returns the segment that each no longer uses.
+        """
         self._earlier, self.runs, seen = self.runs, [], set[CID]()
         places = ((run.segment, run.first + at) for run in self._earlier for at in range(run.count))
 
@@ -141,10 +142,10 @@ class Packer:
             self.outlet.stripe(self._number, stripe, last=False)
 
     def room(self, room: Room) -> None:
-        """Take an anchor as the whole content, without its blocks.
+        """Take an anchor as the whole object, without its blocks.
 
         Raises:
-            UnavailableError: it is registered already, in another encoding or without all its holders.
+            UnavailableError: it is already registered, in another encoding or with holders missing.
         """
         closed = blank_segment(room.key, find_anchor(room).entries, self.class_name, self.geometry)
         self._number, self.starts[self.first_segment] = self.first_segment, 0
@@ -153,14 +154,14 @@ class Packer:
         match self.outlet.twin(closed.record):
             case Twin.WHOLE:
                 self._use_twin(closed)
-            case Twin.UNFIT:  # no other segment id would be found from the key
+            case Twin.UNFIT:  # the key leads to only this segment ID
                 raise UnavailableError(f"the anchor of this {room.kind} is already on the ledger", hint="try again later")
             case Twin.NONE:
                 self.outlet.room(self._number, closed.record, room)
                 self.outlet.closed(self._number, closed, True)
 
     def has(self, cid: CID) -> bool:
-        """Whether the block has been taken."""
+        """Whether the packer has seen the block."""
         return cid in self._seen
 
     def finish(self) -> None:
@@ -177,7 +178,7 @@ class Packer:
         if twin is Twin.WHOLE:
             self._use_twin(closed)
             return
-        while closed.stripes:  # or they would stay in memory until the segment is registered
+        while closed.stripes:  # pop them, or they stay in memory until the segment is registered
             stripe = closed.stripes.pop(0)
             self.outlet.stripe(self._number, stripe, last=not closed.stripes)
         self.outlet.closed(self._number, closed, final)

@@ -1,4 +1,4 @@
-"""Keeps a partial import from taking blocks away: a publisher has one manifest of a content, and an import replaces it.
+"""Keeps a partial import from losing blocks: a publisher has one manifest per object, and an import replaces it.
 
 Nodes refuse a smaller manifest themselves, but older releases do not, and none can tell that a larger part lacks some blocks of
 a smaller one. Source: docs/spec/manifest.md, "Partial manifests".
@@ -23,11 +23,11 @@ from dds.wire.manifest import Manifest
 
 
 async def stored_already(network: Network, catalog: Catalog, dag: CarDag) -> PutResult | None:
-    """The import's result where this home stores these blocks and more. None: the import takes nothing away, and may go on.
+    """Return the import's result if this home already stores these blocks and more, or None if the import can safely proceed.
 
     Raises:
-        InputError: it would make blocks unreadable that this identity has stored.
-        UnavailableError: what was stored before cannot be read now, so that is not known.
+        InputError: the import would make blocks unreadable that this identity has stored.
+        UnavailableError: the stored version cannot be read now, so that cannot be checked.
     """
     note, name = await asyncio.to_thread(catalog.content, dag.content), cid_text(dag.content)
     cids = await asyncio.to_thread(dag.cids)
@@ -54,7 +54,7 @@ async def stored_already(network: Network, catalog: Catalog, dag: CarDag) -> Put
 
 
 async def _compare(blocks: ContentBlocks, cids: set[CID]) -> tuple[bool, bool]:
-    """Whether the manifest has blocks beside `cids`, and whether it has all of these."""
+    """Return whether the manifest has blocks besides `cids`, and whether it has all of `cids`."""
     usage, unseen, has_more = Usage(), set(cids), False
     async for body in blocks.bodies():
         usage.add(body)

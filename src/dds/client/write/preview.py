@@ -1,4 +1,4 @@
-"""The segment id that a small source will probably get, known before the put begins.
+"""Predicts the segment ID of a small source before the put begins.
 
 The ledger can then be asked for that segment together with the quote. A wrong guess (the source changes, or blocks are reused)
 only costs the round trip that a right one saves.
@@ -26,12 +26,12 @@ SMALL_PUT_BYTES_MAX: Final = 256 * KIB  # up to here round trips matter more tha
 def is_small_file(source: object, bytes_max: int = SMALL_PUT_BYTES_MAX) -> bool:
     try:
         return isinstance(source, Path) and source.is_file() and source.stat().st_size <= bytes_max
-    except OSError:  # reading it will say why
+    except OSError:  # reading it will report the error
         return False
 
 
 def preview_segment(source: Path, options: PutOptions) -> SegmentID | None:
-    """None: the source is not small. Blocks on the disk, and raises as reading the source does."""
+    """Return None if the source is not small. Does blocking I/O, and raises what reading the source raises."""
     builder = SegmentBuilder(*class_geometry(options.class_name, options.k, options.m), options.class_name)
     seen: set[CID] = set()
 

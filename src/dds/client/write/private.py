@@ -1,8 +1,8 @@
-"""A source, encrypted, as the source of an ordinary put: nothing behind this module sees a plain byte or a name inside it.
+"""Encrypts a source for an ordinary put. No code behind this module sees plaintext or the names inside it.
 
-A path is read twice: first for its key, which follows from what it holds, so that the same put again gives the same link, goes
-on where it stopped and costs nothing more; then it is encrypted on its way. A stream, and what the home's daemon is to send,
-is encrypted into the spool first. Format: content/private.py.
+A path is read twice. The first pass derives the key from the content, so that repeating the put gives the same link, resumes,
+and costs nothing more. The second pass encrypts during the upload. Streams, and puts that the home's daemon uploads, are
+encrypted into the spool first. Format: content/private.py.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 
-LINK_BYTES_MAX: Final = 64  # what a chunk adds to the nodes above it
+LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
 
 
 def name_of(source: Path | BinaryIO) -> str:
@@ -41,15 +41,16 @@ def name_of(source: Path | BinaryIO) -> str:
 
 
 def encrypted_dag_max(tsize: int, blocks: int, name: str) -> tuple[int, int]:
-    """Bytes and blocks that are stored at most for a plain DAG of so many."""
+    """Return the maximum bytes and blocks stored for a plaintext DAG of this size."""
     size = encrypted_bytes(tsize, blocks, os.fsencode(name))
     chunks = size // FASTCDC_BYTES_MIN + 1
     return size + chunks * LINK_BYTES_MAX + ROOT_BYTES_MAX, 2 * chunks
 
 
 class PrivateSource:
-    """Inside `prepared`: put what it gives, with `options`. `plain`: what was read; `salt`: of another content of this home,
-    whose key this one is to share."""
+    """An encrypted source. Inside `prepared`, put the source that it yields, using `options`. `plain`: the plaintext tree.
+    `salt`: that of another object of this home whose key is to be shared.
+    """
 
     plain: BuiltTree
 
@@ -57,16 +58,15 @@ class PrivateSource:
         self, source: Path | BinaryIO, options: PutOptions, keys: Keys, salt: bytes, progress: Callable[[Progress], None]
     ) -> None:
         self.salt = salt
-        # Cut by its bytes: chunks say nothing of where files end, and are found again when something is inserted before them.
+        # Content-defined chunks hide file boundaries, and still deduplicate when data is inserted before them.
         self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
         self._source, self._how, self._keys, self._progress = source, SourceOptions.of(options), keys, progress
         self._name, self._blocks, self._is_stopped = name_of(source), 0, False
 
     @asynccontextmanager
     async def prepared(self, spool: Path) -> AsyncIterator[Path | KeptSource]:
-        """
-        Raises:
-            InputError, SourceChangedError, LimitError: about the source. DiskFullError, StorageError: about the spool.
+        """Raises:
+        InputError, SourceChangedError, LimitError: from the source. DiskFullError, StorageError: from the spool.
         """
         scratch = None
         try:
@@ -97,7 +97,7 @@ class PrivateSource:
     # -- in a thread ------------------------------------------------------------------------------------------------------
 
     def replay(self, sink: Sink) -> BuiltTree:
-        """The blocks of the directory that `_write` would make."""
+        """Produce the blocks of the directory that `_write` would create."""
         out = PostOrder(sink)
         warn_if_chunking_is_slow()
         chunker, file = make_chunker(FASTCDC), FileBuilder(out)
@@ -117,7 +117,7 @@ class PrivateSource:
         with (directory / entry_name(self.salt).decode()).open("xb") as file:
 
             def write(data: bytes) -> None:
-                with disk_errors(f"writing to {directory}"):  # else it would be taken for a fault of the source
+                with disk_errors(f"writing to {directory}"):  # or the source would be blamed
                     file.write(data)
 
             self._encrypt(write, "encrypting")
@@ -135,7 +135,7 @@ class PrivateSource:
         self._blocks += bool(block.data)
 
     def _build(self, sink: Sink, phase: str) -> BuiltTree:
-        """`phase`: empty where the put tells how far it is."""
+        """Build the plaintext DAG. `phase` is empty if the put reports the progress itself."""
 
         def take(block: Block, position: int) -> None:
             if self._is_stopped:

@@ -33,27 +33,28 @@ class InThread(Protocol):
 
 @dataclass(slots=True)
 class Publishing:
-    """One put's. `last` is the segment that still waits for the manifest; `on_enough` hears of the manifest, and of the nodes
-    that hold it, as soon as the content is safe enough for a fast acknowledgement."""
+    """Publishes one put's manifest. `last` is the segment that waits for it. `on_enough` is called with the manifest and its
+    holders as soon as the content is durable enough for a fast acknowledgement.
+    """
 
     network: Network
     options: PutOptions
     segments: NewSegments
-    rows: dict[SegmentID, SegmentRow]  # of all segments that the manifest names
+    rows: dict[SegmentID, SegmentRow]  # every segment that the manifest names
     notes: list[str]
-    packer: Packer  # of the content
+    packer: Packer  # packs the content
     outlet: Outlet
     in_thread: InThread
     on_enough: Callable[[Manifest, list[NodeID]], None]
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
     last: tuple[int, ClosedSegment] | None = None
-    sections: Packer | None = None  # of a manifest that is too large
+    sections: Packer | None = None  # packs an oversized manifest
 
     async def publish(self, built: BuiltTree) -> tuple[Manifest, list[NodeID]]:
-        """Finish all segments, the last with the manifest in it; returns the manifest and who holds it.
+        """Finish all segments, committing the last with the manifest. Returns the manifest and its holders.
 
         Raises:
-            NotEnoughNodes: too few keep it for the content to be found.
+            NotEnoughNodes: too few nodes keep the manifest for the content to be found.
         """
         sent = await self.segments.earlier()
         body = self._body(self.packer.runs, sent)
@@ -83,7 +84,7 @@ class Publishing:
         return body_of(runs, lambda segment: self._row(segment, sent))
 
     def _row(self, segment: int | SegmentID, sent: dict[int, SentSegment]) -> SegmentRow:
-        """The last segment is not sent yet: its row names the nodes it is meant for."""
+        """The last segment is not committed yet, so its row names the selected nodes."""
         if isinstance(segment, bytes):
             return self.rows[segment]
         if segment in sent:
@@ -114,10 +115,10 @@ class Publishing:
             meta=meta or Body(),
         )
 
-    # -- who keeps it -----------------------------------------------------------------------------------------------------
+    # -- storing the manifest ---------------------------------------------------------------------------------------------
 
     async def _place(self, sent: dict[int, SentSegment], make: Callable[[], Manifest]) -> tuple[Manifest, list[NodeID]]:
-        """Commit the last segment with the manifest; with nothing new, hand the manifest to holders of what is reused."""
+        """Commit the last segment with the manifest. If nothing is new, send the manifest to holders of the reused segments."""
         manifest = make()
         if self.last is None:
             return await self._spread(manifest)
@@ -127,9 +128,9 @@ class Publishing:
             self.on_enough(manifest, list(sender.receipted))
         done = sent[number] = await self.segments.finishing[number]
         self.rows[done.segment_id] = SegmentRow(done.segment_id, done.holders)
-        if done.is_twin:  # the manifest names nodes that let go of it, and lies there
+        if done.is_twin:  # the manifest names, and was sent to, nodes that will delete the segment
             return await self._spread(make())
-        if len(done.keepers) < self._keepers_needed:  # it would not be found
+        if len(done.keepers) < self._keepers_needed:  # too few copies to be found
             return await self._spread(manifest)
         return manifest, list(done.keepers)
 
@@ -143,7 +144,7 @@ class Publishing:
         return self._loss_tolerance + 1 - self._loss_tolerance // 3
 
     async def _spread(self, manifest: Manifest) -> tuple[Manifest, list[NodeID]]:
-        """Hand it to m + 1 holders of its segments."""
+        """Send the manifest to m + 1 holders of its segments."""
         raw, wanted = manifest.sign(self.network.key, self.network.name), self._loss_tolerance + 1
         holders = [node for row in (*manifest.body.segments, *manifest.meta.segments) for node in row.holders]
         took: list[NodeID] = []
@@ -165,7 +166,7 @@ class Publishing:
 
 
 def _pack(packer: Packer, raws: list[bytes]) -> None:
-    """In the worker thread: the sections, one behind the other."""
+    """Pack the sections in order. Runs in the worker thread."""
     position = 0
     for raw in raws:
         packer.block(Block(section_cid(raw), raw), position)

@@ -1,12 +1,13 @@
-"""Putting a file, directory or stream on the network: source -> blocks -> segments -> nodes -> manifest -> announcement.
+"""Puts a file, directory or stream on the network: source -> blocks -> segments -> nodes -> manifest -> announcement.
 
-A worker thread reads, hashes, compresses and encodes (`Packer`); this loop sends. Segments are finished while the next is
-being packed; the last one is committed together with the manifest, because only then is the ContentID known. Success is
-returned only when every fragment of every segment has a durable receipt and the manifest is held by all holders of the last.
-With ack "fast" `on_enough` is called before that, when k + ceil(2m/3) receipts of every segment are there, and a segment that
-finds no nodes for the rest fails the put only after all others are through.
+A worker thread reads, hashes, compresses and encodes (`Packer`); the event loop sends. Each segment is finished while the next
+is packed. The last is committed together with the manifest, because only then is the ContentID known. A put succeeds only when
+every fragment of every segment has a durable receipt and the last segment's holders have the manifest.
 
-While the put runs it serves its own content (put_origin.py), unless somebody else does.
+With ack "fast", `on_enough` is called earlier, once every segment has k + ceil(2m/3) receipts. A segment that finds no nodes
+for its remaining fragments then fails the put only after all others have finished.
+
+A running put serves its own content (put_origin.py), unless another process does.
 """
 
 from __future__ import annotations
@@ -70,14 +71,14 @@ from dds.wire.segment import EncodingRecord
 
 T = TypeVar("T")
 
-HEAP_TRIM_BYTES_MIN: Final = 256 * MIB  # of fragments; after such a put, the pages of its stripes are given back
+HEAP_TRIM_BYTES_MIN: Final = 256 * MIB  # fragment bytes; after a put this large, freed memory is returned to the system
 
 
 @dataclass(slots=True)
 class Put:
-    """One run of `dds put`. Make one, call `run` once.
+    """One put. Call `run` once.
 
-    `on_enough` is called at most once, with the result so far and the nodes that hold the manifest by then.
+    `on_enough` is called at most once, with the result so far and the manifest's holders at that point.
     """
 
     network: Network
@@ -86,12 +87,12 @@ class Put:
     options: PutOptions
     progress: Callable[[Progress], None]
     inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
-    serve: bool = True  # be the origin while it runs
+    serve: bool = True  # act as the origin while it runs
     on_enough: Callable[[PutResult, list[NodeID]], None] | None = None
-    desk: PutPayment | None = None  # where the network is paid
-    packed: Packed = field(default_factory=Packed)  # by `run_pack`, a moment ago: relied on without asking holders or ledger
-    manifest_holders: list[NodeID] = field(default_factory=list)  # after `run`
-    mend: Mend | None = None  # of earlier paid segments that lack holders; without it their blocks are sent anew
+    desk: PutPayment | None = None  # None on an unpaid network
+    packed: Packed = field(default_factory=Packed)  # just stored by `run_pack`, and reused without any check
+    manifest_holders: list[NodeID] = field(default_factory=list)  # set by `run`
+    mend: Mend | None = None  # repairs degraded paid segments for reuse; without it, their blocks are sent again
     _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     _ahead: LookAhead | None = None
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
@@ -107,28 +108,28 @@ class Put:
     _stop: bool = False
 
     async def run(self, source: Source, total_bytes: int | None = None, block_bytes: int | None = None) -> PutResult:
-        """Put `source`. `total_bytes` is for the progress; `block_bytes`, of all blocks that it becomes, for the quote.
+        """Put `source`. `total_bytes` is for progress reports, and `block_bytes`, the size of all its blocks, for the quote.
 
         Raises:
-            InputError, SourceChangedError: about the source.
-            NotEnoughNodes: fewer nodes than the geometry needs took their fragments; running it again resumes.
+            InputError, SourceChangedError: the source cannot be read.
+            NotEnoughNodes: fewer nodes than the geometry needs accepted their fragments. Running it again resumes.
         """
         async with using_segments(self.catalog):
             with surviving_outages():
                 manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, listed_name(source)))
             await asyncio.to_thread(self._remember, source, manifest)
-        # Holders announce it within seconds, and readers of a small network ask them directly: not worth round trips there.
+        # Not worth the round trips on a small network: holders announce it within seconds, and readers ask them directly.
         if not (self.network.is_small and self.network.connections.is_distant):
             await self.network.announce(manifest.content, self.manifest_holders)
         await self._announce_hooks()
         return self._result(manifest)
 
     async def run_pack(self, pack: KeptPack, block_bytes: int) -> Packed:
-        """Store the blocks of a pack, and nothing that says so: no manifest, no content of this home. Each of its contents is
-        put by itself then, with the result as `packed`: that sends its manifest, and stores nothing.
+        """Store a pack's blocks without a manifest or catalog entry. Each of its objects is then put separately with the result
+        as `packed`, which sends only its manifest.
 
         Raises:
-            CorruptError: a copy is damaged. Else as `run`.
+            CorruptError: a local copy is damaged. Otherwise as `run`.
         """
         async with using_segments(self.catalog):
             with surviving_outages():
@@ -137,10 +138,10 @@ class Put:
         return packed
 
     async def run_packed(self, source: KeptSource, packed: Packed) -> PutResult:
-        """Put a content whose blocks `run_pack` has just stored: its manifest is sent, and nothing is paid for."""
+        """Put an object whose blocks `run_pack` has just stored. Sends its manifest and pays nothing."""
         self.packed = packed
         if self.desk is not None:
-            self.desk.segments = []  # the quote: whoever has no money left can still have what is paid
+            self.desk.segments = []  # a zero quote, so that an empty account still gets what it paid for
         return await self.run(source, None, source.packed_bytes)
 
     async def _store(
@@ -150,7 +151,7 @@ class Put:
         block_bytes: int | None,
         finish: Callable[[BuiltTree], Awaitable[T]],
     ) -> T:
-        """Read and send `source`; `finish` sees to the last segment. Whatever goes wrong gives the money back."""
+        """Read and upload `source`; `finish` completes the last segment. Any failure refunds the unspent money."""
         geometry = self._geometry()
         source_key = resume_key(source, self.options, self.network.key.public)
         if self.desk is not None:
@@ -178,7 +179,7 @@ class Put:
             return await finish(built)
         except BaseException as error:
             self._stop = True
-            await self._cancel_all()  # before the money is counted: what is under way may still reserve or register
+            await self._cancel_all()  # before the refund, since running tasks may still reserve or register
             if self.desk is not None:
                 await self.desk.fail(self._segments.worth_keeping(error))
             raise
@@ -190,7 +191,7 @@ class Put:
             await reuse.close()
 
     def _unknown_version(self, source: Path) -> ContentNote | None:
-        """The version that this put follows, if this home does not know its segments."""
+        """Return the previous version of this source, if this home does not know its segments."""
         cid, catalog = self.options.previous, self.catalog
         if self.options.dedup != NETWORK:
             return None
@@ -200,7 +201,7 @@ class Put:
             note = catalog.content(cid) or ContentNote(cid, "", 0, "", "", 0)
         if note is None:
             return None
-        if (manifest := parse_stored(catalog.care.manifest(note.cid))) is not None:  # a repair notes others' manifests too
+        if (manifest := parse_stored(catalog.care.manifest(note.cid))) is not None:  # repairs record manifests too
             segments = {row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments}
             if catalog.holders(list(segments)).keys() == segments:
                 return None
@@ -234,7 +235,7 @@ class Put:
         return manifest
 
     async def _finish_pack(self, _built: BuiltTree) -> Packed:
-        """What is reused is paid by the contents that need it, when they are put."""
+        """Finish the pack's segments. Reused segments are paid later, by the puts of the objects that need them."""
         if self._publishing.last is not None:
             await self._segments.finish_soon(*self._publishing.last)
         sent = {each.segment_id for each in await asyncio.gather(*self._segments.finishing.values())}
@@ -300,7 +301,7 @@ class Put:
         reader = SourceReader(source, SourceOptions.of(self.options), lambda: self._stop)
         built = reader.read(sink)
         ahead.finish(packer)
-        may_copy = reader.is_repeatable and not self.packed.segments  # a pack has made the choice for all its contents
+        may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
         is_replacing = self.options.previous is not None
         if may_copy and (copies := cheaper_to_copy(self._segments.stored, self.catalog, packer, is_replacing=is_replacing)):
             self._copy(reader, built, copies, ahead)
@@ -308,7 +309,7 @@ class Put:
         return built
 
     def _copy(self, reader: SourceReader, built: BuiltTree, copies: Copies, ahead: LookAhead) -> None:
-        """Read the source once more, and store these reused blocks after all."""
+        """Read the source again, and store these reused blocks after all."""
         take, reused_bytes = self._packer.second_pass(copies), self._packer.reused_bytes
 
         def sink(block: Block, position: int) -> None:
@@ -350,19 +351,21 @@ class Put:
             self._await(self._segments.finish_soon(segment, closed))
 
     def _await(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop from the worker thread, and wait for it: this is what holds the worker back."""
+        """Run a coroutine on the loop from the worker thread and wait for it. This applies backpressure to the worker."""
         if self._stop:
             work.close()
             raise UnavailableError("the put was stopped")
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
-        """A thread whose end is always awaited: it uses our senders, so it must not outlive this call. It waits for the loop,
-        which has work for the shared threads meanwhile: as one of them, it and a few other puts would wait for ever.
-        It has our context, so that the spending limits apply to what it asks the loop to do."""
+        """Run `work` in a dedicated thread and always wait for it, because it uses our senders.
+
+        The shared pool would deadlock: the thread waits for the loop, which itself needs pool threads. The context is copied,
+        so that the spending limits apply to whatever the thread asks the loop to do.
+        """
         thread = ThreadPoolExecutor(1, thread_name_prefix="put")
         task = asyncio.ensure_future(self._loop.run_in_executor(thread, copy_context().run, work))
-        thread.shutdown(wait=False)  # ends with its only work
+        thread.shutdown(wait=False)  # the thread exits after this job
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
@@ -376,7 +379,7 @@ class Put:
         if self._origin is not None:
             await self._origin.stop()
 
-    # -- the end ----------------------------------------------------------------------------------------------------------
+    # -- finishing --------------------------------------------------------------------------------------------------------
 
     def _remember(self, source: Source, manifest: Manifest) -> None:
         if isinstance(source, KeptSource) and source.is_partial:
@@ -397,7 +400,7 @@ class Put:
         note_put(self.catalog, self.network.name, manifest, self._paid_until_ms(manifest.content))
 
     def _paid_until_ms(self, content: CID) -> int | None:
-        """None where nobody pays. What was paid for longer stays so only where all of it is relied on as it was."""
+        """Return the object's end date, or None on an unpaid network. A previous later date holds only if nothing changed."""
         if self.desk is None:
             return None
         payment, before = self.desk.payment(), self.catalog.terms.end(content)
@@ -414,7 +417,7 @@ class Put:
         return until_ms
 
     def _uploaded(self, moved_bytes: int) -> None:
-        """Fragment bytes on the link. Their total is known once the source has been read."""
+        """Report the fragment bytes sent. Their total is known once the source has been read."""
         queued = self._segments.queued_bytes
         self._report("uploading", min(moved_bytes, queued), None if self._built is None else queued)
 

@@ -34,18 +34,18 @@ from dds.wire.segment import IndexEntry
 
 log = logging.getLogger(__name__)
 
-SERVE_AFTER_S: Final = 1.0  # from knowing the ContentID; a put that is done by then needs no origin
+SERVE_AFTER_S: Final = 1.0  # after the ContentID is known; a put that finishes sooner needs no origin
 # Announcing costs more than sending a post. If every slow post did it, a busy client would slow itself down further.
 SMALL_BYTES_MAX: Final = 256 * KIB
 SERVE_SMALL_AFTER_S: Final = 30.0
-RENEW_S: Final = 300.0  # a third of an origin record's life
-STOP_GRACE_S: Final = 2.0  # for requests under way when the put ends
-MEMORY_BYTES_MAX: Final = 16 * MIB  # blocks on their way to readers
-SEGMENTS_CACHED_MAX: Final = 8  # of those that are read back from the network
+RENEW_S: Final = 300.0  # a third of an origin record's lifetime
+STOP_GRACE_S: Final = 2.0  # for requests in progress when the put ends
+MEMORY_BYTES_MAX: Final = 16 * MIB  # blocks being sent to readers
+SEGMENTS_CACHED_MAX: Final = 8  # segments read back from the network
 
 
 class _Spooled:
-    """A closed segment whose data space is still here."""
+    """A closed segment whose data is still spooled here."""
 
     def __init__(self, closed: ClosedSegment, sender: SegmentSender) -> None:
         self._entries, self.sender = closed.entries, sender
@@ -56,15 +56,15 @@ class _Spooled:
         return {entry.cid: entry for entry in self._entries}
 
     def block(self, entry: IndexEntry) -> bytes | None:
-        """The block's bytes, checked; None if the spool does not give them. Blocks on the disk."""
+        """Return the verified block, or None if the spooled bytes do not match. Does blocking I/O."""
         return unpack(entry, self.sender.read(self._layout.locate_entry(entry)))
 
 
 @dataclass(slots=True)
 class PutOrigin:
-    """Use: `add` and `drop` segments, `start_soon` once the ContentID is known, `stop` whatever came of it.
+    """Serves one put. `add` and `drop` segments, call `start_soon` once the ContentID is known, and always call `stop`.
 
-    `contains` says which blocks belong to the content: nothing else is served.
+    Only blocks for which `contains` is true are served.
     """
 
     network: Network
@@ -81,7 +81,7 @@ class PutOrigin:
 
     @property
     def keeps_spools(self) -> bool:
-        """Whether a finished segment's spool is to be left to readers until the put ends."""
+        """Whether a finished segment's spool must be kept for readers until the put ends."""
         return self._task is not None
 
     def add(self, number: int, closed: ClosedSegment, sender: SegmentSender) -> None:
@@ -95,7 +95,7 @@ class PutOrigin:
         self._task = asyncio.create_task(self._serve(content, after_s))
 
     async def stop(self) -> None:
-        """Serve no more, then free the spools."""
+        """Stop serving, then free the spools."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -137,11 +137,11 @@ class PutOrigin:
         return Response(200, block)
 
     async def block(self, cid: CID) -> bytes | None:
-        """A block of the content; None for any other.
+        """Return a block of the object, or None for any other block.
 
         Raises:
             StorageError: the put has just ended.
-            DDSError: the network does not give back what it had.
+            DDSError: an uploaded block cannot be read back.
         """
         for spooled in list(self._segments.values()):
             entry = spooled.by_cid.get(cid)
@@ -158,7 +158,7 @@ class PutOrigin:
         return (await self._fetcher.blocks(segment, [entry]))[0]
 
     def _segment(self, segment_id: SegmentID) -> Segment | None:
-        """A segment of this home's catalog, ready to be read."""
+        """Load a segment from this home's catalog for reading."""
         if segment_id not in self._cached:
             cached = self.catalog.segment(segment_id)
             segment = open_segment(cached.encoding_raw, segment_id, self.network.name) if cached is not None else None

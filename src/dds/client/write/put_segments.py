@@ -43,9 +43,9 @@ from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord
 
 SEGMENTS_IN_FLIGHT_MAX: Final = 2
-KEPT_BYTES_MIN: Final = 16 * MIB  # sent for a segment: less is sent again sooner than money is missed
-KEPT_S_MIN: Final = 3.0  # the same in time on the link, where that is less
-SEGMENTS_UNFINISHED_MAX: Final = 4  # with --ack fast, those that lack only their last receipts are counted too
+KEPT_BYTES_MIN: Final = 16 * MIB  # a failed upload with less than this is cheaper to repeat than to keep reserved
+KEPT_S_MIN: Final = 3.0  # the same limit as upload time, if that is lower
+SEGMENTS_UNFINISHED_MAX: Final = 4  # with --ack fast, including those that lack only their last receipts
 
 
 @dataclass(slots=True)
@@ -54,15 +54,16 @@ class SentSegment:
 
     segment_id: SegmentID
     holders: tuple[NodeID, ...]
-    keepers: tuple[NodeID, ...] = ()  # of them, who keep the manifest that went along
-    is_twin: bool = False  # somebody else's, registered at the same moment: its holders have got nothing of this put
+    keepers: tuple[NodeID, ...] = ()  # the holders that kept the manifest
+    is_twin: bool = False  # another put registered it concurrently; its holders received nothing from this one
 
 
 @dataclass(slots=True)
 class NewSegments:
-    """Use: `add` stripes in order, `finish_soon` each segment but the last, `finish` that one; `cancel` at any end.
+    """A put's new segments. `add` stripes in order, `finish_soon` each segment but the last, `finish` that one, and always call
+    `cancel`.
 
-    `start_of` names a segment for the catalog by the position of its first block: its number changes when others are reused.
+    `start_of` identifies a segment in the catalog by the position of its first block, because its number changes with reuse.
     """
 
     network: Network
@@ -74,22 +75,22 @@ class NewSegments:
     desk: PutPayment | None
     notes: list[str]
     stored: StoredSegments
-    block_bytes: int | None = None  # that all blocks take in segments at most (protocol/quote.py); None: not known
+    block_bytes: int | None = None  # the maximum size of all blocks in segments (protocol/quote.py), if known
     origin: PutOrigin | None = None
-    ended: list[EndedSegment] = field(default_factory=list)  # that some of the new ones may be again
+    ended: list[EndedSegment] = field(default_factory=list)  # expired segments that new ones may duplicate
     senders: dict[int, SegmentSender] = field(default_factory=dict)
     finishing: dict[int, asyncio.Task[SentSegment]] = field(default_factory=dict)
     hooks: list[NewHook] = field(default_factory=list)
-    short: NotEnoughNodes | None = None  # of a segment with enough receipts, but not all
+    short: NotEnoughNodes | None = None  # the error of a segment with enough receipts, but not all
     operation: Operation = field(default_factory=Operation)
-    queued_bytes: int = 0  # of all fragments so far
+    queued_bytes: int = 0  # fragment bytes so far
     sent_bytes: int = 0
     encoded_bytes: int = 0
-    _journal: dict[int, tuple[bytes, int]] = field(default_factory=dict)  # segment -> what names its upload in the catalog
+    _journal: dict[int, tuple[bytes, int]] = field(default_factory=dict)  # segment -> its upload's key in the catalog
     _reserved: dict[int, Reserved] = field(default_factory=dict)
-    _interrupted: dict[int, int] = field(default_factory=dict)  # segment -> bytes at its nodes, where `finish` broke off
-    _twins: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # who holds them, by index
-    _taken_bytes: int = 0  # of `block_bytes`, by segments that are closed
+    _interrupted: dict[int, int] = field(default_factory=dict)  # segment -> bytes uploaded, if `finish` was interrupted
+    _twins: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # their holders, by index
+    _taken_bytes: int = 0  # the part of `block_bytes` in closed segments
 
     async def add(self, segment: int, stripe: EncodedStripe, last: bool) -> None:
         if segment not in self.senders:
@@ -104,7 +105,7 @@ class NewSegments:
         return await self._place(segment, wanted, ended)
 
     async def add_room(self, segment: int, record: EncodingRecord, room: Room) -> None:
-        """In place of the segment's stripes."""
+        """Add a room instead of the segment's stripes."""
         wanted = Wanted(self.options.class_name, record.width, record.loss_tolerance, max(sizes_by_index([*record.stripes])))
         self.senders[segment] = await self._place(segment, wanted, None)
         self.senders[segment].room = room
@@ -128,7 +129,7 @@ class NewSegments:
         return class_geometry(self.options.class_name, self.options.k, self.options.m)
 
     def _fragment_bytes_max(self, stripe: EncodedStripe, last: bool) -> int:
-        """What one node keeps of the segment that begins with this stripe, at most."""
+        """Return the maximum share size of the segment that begins with this stripe."""
         if last:
             return stripe.shape.slot_bytes
         left = None if self.block_bytes is None else max(0, self.block_bytes - self._taken_bytes)
@@ -150,16 +151,16 @@ class NewSegments:
                 task.result()
 
     def _under_way(self) -> list[int] | None:
-        """The segments to wait for before another is opened; None when there is room for one more."""
+        """Return the segments to wait for before opening another, or None if there is room for one."""
         unfinished = [number for number, task in self.finishing.items() if not task.done()]
-        senders = {number: self.senders.get(number) for number in unfinished}  # none: all receipts are there, it is being noted
+        senders = {number: self.senders.get(number) for number in unfinished}  # None: only bookkeeping is left
         open_ones = [number for number, sender in senders.items() if sender is not None and not sender.enough.is_set()]
         if len(unfinished) < SEGMENTS_UNFINISHED_MAX and len(open_ones) < SEGMENTS_IN_FLIGHT_MAX:
             return None
         return open_ones if len(open_ones) >= SEGMENTS_IN_FLIGHT_MAX else unfinished
 
     async def held(self, number: int) -> None:
-        """Wait until a segment is finished, well or not, or has the receipts that a fast acknowledgement needs."""
+        """Wait until a segment has succeeded or failed, or has the receipts that a fast acknowledgement needs."""
         task, sender = self.finishing[number], self.senders.get(number)
         waits: list[asyncio.Task[Any]] = [task]
         if sender is not None and not sender.enough.is_set():
@@ -170,7 +171,7 @@ class NewSegments:
             await cancel_all(waits[1:])
 
     async def twin(self, record: EncodingRecord) -> Twin:
-        """What the network has under this id already. Without a ledger nodes are drawn anew, and hold it all the same."""
+        """Check whether the network already has this segment ID. Without a ledger, the segment is simply stored again."""
         found, holders = await self.stored.twin(record)
         if found is Twin.WHOLE and not await claim_if_borrowed(self.stored, self.catalog, record.segment_id, holders):
             return Twin.UNFIT
@@ -179,7 +180,7 @@ class NewSegments:
         return found
 
     async def use_twin(self, segment: int, closed: ClosedSegment) -> SegmentRow:
-        """Store nothing of a segment that is there: what was sent of it is let go, and this home remembers the twin."""
+        """Use an existing segment instead: abandon the upload, and record the twin in the catalog."""
         sender = self.senders.pop(segment, None)
         if sender is not None:
             await sender.cancel()
@@ -220,11 +221,11 @@ class NewSegments:
         return SentSegment(closed.record.segment_id, outcome.holders, outcome.keepers)
 
     async def _register(self, segment: int, record: EncodingRecord, payload: bytes, receipts: list[bytes]) -> bool:
-        """Whether it is this put's; else another's of the same blocks was quicker."""
+        """Register the segment. Returns False if another put of the same blocks registered it first."""
         return self.desk is None or await self.desk.register(self._reserved[segment], record, payload, receipts)
 
     async def _allow_widening(self, record: EncodingRecord, sender: SegmentSender) -> None:
-        """Now, while the data is in the spool. Without a renewal budget nothing could pay for widening."""
+        """Consent to widening now, while the data is spooled. Skipped without a renewal budget, which would pay for it."""
         desk, is_default = self.desk, self.options.by_default or self.options.class_name in SIZED_CLASSES
         if desk is None or not desk.has_budget or not is_default or desk.sealed or sender.room is not None:
             return
@@ -241,10 +242,10 @@ class NewSegments:
             self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
 
     async def _joined(self, segment: int, closed: ClosedSegment) -> SentSegment:
-        """Rely on the segment that was registered meanwhile, which this put pays for now.
+        """Use the segment that another put registered meanwhile, and that this put now sponsors.
 
         Raises:
-            UnavailableError: it is not as good as this one.
+            UnavailableError: that segment cannot replace this one.
         """
         if await self.twin(closed.record) is not Twin.WHOLE:
             raise UnavailableError(
@@ -262,11 +263,11 @@ class NewSegments:
             self.origin.drop(segment)
 
     def _note_short(self, segment: int, sender: SegmentSender) -> None:
-        """The next try begins with the nodes that have it."""
+        """Record the holders, so that the next attempt starts with them."""
         self.catalog.note_upload(*self._journal[segment], sender.upload_id, sender.holders)
 
     async def earlier(self) -> dict[int, SentSegment]:
-        """All segments but the last: finished or, with ack fast, held well enough to be named in the manifest."""
+        """Wait for all segments but the last to finish or, with ack fast, to have enough receipts for the manifest."""
         sent: dict[int, SentSegment] = {}
         for number, task in self.finishing.items():
             sender = self.senders.get(number)
@@ -276,14 +277,14 @@ class NewSegments:
         return sent
 
     async def finish_last(self, segment: int, closed: ClosedSegment, manifest: bytes) -> SegmentSender:
-        """Begin to commit the last segment, with the manifest; returns when it has enough receipts, or has ended."""
+        """Start committing the last segment with the manifest. Returns when it has enough receipts or has ended."""
         sender = self.senders[segment]
         self.finishing[segment] = asyncio.create_task(self.finish(segment, closed, manifest))
         await self.held(segment)
         return sender
 
     def worth_keeping(self, error: BaseException) -> set[bytes]:
-        """Reservations of what nodes have got much of: the same put goes on there, unless it failed for want of nodes."""
+        """Return the reservations with enough uploaded data to be worth resuming. None are kept if there were too few nodes."""
         if isinstance(error, NotEnoughNodes):
             return set()
         there = self._interrupted | {number: sender.there_bytes for number, sender in self.senders.items()}
@@ -291,7 +292,7 @@ class NewSegments:
         return {paid.id for number, paid in self._reserved.items() if there.get(number, 0) >= least}
 
     async def cancel(self) -> None:
-        """End whatever is under way; what nodes have staged is left for a resumed put."""
+        """Cancel all work in progress. Staged fragments stay on the nodes for a resumed put."""
         await cancel_all(self.finishing.values())
         for sender in list(self.senders.values()):
             await sender.cancel()

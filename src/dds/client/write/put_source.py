@@ -1,4 +1,4 @@
-"""What a put can read its blocks from, and how it names that source."""
+"""The sources that a put can read its blocks from, and their names."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ from dds.primitives.units import MIB
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 from dds.wire.rooms import Room
 
-STREAM_COPY_BYTES_MAX: Final = 16 * MIB  # of a stream, kept in memory so that it can be read again
+STREAM_COPY_BYTES_MAX: Final = 16 * MIB  # a stream up to this size is kept in memory, so that it can be reread
 
 
 class Blocks(Protocol):
     """A DAG that was built before, by us (storage/node_state/block_file.py) or by others (storage/trees/car_file.py)."""
 
     def replay(self, sink: Sink) -> BuiltTree:
-        """Hand every block with its position to `sink`, children first."""
+        """Pass every block and its position to `sink`, children first."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeptSource:
-    """A content whose blocks are there already. `key` names the put, so that it can be resumed."""
+    """An object that is already split into blocks. `key` identifies the put, so that it can be resumed."""
 
     blocks: Blocks
     name: str
     key: bytes
-    packed_bytes: int | None = None  # in segments at most, for the quote
-    is_partial: bool = False  # some links lead to no block
-    room: Room | None = None  # the blocks are its filler, and are not stored
+    packed_bytes: int | None = None  # the maximum size in segments, for the quote
+    is_partial: bool = False  # some linked blocks are missing
+    room: Room | None = None  # if set, the blocks are its filler and are not stored
 
 
 @dataclass(frozen=True, slots=True)
 class KeptPack:
-    """Several small contents of that kind, whose blocks are to lie in the same segments. `key` names the pack."""
+    """Several small prebuilt objects that share segments. `key` identifies the pack."""
 
     blocks: Sequence[Blocks]
     key: bytes
@@ -54,11 +54,11 @@ class KeptPack:
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """Where a pack's blocks lie."""
+    """The segments that hold a pack's blocks."""
 
-    segments: frozenset[SegmentID] = frozenset()  # whole a moment ago, with every receipt
-    paid: frozenset[SegmentID] = frozenset()  # of them, those that were stored, and paid for, just now
-    until_ms: int | None = None  # Unix time until which these are paid; None: nobody pays
+    segments: frozenset[SegmentID] = frozenset()  # just confirmed healthy, with every receipt
+    paid: frozenset[SegmentID] = frozenset()  # those that were just stored and paid for
+    until_ms: int | None = None  # Unix time until which those are paid; None on an unpaid network
 
 
 Source = Path | BinaryIO | KeptSource
@@ -66,7 +66,7 @@ Source = Path | BinaryIO | KeptSource
 
 @dataclass(slots=True)
 class SourceReader:
-    """Hands a source's blocks to a sink, in the calling thread."""
+    """Passes a source's blocks to a sink, in the calling thread."""
 
     source: Source | KeptPack
     options: SourceOptions
@@ -74,7 +74,7 @@ class SourceReader:
     is_repeatable: bool = True  # known after the first reading
 
     def read(self, sink: Sink) -> BuiltTree:
-        """Of a pack, the tree of its last content."""
+        """Read the source and return its tree. For a pack, that is the tree of its last object."""
         match self.source:
             case KeptSource(blocks):
                 return blocks.replay(sink)
@@ -97,12 +97,12 @@ def _shifted(sink: Sink, start: int, block: Block, position: int) -> None:
 
 
 def listed_name(source: Source) -> str:
-    """What the home calls the content."""
+    """Return the object's name in the catalog."""
     return valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
 
 
 def resume_key(source: Source | KeptPack, options: PutOptions, publisher: bytes) -> bytes:
-    """Names a put, so that the same put after a crash finds what it had staged. A stream can't be resumed."""
+    """Identify a put, so that a rerun after a crash finds its staged fragments. A stream cannot be resumed."""
     if isinstance(source, KeptSource | KeptPack):
         return source.key
     if not isinstance(source, Path):

@@ -1,4 +1,4 @@
-"""A home lists each content once, under the name of its latest put. This tells whoever puts it under another name."""
+"""Warns when an object is put again under another name. A home lists each object once, under its latest name."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 from dds.primitives.cid import CID
 from dds.storage.client_state.catalog import Catalog
 
-RENAMED: Final = "the same content is already stored as"  # how the note begins
+RENAMED: Final = "the same content is already stored as"  # the start of the note
 
 
 def renaming_notes(catalog: Catalog, content: CID, name: str, *, is_held: bool = False) -> list[str]:

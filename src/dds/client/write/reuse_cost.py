@@ -21,15 +21,15 @@ SAVING_PART_MIN: Final = 4  # within the quote, the source is read a second time
 COPY_MARKUP_PART: Final = 32  # a copy must be cheaper by this part of its cost: sharing saves the upload, and splits the rent
 SPARSE_PART: Final = 4  # a new version copies its blocks out of stripes of which it uses less than a quarter
 
-Copies = dict[SegmentID, dict[int, int]]  # by segment and index row, the bytes that a block takes there
+Copies = dict[SegmentID, dict[int, int]]  # stored block sizes, by segment and index row
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """For one reused segment."""
+    """The choice between sharing and copying for one reused segment."""
 
     share_cost: int  # of the stripes that are still needed, in base units
-    copied: dict[int, int]  # by index row, the bytes that a block takes
+    copied: dict[int, int]  # stored block sizes, by index row
 
     @property
     def copied_bytes(self) -> int:
@@ -38,15 +38,15 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Costs:
-    """In base units."""
+    """Cost functions and the quote, in base units."""
 
-    share: Callable[[Segment, set[int]], int]  # of relying on these stripes
-    storing: Callable[[int], int]  # at most, of so many bytes in new segments
+    share: Callable[[Segment, set[int]], int]  # the cost of reusing these stripes
+    storing: Callable[[int], int]  # the maximum cost of this many bytes in new segments
     quote: int
 
 
 def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, costs: Costs) -> Copies:
-    """`reused`: segments with the index rows that the put needs. `new_bytes`: what it stores anyway."""
+    """Choose the blocks to copy. `reused`: segments with the index rows that the put needs. `new_bytes`: stored in any case."""
     keeping, cheapest, copying = dict[SegmentID, Choice](), dict[SegmentID, Choice](), dict[SegmentID, Choice]()
     for segment, rows in reused:
         if share_cost := costs.share(segment, stripes_of(segment, rows)):
@@ -92,7 +92,7 @@ def _stripe_bytes(segment: Segment, stripes: set[int]) -> int:
 
 
 def _cheapest(segment: Segment, rows: set[int], keeping: Choice, costs: Costs) -> Choice:
-    """Gives up the stripes one by one, the least used first, and returns the cheapest stage."""
+    """Drop the stripes one by one, least used first, and return the cheapest stage."""
     assert segment.entries is not None
     layout, groups = Layout.of(segment.record), dict[frozenset[int], dict[int, int]]()
     for row, size in _sizes(segment, rows).items():
@@ -101,7 +101,7 @@ def _cheapest(segment: Segment, rows: set[int], keeping: Choice, costs: Costs) -
     for stripes, sizes in groups.items():
         used.update(dict.fromkeys(stripes, sum(sizes.values())))
     best, best_cost, index, copied = keeping, keeping.share_cost, stripes_of(segment, set()), dict[int, int]()
-    for stripe in sorted(used, key=lambda stripe: (stripe in index, used[stripe])):  # the index is needed with any block
+    for stripe in sorted(used, key=lambda stripe: (stripe in index, used[stripe])):  # any block needs the index
         for stripes in [each for each in groups if stripe in each]:
             copied |= groups.pop(stripes)
         copy_cost = costs.storing(Choice(0, copied).copied_bytes)

@@ -21,15 +21,11 @@ from dds.wire.segment import INDEX_ROW_BYTES, decode_index
 
 
 async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs: Sequence[PlacedRun]) -> None:
-    """Sponsor every stripe of earlier segments that `runs` lie in.
-
-    Raises:
-        UnavailableError: one cannot be paid for.
-    """
+    """Sponsor every stripe of earlier segments that `runs` use. Raises UnavailableError if a payment fails."""
     wanted = list(_reused_rows(runs).items())
 
     def needs(part: Sequence[tuple[SegmentID, set[int]]]) -> list[Reused]:
-        """Without those that were forgotten meanwhile: the next put of this content sees to them."""
+        """Skips segments that the catalog has dropped meanwhile; the next put of this object handles them."""
         segments = ((_segment(catalog, network, segment_id), rows) for segment_id, rows in part)
         return [(segment.record, stripes_of(segment, rows)) for segment, rows in segments if segment is not None]
 
@@ -39,7 +35,7 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
 
 
 def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False) -> Copies:
-    """The reused blocks that the put should store again, once the packer has seen all blocks. Blocks; call it in a thread."""
+    """Return the reused blocks to store again, once the packer has seen all blocks. Blocking; call it in a thread."""
     desk = stored.desk
     if desk is None or not packer.reused_bytes:
         return {}

@@ -1,9 +1,8 @@
-"""Performs one segment's upload: SegmentUpload's effects as requests, its events as their outcomes.
+"""Uploads one segment: performs SegmentUpload's effects as requests, and reports their outcomes to it as events.
 
-Keeps a window of stripes in memory; the producer waits in `add` while it is full. A stripe leaves it when the nodes have
-acknowledged it or, in a batch, as soon as every connection has taken its fragment. The data space is spooled meanwhile, so that
-a retry or a late spare can be given stripes that have left memory. The spool is deleted when the segment is done, whatever
-came of it.
+Keeps a window of stripes in memory; the producer waits in `add` while it is full. A stripe leaves the window when the nodes
+have acknowledged it or, in a batch, as soon as every connection has taken its fragment. The data is also spooled, so that a
+retry or a late spare can get stripes that have left memory. The spool is always deleted when the segment ends.
 """
 
 from __future__ import annotations
@@ -60,10 +59,10 @@ from dds.wire.segment import EncodingRecord, StripeShape
 
 log = logging.getLogger(__name__)
 
-REFUSAL_CHARS_MAX: Final = 120  # of what a node says, in a message
+REFUSAL_CHARS_MAX: Final = 120  # of a node's refusal, quoted in a message
 TICK_S: Final = 0.1
-LACKS_STATUS: Final = 404  # at a commit: it has not all of the fragments
-BUSY_STATUS: Final = 503  # it has more to do than it can hold just now: come back later
+LACKS_STATUS: Final = 404  # at a commit: the node lacks some fragments
+BUSY_STATUS: Final = 503  # the node is overloaded; retry later
 NODES_HINT: Final = "check the nodes' status and logs; run the same put again to resume, or use --class custom -k K -m M"
 
 
@@ -73,7 +72,7 @@ class SegmentOutcome:
     receipts: list[bytes]  # signed, by index
     sent_bytes: int
     replaced: list[tuple[int, NodeID, Failure]]
-    keepers: tuple[NodeID, ...]  # of the manifest that went along; nodes of older releases do not say, and are believed
+    keepers: tuple[NodeID, ...]  # holders that kept the manifest; older releases do not report it and are assumed to
 
 
 @dataclass(slots=True)
@@ -82,52 +81,52 @@ class _Closing:
     encoding: bytes
     root: SegmentRoot
     manifest: bytes | None
-    inline_from: int  # stripes from here on ride in the commit
+    inline_from: int  # stripes from here on are sent inline in the commit
 
 
 @dataclass(slots=True)
 class SegmentSender:
-    """One segment on its way to its nodes. Use: `add` stripe by stripe, then `finish`; `cancel` on any other end."""
+    """The upload of one segment. `add` each stripe, then call `finish`, or `cancel` on failure."""
 
     network: Network
     draw: Draw
     upload_id: UploadID
     spool_path: Path
-    resume: bool = False  # a broken put left fragments at these nodes
+    resume: bool = False  # an interrupted put left fragments on these nodes
     on_sent: Callable[[int], None] = lambda count: None
-    contract: bytes = b""  # the reservation, and from `finish` on the stripes too: what receipts name; empty: nothing is paid
-    ticket: bytes = b""  # proves it
-    fast_m: int | None = None  # with --ack fast: the parity fragments of which floor(m/3) need not have their receipts
-    there: dict[NodeID, frozenset[FragmentRoot]] = field(default_factory=dict)  # that nodes have, if it is the segment it was
+    contract: bytes = b""  # named by receipts: the reservation, plus the stripes after `finish`; empty if unpaid
+    ticket: bytes = b""  # proves the reservation
+    fast_m: int | None = None  # with --ack fast: m, of which floor(m/3) receipts may be outstanding
+    there: dict[NodeID, frozenset[FragmentRoot]] = field(default_factory=dict)  # still held from an expired segment
     operation: Operation = field(default_factory=Operation)
     renew_ticket: Callable[[], Awaitable[bytes]] | None = None  # a slow upload outlasts its ticket
-    room: Room | None = None  # the nodes get no stripes, and reserve this
-    enough: asyncio.Event = field(default_factory=asyncio.Event)  # so many receipts are there (with `fast_m`)
-    _late: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment at a time is made again
+    room: Room | None = None  # if set, the nodes reserve this room and get no stripes
+    enough: asyncio.Event = field(default_factory=asyncio.Event)  # set when `fast_m` has enough receipts
+    _late: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment is regenerated at a time
     _machine: SegmentUpload = field(init=False)
     _spool: Spool = field(init=False)
-    _stripes: dict[int, EncodedStripe] = field(default_factory=dict)  # whose fragments are in memory
+    _stripes: dict[int, EncodedStripe] = field(default_factory=dict)  # stripes in memory
     _unsent: dict[int, set[int]] = field(default_factory=dict)  # by stripe, indices that no batch has sent yet
-    _batches: dict[int, list[int]] = field(default_factory=dict)  # stripes that the machine knows, by the first
+    _batches: dict[int, list[int]] = field(default_factory=dict)  # keyed by first stripe, as the machine knows them
     _filling: list[int] = field(default_factory=list)  # the next batch
     _filling_since_s: float = 0.0
     _shapes: dict[int, StripeShape] = field(default_factory=dict)
     _roots: dict[int, list[FragmentRoot]] = field(default_factory=dict)
     _tasks: dict[tuple[int, NodeID], set[asyncio.Task[None]]] = field(default_factory=dict)
-    _left_out: dict[NodeID, set[int]] = field(default_factory=dict)  # stripes that were not sent: the node has them
+    _left_out: dict[NodeID, set[int]] = field(default_factory=dict)  # stripes skipped because the node has them
     _shares: dict[NodeID, ShareUpload] = field(default_factory=dict)
     _already: dict[NodeID, asyncio.Task[set[bytes]]] = field(default_factory=dict)
     _receipts: dict[int, tuple[NodeID, bytes]] = field(default_factory=dict)
-    _without_manifest: set[NodeID] = field(default_factory=set)  # hold their fragment, and did not keep the manifest
+    _without_manifest: set[NodeID] = field(default_factory=set)  # nodes that did not keep the manifest
     _news: asyncio.Event = field(default_factory=asyncio.Event)
     _outcome: asyncio.Future[tuple[NodeID, ...]] = field(init=False)
     _ticker: asyncio.Task[None] | None = None
     _closing: _Closing | None = None
     _sent_bytes: int = 0
-    _found_bytes: int = 0  # that a broken put had sent
+    _found_bytes: int = 0  # already sent by an interrupted put
     _held_back: dict[int, EncodedStripe] = field(default_factory=dict)
-    _was_out_of_files: bool = False  # this process, when it dialled
-    _refusals: dict[NodeID, str] = field(default_factory=dict)  # in the nodes' words
+    _was_out_of_files: bool = False  # this process ran out of file descriptors while dialling
+    _refusals: dict[NodeID, str] = field(default_factory=dict)  # the nodes' own messages
 
     def __post_init__(self) -> None:
         chosen = self.draw.chosen
@@ -139,7 +138,7 @@ class SegmentSender:
     # -- the producer's side ----------------------------------------------------------------------------------------------
 
     async def add(self, stripe: EncodedStripe, *, last: bool = False) -> None:
-        """Take the next stripe; returns when there is room for one more.
+        """Take the next stripe, and return when there is room for another.
 
         Raises:
             NotEnoughNodes: the segment has already failed. UnavailableError: the put was stopped.
@@ -151,8 +150,8 @@ class SegmentSender:
             await self._wait_behind_last()
             return
         self._start_ticker()
-        await asyncio.to_thread(self._spool.append, stripe)  # a disk under load must not hold up what is being sent
-        await self._raise_if_ended()  # stopped meanwhile: nothing more may be sent
+        await asyncio.to_thread(self._spool.append, stripe)  # a busy disk must not stall the uploads
+        await self._raise_if_ended()  # if stopped meanwhile, nothing more may be sent
         self._stripes[stripe.number] = stripe
         self._shapes[stripe.number] = stripe.shape
         self._roots[stripe.number] = [record.root for record in stripe.records]
@@ -169,7 +168,7 @@ class SegmentSender:
         await (self._wait_behind_last() if last else self._wait_for_room(stripes_in_window(width, slot_bytes, batch_stripes)))
 
     async def _wait_behind_last(self) -> None:
-        """The next segment has a window of its own. On a fast link it fills that at once, so this one is emptied first."""
+        """Drain this window before the next segment opens its own, which a fast link fills at once."""
         is_fast = any(len(batch) > 1 for batch in self._batches.values())
         await self._wait_for_room(1 if is_fast else WINDOW_STRIPES_MIN)
 
@@ -202,13 +201,13 @@ class SegmentSender:
         self._start_ticker()
         self._send_batch()
         self._perform(self._machine.all_ready(self._now()))
-        holders = await asyncio.shield(self._outcome)  # who is cancelled here must not cancel what `cancel` still settles
+        holders = await asyncio.shield(self._outcome)  # a cancelled caller must leave the future for `cancel` to settle
         keepers = tuple(node for node in holders if node not in self._without_manifest)
         return SegmentOutcome(holders, self.receipts, self._sent_bytes, self._machine.replaced, keepers)
 
     @property
     def receipts(self) -> list[bytes]:
-        """Those that are here, signed, by ascending index."""
+        """The signed receipts so far, in index order."""
         return [self._receipts[index][1] for index in sorted(self._receipts)]
 
     @property
@@ -218,24 +217,24 @@ class SegmentSender:
 
     @property
     def holders(self) -> tuple[NodeID, ...]:
-        """By fragment index, who holds it or is the latest that was to."""
+        """The current or most recently chosen holder of each fragment index."""
         return self._machine.holders
 
     @property
     def receipted(self) -> tuple[NodeID, ...]:
-        """Those whose receipts are here, by index."""
+        """The nodes that have sent receipts, in index order."""
         return tuple(self._receipts[index][0] for index in sorted(self._receipts))
 
     @property
     def there_bytes(self) -> int:
-        """Of fragments that nodes have, from this run or a broken one."""
+        """The fragment bytes on the nodes, from this run or an interrupted one."""
         return self._sent_bytes + self._found_bytes
 
     def read(self, ranges: Sequence[SlotRange]) -> bytes:
-        """Bytes of the data space, from the spool or from what is held back for the commit. Blocks on the disk.
+        """Read ranges of the data from the spool, or from stripes held back for the commit. Does blocking I/O.
 
         Raises:
-            StorageError: the spool is closed, or has lost them.
+            StorageError: the spool is closed or has lost them.
         """
         return b"".join([self._read_range(at) for at in ranges])
 
@@ -246,11 +245,11 @@ class SegmentSender:
         return self._spool.read_slot(at.stripe, at.slot, at.lo, at.hi)
 
     def close_spool(self) -> None:
-        """Free what `cancel` left for readers. Safe to repeat."""
+        """Free the spool that `cancel` kept for readers. Safe to repeat."""
         self._spool.close()
 
     async def cancel(self, *, keep_spool: bool = False) -> None:
-        """Stop everything that is in flight and delete the spool. What nodes have staged is left for a resumed put."""
+        """Cancel all requests and delete the spool. Staged fragments stay on the nodes for a resumed put."""
         tasks = [task for group in self._tasks.values() for task in group] + list(self._already.values())
         if self._ticker is not None:
             tasks.append(self._ticker)
@@ -260,7 +259,7 @@ class SegmentSender:
         await asyncio.gather(*tasks, return_exceptions=True)
         if not self._outcome.done():
             self._outcome.set_exception(UnavailableError("the put was stopped"))
-        self._outcome.exception()  # retrieved: whoever waits in `add` or `finish` is told
+        self._outcome.exception()  # mark it retrieved; waiters in `add` and `finish` still get it
         self._news.set()
         self._stripes.clear()
         if not keep_spool:
@@ -310,7 +309,7 @@ class SegmentSender:
             self._ticker.add_done_callback(self._fail_on_fault)
 
     def _fail_on_fault(self, task: asyncio.Task[None]) -> None:
-        """A bug of ours must end the segment: its lane would wait for ever for what will not be reported."""
+        """Fail the segment on an unexpected error. Otherwise its lane would wait forever for a report."""
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._fail_locally(error)
@@ -380,7 +379,7 @@ class SegmentSender:
         return root in staged or (self.resume and not staged and await self._share(node).holds(root))
 
     async def _begin(self, node: NodeID) -> set[bytes]:
-        """Before a node's first fragment. Returns the roots that an earlier attempt staged there."""
+        """Prepare a node for its first fragment. Returns the roots that an earlier attempt staged there."""
         share = self._share(node)
         if self.ticket:
             await share.show_ticket(self.contract[:ID_BYTES], self.ticket)
@@ -397,7 +396,7 @@ class SegmentSender:
             return await asyncio.to_thread(self._make_again, number, index)
 
     def _make_again(self, number: int, index: int) -> bytes:
-        """One fragment of a stripe that has left memory: a data slot as it was spooled, or one parity row."""
+        """Regenerate one fragment of a stripe that has left memory, from the spool or by encoding."""
         shape = self._shapes[number]
         if index < shape.k or shape.k == 1:
             return self._spool.read_slot(number, min(index, shape.k - 1), 0, shape.slot_bytes)
@@ -406,7 +405,7 @@ class SegmentSender:
         return encode(shape.k, shape.m, slots)[index - shape.k]
 
     async def _commit(self, index: int, node: NodeID) -> None:
-        if self.renew_ticket is not None:  # the ledger's failure is not the node's
+        if self.renew_ticket is not None:  # outside the try: a ledger failure is not the node's fault
             self.ticket = await self.renew_ticket()
         try:
             try:
@@ -414,7 +413,7 @@ class SegmentSender:
             except PeerRefused as error:
                 if error.status != LACKS_STATUS or not (self.there.pop(node, None) or node in self._left_out):
                     raise
-                for stripe in sorted(self._left_out.pop(node, ())):  # it has let go since, or this is another segment after all
+                for stripe in sorted(self._left_out.pop(node, ())):  # since deleted, or from a different segment
                     await self._stage(index, node, [stripe])
                 reply = await self._commit_once(index, node)
         except DDSError as error:
@@ -470,7 +469,7 @@ class SegmentSender:
 
 
 def failure_of(error: DDSError) -> Failure:
-    """What a failed request means for the node's lane."""
+    """Classify a failed request for the upload's state machine."""
     match error:
         case PeerRefused() if error.status != BUSY_STATUS:
             return Failure.REFUSED

@@ -19,7 +19,7 @@ from dds.erasure.stripes import EncodedStripe, Rereadable
 from dds.primitives.errors import DiskFullError, StorageError
 from dds.wire.segment import StripeShape
 
-STRAY_S: Final = 3600  # a spool has a name for a moment only: one that has it for so long is of a put that was killed then
+STRAY_S: Final = 3600  # spools are unlinked at once, so a named one this old was left by a killed put
 
 _Spooled = tuple[int, StripeShape, Sequence[Rereadable]]  # a stripe, by its offset in the file
 
@@ -32,7 +32,7 @@ def _sweep(directory: Path) -> None:
 
 
 def _runs(rereadable: Sequence[Rereadable], lo: int, hi: int) -> Iterator[tuple[int, int, Rereadable | None]]:
-    """Bytes [lo, hi) of a stripe's data as ranges, each with its source; None for the spool's own file."""
+    """Split bytes [lo, hi) of a stripe's data into ranges, each with its source, or None for the spool file."""
     for source in rereadable:
         start, stop = max(lo, source.offset), min(hi, source.offset + source.size_bytes)
         if start < stop:
@@ -51,7 +51,7 @@ def _data_of(stripe: EncodedStripe, lo: int, hi: int) -> list[memoryview]:
 
 
 class Spool:
-    """Data fragments of the stripes of one segment. Deleted on `close`; opened only when something is written."""
+    """The data fragments of one segment's stripes. The file is created on the first write and deleted on `close`."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -62,10 +62,10 @@ class Spool:
         self._where: dict[int, _Spooled] = {}
 
     def append(self, stripe: EncodedStripe) -> None:
-        """Keep a stripe's k data fragments.
+        """Store a stripe's k data fragments.
 
         Raises:
-            DiskFullError, StorageError: naming the spool's path.
+            DiskFullError, StorageError: with the spool's path.
         """
         shape = stripe.shape
         with self._lock:
@@ -90,7 +90,7 @@ class Spool:
             raise DiskFullError(f"cannot spool to {self._path}: short write", hint="free some space")
 
     def _open(self) -> int:
-        """A file without a name: another put of the same thing, with the same upload id, must not meet it."""
+        """Open an unlinked file, so that a concurrent put with the same upload ID cannot collide with it."""
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         _sweep(self._path.parent)
         path = f"{self._path}.{os.urandom(8).hex()}"
@@ -136,7 +136,7 @@ class Spool:
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            self._where.clear()  # which closes the source files
+            self._where.clear()  # this closes the source files
             if self._fd is not None:
                 os.close(self._fd)
                 self._fd = None

@@ -21,8 +21,9 @@ STEP_MS: Final = 200
 
 
 class StoppableInput:
-    """What `stream.read` gives, as far as it is there; `is_stopped` is looked at every STEP_MS. `copy` has all that was read,
-    and is None once that is more than `copy_bytes_max`."""
+    """Reads whatever `stream` has available, checking `is_stopped` every STEP_MS. `copy` holds everything read so far, and
+    becomes None above `copy_bytes_max`.
+    """
 
     def __init__(self, stream: BinaryIO, is_stopped: Callable[[], bool], copy_bytes_max: int = 0) -> None:
         self._stream, self._is_stopped, self._copy_bytes_max = stream, is_stopped, copy_bytes_max
@@ -31,16 +32,12 @@ class StoppableInput:
         try:
             descriptor = stream.fileno()
         except (OSError, io.UnsupportedOperation, AttributeError):
-            return  # bytes in memory: never waited for
+            return  # an in-memory stream never blocks
         self._poll = select.poll()
         self._poll.register(descriptor, select.POLLIN | select.POLLHUP)
 
     def read(self, size: int) -> bytes:
-        """At most `size` bytes, none only at the end.
-
-        Raises:
-            UnavailableError: it was stopped.
-        """
+        """Read up to `size` bytes; empty only at the end. Raises UnavailableError if stopped."""
         data = self._read(size)
         if self.copy is not None and len(self.copy) + len(data) <= self._copy_bytes_max:
             self.copy += data
@@ -60,10 +57,10 @@ class StoppableInput:
 
 
 async def read_ahead(stream: BinaryIO, size: int) -> tuple[bytes | None, BinaryIO]:
-    """All of a stream if it has at most `size` bytes, and a stream to use in its place from now on.
+    """Return the whole stream if it has at most `size` bytes (else None), and a replacement stream to use from now on.
 
     Raises:
-        InputError: it cannot be read.
+        InputError: the stream cannot be read.
     """
     stopped = threading.Event()
 
@@ -84,7 +81,7 @@ async def read_ahead(stream: BinaryIO, size: int) -> tuple[bytes | None, BinaryI
 
 
 class _Rejoined:
-    """A stream with what was read from it put back in front."""
+    """A stream with the bytes already read put back in front."""
 
     def __init__(self, head: bytes, rest: BinaryIO) -> None:
         self._head, self._rest = head, rest

@@ -1,4 +1,4 @@
-"""A publisher's consent that the holders widen a segment when the network has grown.
+"""Gives the publisher's consent for holders to widen a segment when the network has grown.
 
 The consent fixes each wider encoding by its hashes, so the segment is encoded once more for each, without storing it.
 The holders do the rest as in automatic tiering (node/tiering.py). Source: docs/spec/tiering.md, "Widening".
@@ -16,14 +16,14 @@ from dds.wire.segment import ENCODING_TAG, EncodingRecord
 
 
 def named_encoding(network: Network, record: EncodingRecord) -> Encoding:
-    """As a consent has it, with this home's signature."""
+    """Describe an encoding for a consent, signed by this home."""
     payload = record.encode()
     signature = network.key.sign_tagged(ENCODING_TAG, network.name, payload)
     return Encoding(record.class_name, record.root(), sha256(payload), stripe_runs(record.stripes), signature)
 
 
 async def allow_widening(network: Network, ledger: LedgerClient, contract: bytes, stored: StoredSegment) -> None:
-    """Does nothing for a segment that is as wide as a default gets.
+    """Give the consent, unless the segment already has the widest default geometry.
 
     Raises:
         DDSError: the segment cannot be read, or the ledger refuses.
