@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from benchmarks.rows import Row
 from dds.erasure.geometry import ARCHIVE, HOT, STANDARD, WIDE_LADDER, WIDE_SHORT, Geometry
 from dds.ledger.params import Params
-from dds.placement.draw import Candidate, Rules, draw
+from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.units import GIB, MIB
@@ -290,7 +290,7 @@ def _placements(geometry: Geometry, regions: int, operators: int) -> tuple[NDArr
         for number in range(NODES)
     ]
     labels = {each.node_id: (int(each.region), each.operator) for each in network}
-    rules = Rules.for_loss_tolerance(geometry.m)
+    rules = SpreadLimits.for_loss_tolerance(geometry.m)
     drawn = [draw(network, geometry.n, rules, b"%d" % number, spares=0).chosen for number in range(PLACEMENTS)]
     places = [[labels[node] for node in nodes] for nodes in drawn]
     owners = [[owner for _, owner in row] for row in places]

@@ -16,14 +16,14 @@ from time import process_time
 from typing import Final
 
 from benchmarks.rows import Row
-from dds.placement.draw import WEIGHT_MAX, Candidate, Rules, draw
+from dds.placement.draw import WEIGHT_MAX, Candidate, SpreadLimits, draw
 from dds.placement.explain import Drawing, explain
 from dds.primitives.ids import NodeID
 
 CANDIDATES: Final = 10_000
 RUNS: Final = 15
 TARGET_MS: Final = 20.0
-RULES: Final = Rules.for_loss_tolerance(6)
+RULES: Final = SpreadLimits.for_loss_tolerance(6)
 
 
 def run() -> Iterator[Row]:

@@ -12,12 +12,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dds.placement.draw import WEIGHT_MAX, Bend, Candidate, Draw, Rules, draw
+from dds.placement.draw import WEIGHT_MAX, Bend, Candidate, Draw, SpreadLimits, draw
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.ids import NodeID
 from tests.vectors.draw_oracle import Oracle
 
-STANDARD = Rules.for_loss_tolerance(6)  # 10 + 6: 5 a region, 2 an operator, 1 a subnet
+STANDARD = SpreadLimits.for_loss_tolerance(6)  # 10 + 6: 5 a region, 2 an operator, 1 a subnet
 
 
 def a_node(number: int, region: int = 0, operator: int = 0, subnet: int = 0, weight: int = 1) -> Candidate:
@@ -40,10 +40,10 @@ def test_a_draw_names_n_distinct_nodes_then_distinct_spares(
 ) -> None:
     if len(network) < n:
         with pytest.raises(NotEnoughNodes) as caught:
-            draw(network, n, Rules.for_loss_tolerance(m), seed)
+            draw(network, n, SpreadLimits.for_loss_tolerance(m), seed)
         assert caught.value.fields == {"needed": n, "known": len(network)}
         return
-    drawn = draw(network, n, Rules.for_loss_tolerance(m), seed, spares=spares)
+    drawn = draw(network, n, SpreadLimits.for_loss_tolerance(m), seed, spares=spares)
     assert len(drawn.chosen) == n
     assert len(drawn.spares) == min(spares, len(network) - n)
     everyone = [*drawn.chosen, *drawn.spares]
@@ -53,7 +53,7 @@ def test_a_draw_names_n_distinct_nodes_then_distinct_spares(
 
 @given(networks.filter(lambda each: len(each) >= 7), st.binary(max_size=40), st.integers(1, 8))
 def test_every_broken_rule_is_told_truly_and_no_other(network: list[Candidate], seed: bytes, m: int) -> None:
-    rules = Rules.for_loss_tolerance(m)
+    rules = SpreadLimits.for_loss_tolerance(m)
     drawn = draw(network, 7, rules, seed)
     caps = {"region": rules.per_region, "operator": rules.per_operator, "subnet": rules.per_subnet}
     broken = {rule: worst(drawn, network, rule) for rule, cap in caps.items() if worst(drawn, network, rule) > cap}
@@ -84,7 +84,7 @@ def test_contradicting_entries_of_a_node_count_as_one_whatever_their_order(
 @given(st.integers(1, 8), st.lists(st.integers(0, 30), min_size=8, max_size=60), st.binary(max_size=8))
 def test_one_rule_alone_bends_only_when_it_must_and_no_more_than_it_must(m: int, regions: list[int], seed: bytes) -> None:
     network = [a_node(i, region, operator=i, subnet=i) for i, region in enumerate(regions)]
-    rules = Rules.for_loss_tolerance(m)
+    rules = SpreadLimits.for_loss_tolerance(m)
     sizes = Counter(regions).values()
     needed = next(cap for cap in range(1, 9) if sum(min(size, cap) for size in sizes) >= 8)
     drawn = draw(network, 8, rules, seed)
@@ -97,7 +97,7 @@ def test_one_rule_alone_bends_only_when_it_must_and_no_more_than_it_must(m: int,
 def test_the_specification_followed_to_the_letter_gives_the_same_draw(
     network: list[Candidate], n: int, seed: bytes, m: int
 ) -> None:
-    agree(network, n, Rules.for_loss_tolerance(m), seed)
+    agree(network, n, SpreadLimits.for_loss_tolerance(m), seed)
 
 
 def test_the_specification_gives_the_same_draw_in_tight_networks() -> None:
@@ -106,7 +106,7 @@ def test_the_specification_gives_the_same_draw_in_tight_networks() -> None:
         agree(tight(rng, STANDARD, 16), 16, STANDARD, b"%d" % number)
 
 
-def agree(network: list[Candidate], n: int, rules: Rules, seed: bytes) -> None:
+def agree(network: list[Candidate], n: int, rules: SpreadLimits, seed: bytes) -> None:
     limits = {"subnet": rules.per_subnet, "operator": rules.per_operator, "region": rules.per_region}
     chosen, spares = Oracle(network, n, limits, seed).draw(8)
     drawn = draw(network, n, rules, seed)
@@ -114,7 +114,7 @@ def agree(network: list[Candidate], n: int, rules: Rules, seed: bytes) -> None:
     assert drawn.spares == tuple(c.node_id for c in spares)
 
 
-def tight(rng: Random, rules: Rules, n: int) -> list[Candidate]:
+def tight(rng: Random, rules: SpreadLimits, n: int) -> list[Candidate]:
     """A network that holds an arrangement within the rules, hidden among few others that share its labels."""
     regions, operators = rng.randint(4, 6), rng.randint(9, 14)
     hidden: list[Candidate] = []

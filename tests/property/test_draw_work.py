@@ -12,7 +12,7 @@ from typing import ClassVar
 
 import pytest
 
-from dds.placement.draw import Candidate, Rules, draw
+from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from tests.vectors.draw_oracle import Oracle
@@ -85,7 +85,7 @@ ADVERSARIAL = (
 
 def lookups(pool: list[Candidate], n: int, m: int) -> int:
     before = Counted.lookups[0]
-    draw(pool, n, Rules.for_loss_tolerance(m), b"work")
+    draw(pool, n, SpreadLimits.for_loss_tolerance(m), b"work")
     return Counted.lookups[0] - before
 
 
@@ -101,7 +101,7 @@ def test_no_labels_make_a_draw_look_at_more_than_a_few_times_its_candidates(
 @pytest.mark.parametrize("labels", ADVERSARIAL)
 def test_the_specification_gives_the_same_draw_where_labels_are_made_up(labels: Callable[[int, Random], Labels]) -> None:
     pool = network(labels, 50, str)
-    rules = Rules.for_loss_tolerance(6)
+    rules = SpreadLimits.for_loss_tolerance(6)
     chosen, spares = Oracle(pool, 16, {"subnet": 1, "operator": 2, "region": 5}, b"alike").draw(8)
     drawn = draw(pool, 16, rules, b"alike")
     assert drawn.chosen == tuple(c.node_id for c in chosen)
@@ -112,6 +112,6 @@ def test_one_operator_in_many_regions_is_no_reason_to_bend_a_rule() -> None:
     pool = network(one_operator_everywhere, label=str)
     by_id = {c.node_id: c for c in pool}
     for number in range(5):
-        drawn = draw(pool, 16, Rules.for_loss_tolerance(6), b"%d" % number)
+        drawn = draw(pool, 16, SpreadLimits.for_loss_tolerance(6), b"%d" % number)
         assert drawn.bends == ()
         assert max(Counter(by_id[node].region for node in drawn.chosen).values()) == 5

@@ -15,13 +15,13 @@ from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOpe
 from dds.ledger.params import Params
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.state import State
-from dds.placement.draw import Candidate, Rules, draw
+from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
 
-STANDARD = Rules.for_loss_tolerance(6)
+STANDARD = SpreadLimits.for_loss_tolerance(6)
 SYBIL_NODES = 16
 DRAWS = 400
 GAIN_MAX = 1.2  # as docs/spec/placement.md says: limits that larger regions feel, and chance

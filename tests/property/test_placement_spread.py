@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
-from dds.placement.draw import Candidate, Rules, draw
+from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 
@@ -28,7 +28,7 @@ class Network:
 
     nodes: tuple[Candidate, ...]
 
-    def room(self, rules: Rules, region_limit: int, held: Sequence[Candidate] = ()) -> int:
+    def room(self, rules: SpreadLimits, region_limit: int, held: Sequence[Candidate] = ()) -> int:
         """How many fragments fit in under the rules, counted from the smallest label up."""
         by_region: Counter[str] = Counter()
         for operator in {c.operator for c in self.nodes}:
@@ -69,14 +69,16 @@ def worst(chosen: Sequence[Candidate], label: str) -> int:
     return max(Counter(getattr(c, label) for c in chosen).values())
 
 
-def keeps(chosen: Sequence[Candidate], rules: Rules) -> bool:
+def keeps(chosen: Sequence[Candidate], rules: SpreadLimits) -> bool:
     limits = {"region": rules.per_region, "operator": rules.per_operator, "subnet": rules.per_subnet}
     return all(worst(chosen, label) <= limit for label, limit in limits.items())
 
 
-def geometry_for(network: Network, data: st.DataObject) -> tuple[int, Rules]:
+def geometry_for(network: Network, data: st.DataObject) -> tuple[int, SpreadLimits]:
     """A geometry whose rules the network can keep."""
-    fitting = [(n, rules) for n, m in GEOMETRIES if network.room(rules := Rules.for_loss_tolerance(m), rules.per_region) >= n]
+    fitting = [
+        (n, rules) for n, m in GEOMETRIES if network.room(rules := SpreadLimits.for_loss_tolerance(m), rules.per_region) >= n
+    ]
     return data.draw(st.sampled_from(fitting))
 
 
@@ -129,7 +131,7 @@ def test_equal_regions_differ_by_no_more_than_an_even_share_leaves_over(regions:
         for number in range(regions * size)
     ]
     assume(len(nodes) >= 16 and regions * 5 >= 16)
-    drawn = draw(nodes, 16, Rules.for_loss_tolerance(6), seed)
+    drawn = draw(nodes, 16, SpreadLimits.for_loss_tolerance(6), seed)
     counts = Counter(c.region for c in chosen_of(Network(tuple(nodes)), drawn.chosen))
     assert max(counts.values()) == -(-16 // regions)
 
@@ -138,7 +140,7 @@ def test_a_region_made_of_nothing_neither_moves_the_aim_nor_enters_every_segment
     """Were every declared region counted on, one small operator could be needed for each even spread."""
     honest = [Candidate(NodeID(sha256(b"h%d" % at)), f"r{at % 5}", f"o{at}", f"s{at}", 1000) for at in range(60)]
     claims = [Candidate(NodeID(sha256(b"c%d" % at)), f"claim{at}", "one", f"c{at}", 1) for at in range(16)]
-    rules, drawn_claims = Rules.for_loss_tolerance(6), 0
+    rules, drawn_claims = SpreadLimits.for_loss_tolerance(6), 0
     for number in range(200):
         found = draw([*honest, *claims], 16, rules, b"%d" % number)
         assert found.region_aim == draw(honest, 16, rules, b"%d" % number).region_aim == 4

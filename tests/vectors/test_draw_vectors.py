@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from dds.placement.draw import Candidate, Rules, draw
+from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.primitives.ids import NodeID
 
 
@@ -18,7 +18,7 @@ def network(count: int) -> list[Candidate]:
 
 
 def fingerprint(count: int, n: int, m: int) -> str:
-    drawn = draw(network(count), n, Rules.for_loss_tolerance(m), b"frozen")
+    drawn = draw(network(count), n, SpreadLimits.for_loss_tolerance(m), b"frozen")
     return hashlib.sha256(b"".join([*drawn.chosen, b"|", *drawn.spares])).hexdigest()[:16]
 
 

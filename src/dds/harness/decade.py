@@ -22,12 +22,13 @@ from dds.harness.sim.decade.plot import plot
 from dds.harness.sim.decade.scenario import Scenario
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
 from dds.primitives.money import TOKEN
 from dds.runtime.signals import end_like_ctrl_c
 
 YEARS_MIN: Final = 0.1  # shorter runs leave no time to recover between the events
 YEARS_MAX: Final = 100.0
-RULES_MIN: Final = 3  # the first under which nodes repair
+RULES_MIN: Final = Rules.V3  # released name
 PROGRESS_S: Final = 10.0
 
 
@@ -98,8 +99,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = parser.parse_args(argv)
     if not YEARS_MIN <= arguments.years <= YEARS_MAX:
         parser.error(f"--years must be {YEARS_MIN:g} to {YEARS_MAX:g}")
-    if not RULES_MIN <= arguments.rules <= NEWEST:
-        parser.error(f"--rules must be {RULES_MIN} to {NEWEST}")
+    if not Rules.V3 <= arguments.rules <= NEWEST:
+        parser.error(f"--rules must be {Rules.V3} to {NEWEST}")
     if not 0 <= arguments.seed < 1 << 63:
         parser.error("--seed must be 0 to 2^63 - 1")
     if arguments.plot is not None and (arguments.plot.is_dir() or not arguments.plot.parent.is_dir()):

@@ -11,9 +11,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import queues
-from dds.ledger.params import ROOMS
 from dds.ledger.records import CONTRACTS, ENDED, RENT, Assignment, Course, Ended, Holding, Rent, Segment, number_key
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.ids import ID_BYTES
 
 REMEMBERED_GRACES: Final = 4  # times `grace_ms`: a node that was off meanwhile keeps its share for longer
@@ -21,7 +21,7 @@ REMEMBERED_GRACES: Final = 4  # times `grace_ms`: a node that was off meanwhile 
 
 def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
     """`segment`: as it was just before its last sponsors left."""
-    if state.rules < ROOMS:
+    if state.rules < Rules.V8:
         return
     params, clock = state.params, (state.find(RENT) or Rent()).clock
     until = clock + 1 + REMEMBERED_GRACES * params.grace_ms // params.epoch_ms
@@ -41,7 +41,7 @@ def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
 
 def forget_ended(state: State, clock: int) -> None:
     """The rent's clock has come to `clock`."""
-    if state.rules < ROOMS:
+    if state.rules < Rules.V8:
         return
     for segment_id in list(queues.take(state, _queue_key(clock), ID_BYTES)):
         if (found := state.find(ENDED, segment_id)) is not None and found.until_clock <= clock:

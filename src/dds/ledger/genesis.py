@@ -26,8 +26,9 @@ from dds.ledger.records import (
     number_key,
     params_fields,
 )
-from dds.ledger.rules.upgrade import FIRST, NEWEST, begin_with
+from dds.ledger.rules.upgrade import NEWEST, begin_with
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.errors import ConfigError, FormatError, UnsupportedVersion
 from dds.wire.codec import UPGRADE_HINT, Message, check_version, decode, newer, version_of
 from dds.wire.ledger import ID, Amount, Bytes, Epoch, Label
@@ -71,7 +72,7 @@ class Genesis(Message, frozen=True):
     accounts: tuple[GenesisAccount, ...] = ()
     operators: tuple[GenesisOperator, ...] = ()
     nodes: tuple[GenesisNode, ...] = ()
-    rules: int = FIRST  # that hold from epoch 0 on; version 2 has no such field
+    rules: int = Rules.V1.value  # that hold from epoch 0 on; version 2 has no such field
 
 
 def new_genesis(
@@ -97,7 +98,7 @@ def genesis_bytes(genesis: Genesis) -> bytes:
 
 def _spelled_as(genesis: Genesis) -> int:
     """The rules whose parameters it has a place for: version 3 came with rules 2."""
-    return max(2, genesis.rules) if genesis.version >= RULED_GENESIS_VERSION else FIRST
+    return max(Rules.V2, genesis.rules) if genesis.version >= RULED_GENESIS_VERSION else Rules.V1
 
 
 def hash_of(genesis: Genesis) -> bytes:
@@ -132,10 +133,10 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
     version, rules = genesis.version, genesis.rules
     known = GENESIS_VERSION, RULED_GENESIS_VERSION
     _check(version in known, f"it has version {version}, but this release supports versions {known[0]} and {known[1]}")
-    newest = FIRST if version == GENESIS_VERSION else NEWEST
+    newest = Rules.V1 if version == GENESIS_VERSION else NEWEST
     _check(
-        FIRST <= rules <= newest,
-        f"it begins with rules {rules}, but this release supports rules {FIRST} to {newest} for this version",
+        Rules.V1 <= rules <= newest,
+        f"it begins with rules {rules}, but this release supports rules {Rules.V1} to {newest} for this version",
     )
     supply = 0
     state.put(PARAMS, b"", known_params(genesis.params, _spelled_as(genesis)))

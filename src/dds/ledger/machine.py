@@ -50,9 +50,8 @@ from dds.ledger.rules import (
     upgrade,
     witnesses,
 )
-from dds.ledger.rules.losses import MENDED
-from dds.ledger.seals import ON_REQUEST
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
     AcceptRules,
@@ -187,19 +186,19 @@ RULES: Final[dict[type, Rule]] = {
 }
 
 BODIES_SINCE: Final[dict[type, int]] = {  # their first rules
-    HandOver: MENDED,
-    TakeUp: MENDED,
-    SealStripes: ON_REQUEST,
-    Heartbeat: upgrade.UNATTENDED,
-    ReportRefusals: upgrade.UNATTENDED,
-    **dict.fromkeys((SetMoveBudget, AllowMoves, ForbidMoves, VoteMoves, BeginMove, FinishMove), upgrade.UNATTENDED),
-    ReportRollback: upgrade.UNATTENDED,
-    RegisterHeld: upgrade.UNATTENDED,
-    ReviveSegment: upgrade.ROOMS,
-    **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), upgrade.UNATTENDED),
-    ConvertAnchor: upgrade.ROOMS,
-    SetRenewalBudget: upgrade.ROOMS,
-    AllowWidening: upgrade.ROOMS,
+    HandOver: Rules.V3,
+    TakeUp: Rules.V3,
+    SealStripes: Rules.V6,
+    Heartbeat: Rules.V7,
+    ReportRefusals: Rules.V7,
+    **dict.fromkeys((SetMoveBudget, AllowMoves, ForbidMoves, VoteMoves, BeginMove, FinishMove), Rules.V7),
+    ReportRollback: Rules.V7,
+    RegisterHeld: Rules.V7,
+    ReviveSegment: Rules.V8,
+    **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), Rules.V7),
+    ConvertAnchor: Rules.V8,
+    SetRenewalBudget: Rules.V8,
+    AllowWidening: Rules.V8,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
@@ -313,7 +312,7 @@ def is_used(state: State, tx: Tx) -> bool:
 
 def _is_known(state: State, tx: Tx) -> bool:
     """A release that knows no later rules cannot read such a transaction, and what it refuses changes nothing: so here."""
-    return state.rules >= BODIES_SINCE.get(type(tx.body), 1)
+    return state.rules >= BODIES_SINCE.get(type(tx.body), Rules.V1)
 
 
 def _use_nonce(state: State, tx: Tx) -> None:

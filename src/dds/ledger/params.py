@@ -10,6 +10,7 @@ from typing import Annotated, Final
 from msgspec import Meta
 from msgspec.structs import replace
 
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.wire.codec import Message
@@ -28,8 +29,7 @@ DEVNET_UNSEAT_MS: Final = 30_000
 DEVNET_UNSEAT_EPOCHS_MIN: Final = 6
 GRACE_MS: Final = 7 * 24 * HOUR_MS
 DEVNET_GRACE_MS: Final = HOUR_MS
-UNATTENDED: Final = 7  # the rules under which content, its price and the committee last for years in which nobody intervenes
-ROOMS: Final = 8  # the first rules under which the anchor of a head or log stores no filler
+UNATTENDED: Final = Rules.V7  # released name
 SHARES: Final = 10**12  # the emission's rate is a share of what may still be minted
 
 Ppm = Annotated[int, Meta(ge=0, le=MILLION)]
@@ -139,11 +139,11 @@ class Params(Message, frozen=True):
 
     def sponsors_limit(self, rules: int) -> int:
         """Of one segment."""
-        return self.segment_sponsors_max if rules >= UNATTENDED else self.sponsors_max
+        return self.segment_sponsors_max if rules >= Rules.V7 else self.sponsors_max
 
     def burned_ppm(self, rules: int) -> int:
         """Of a fee."""
-        return self.reward_fee_ppm if rules >= UNATTENDED else self.fee_burned_ppm
+        return self.reward_fee_ppm if rules >= Rules.V7 else self.fee_burned_ppm
 
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms

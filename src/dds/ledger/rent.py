@@ -12,6 +12,7 @@ from typing import Final
 
 from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import Segment, SponsorEntry
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, mul_div_ceil, mul_div_floor, share_ppm
 from dds.wire.ledger import StripeRun
 from dds.wire.segment import leaf_count_of
@@ -73,7 +74,7 @@ def _for_seals(segment: Segment, entry: SponsorEntry, today: int) -> int:
     return mul_div_ceil(sponsored_bytes(segment.stripes, entry.sealed) * today, SEALED_RENT_PPM, MILLION) if entry.sealed else 0
 
 
-def fee_burned(params: Params, fee: int, rules: int = 1) -> int:
+def fee_burned(params: Params, fee: int, rules: int = Rules.V1) -> int:
     """The part of a fee that ceases to be; the rest is the treasury's."""
     return share_ppm(fee, params.burned_ppm(rules))
 

@@ -17,14 +17,15 @@ from dds.ledger.facts import Reader, asked_of, each
 from dds.ledger.inventory import find_held, inventory_root, locate, total_assignments, total_leaves
 from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, audited_room
 from dds.ledger.seals import due_stripes
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import xof_integers
 from dds.primitives.units import MIB, STRIPES_PER_SEGMENT_MAX
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves
 from dds.wire.scan import SCAN_SHARES_MAX
 
-SEALED: Final = 5  # the first rules under which the archive lane's shares are sealed and scanned
-BY_BYTES: Final = 7  # the first rules under which small shares fill a scan up
+SEALED: Final = Rules.V5  # released name
+BY_BYTES: Final = Rules.V7  # released name
 TARGETS_MAX: Final = 127  # beside a scan: a witness notes 128 bits of a node
 SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * MIB  # a full one. From rules 7 on, `scan_shares_max` of them are a scan's bytes
 DRAWS_PER_SHARE_MAX: Final = 16  # small shares that are drawn in the place of a full one: witnesses look each of them up
@@ -40,7 +41,7 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     asked, upgrade, params = each(
         lambda: asked_of(reader, number, epoch), lambda: reader.find(UPGRADE), lambda: reader.find(PARAMS)
     )
-    if asked is None or upgrade is None or upgrade.version < SEALED or epoch < upgrade.since_epoch + params.seal_epochs:
+    if asked is None or upgrade is None or upgrade.version < Rules.V5 or epoch < upgrade.since_epoch + params.seal_epochs:
         return asked
     wanted = -(-total_assignments(reader, number) // params.scan_epochs)
     draws = min(params.scan_shares_max, wanted)
@@ -50,7 +51,7 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     if not due:
         return asked
     room_bytes = params.scan_shares_max * SHARE_BYTES - sum(map(_scanned_bytes, due.items()))
-    if upgrade.version >= BY_BYTES and room_bytes > 0:
+    if upgrade.version >= Rules.V7 and room_bytes > 0:
         filling = draws * params.scan_shares_max * SHARE_BYTES // sum(map(_scanned_bytes, due.items()))
         most = min(wanted, filling, DRAWS_PER_SHARE_MAX * params.scan_shares_max, SCAN_SHARES_MAX)
         further = islice(xof_integers(seed, total_leaves(reader, number)), draws, max(draws, most))

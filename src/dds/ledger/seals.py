@@ -16,11 +16,12 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.records import Former, Seal, Segment, SponsorEntry
+from dds.ledger.versions import Rules
 from dds.placement.roles import ASN
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import EPOCH_MAX
 
-ON_REQUEST: Final = 6  # the first rules under which sponsors ask for seals, and witnesses for folds
+ON_REQUEST: Final = Rules.V6  # released name
 SEALING_EPOCHS: Final = 1_440  # of a stripe's rent, once: what its holders get for sealing it
 
 

@@ -34,6 +34,7 @@ from dds.ledger.records import (
     number_key,
     signed_networks,
 )
+from dds.ledger.versions import Rules
 from dds.wire.codec import Message
 
 _decoders: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -139,7 +140,7 @@ class State:
     def rules(self) -> int:
         """The version of the rules that hold in the present epoch."""
         upgrade = self.find(UPGRADE)
-        return upgrade.version if upgrade else 1
+        return upgrade.version if upgrade else Rules.V1
 
     @property
     def signed_networks(self) -> tuple[str, ...]:

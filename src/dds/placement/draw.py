@@ -52,7 +52,7 @@ class Candidate:
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class SpreadLimits:
     """Upper bounds of fragments of one segment."""
 
     per_region: int
@@ -60,8 +60,11 @@ class Rules:
     per_subnet: int = 1
 
     @classmethod
-    def for_loss_tolerance(cls, m: int) -> Rules:
+    def for_loss_tolerance(cls, m: int) -> SpreadLimits:
         return cls(per_region=max(1, m - 1), per_operator=max(1, m // 3))
+
+
+Rules = SpreadLimits  # released name
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +100,7 @@ class Regions(NamedTuple):
 def draw(
     candidates: Sequence[Candidate],
     n: int,
-    rules: Rules,
+    rules: SpreadLimits,
     seed: bytes,
     *,
     spares: int = SPARES,

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from dds.placement.draw import RULES, SPARES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, Rules, draw
+from dds.placement.draw import RULES, SPARES, WEIGHT_MAX, Bend, Candidate, Draw, Regions, SpreadLimits, draw
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 
@@ -124,7 +124,7 @@ class Explanation:
 
     role: str
     seed: bytes
-    rules: Rules
+    rules: SpreadLimits
     loss_tolerance: int
     candidates: int
     is_dealt: bool  # they are some of many; who else could have been is left out as `not-dealt`
@@ -149,13 +149,13 @@ def redo(drawing: Drawing) -> Draw:
     Raises:
         NotEnoughNodes: it cannot have been drawn from these.
     """
-    rules, spares = Rules.for_loss_tolerance(drawing.loss_tolerance), max(SPARES, len(drawing.found.spares))
+    rules, spares = SpreadLimits.for_loss_tolerance(drawing.loss_tolerance), max(SPARES, len(drawing.found.spares))
     return draw(drawing.pool, drawing.n, rules, drawing.seed, spares=spares, held=drawing.held, regions=drawing.regions)
 
 
 def explain(drawing: Drawing) -> Explanation:
     """Every node of the drawing with its reason."""
-    rules, found = Rules.for_loss_tolerance(drawing.loss_tolerance), drawing.found
+    rules, found = SpreadLimits.for_loss_tolerance(drawing.loss_tolerance), drawing.found
     by_id = {each.node_id: each for each in drawing.pool}
     total = sum(_weight(each) for each in by_id.values())
     chosen = [by_id[node] for node in found.chosen]
@@ -194,7 +194,7 @@ def _weight(each: Candidate) -> int:
     return min(max(each.weight, 1), WEIGHT_MAX)
 
 
-def _full_labels(holders: Sequence[Candidate], rules: Rules, found: Draw) -> dict[str, set[str]]:
+def _full_labels(holders: Sequence[Candidate], rules: SpreadLimits, found: Draw) -> dict[str, set[str]]:
     """By rule the labels that hold as many as they might when the draw ended: of a rule that bent as many as the worst has."""
     limits = {"subnet": rules.per_subnet, "operator": rules.per_operator} | {bend.rule: bend.worst for bend in found.bends}
     limits["region"] = found.region_limit or rules.per_region

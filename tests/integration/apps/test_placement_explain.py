@@ -16,7 +16,7 @@ from dds.apps.cli.ledgers.placement_replay import Derived, DrawWatch, derive
 from dds.apps.cli.main import run
 from dds.ledger.machine import apply_tx
 from dds.ledger.records import RESERVATIONS, contract_id, reservation_id
-from dds.placement.draw import Candidate, Rules, draw
+from dds.placement.draw import Candidate, SpreadLimits, draw
 from dds.placement.explain import Drawing, LeftOut, Reason, explain
 from dds.primitives.errors import NotFoundError
 from dds.primitives.hashing import sha256
@@ -119,7 +119,7 @@ def test_holders_who_were_not_drawn_are_named() -> None:
     copy = Copy(genesis(), watch)
     assert all(copy.apply(block) for block in chain.blocks)
     (drawn,) = watch.draws[segment]
-    other = draw(drawn.drawing.pool, 6, Rules.for_loss_tolerance(3), b"another", spares=0)
+    other = draw(drawn.drawing.pool, 6, SpreadLimits.for_loss_tolerance(3), b"another", spares=0)
     watch.draws[segment] = [replace(drawn, drawing=replace(drawn.drawing, found=other))]
     problems = derive(copy, watch, segment).problems
     assert problems[0] == "repeating selection 0 gives different nodes"
@@ -186,7 +186,7 @@ def a_candidate(number: int, region: str, operator: str) -> Candidate:
 
 
 def a_drawing(pool: list[Candidate], n: int, m: int) -> Drawing:
-    found = draw(pool, n, Rules.for_loss_tolerance(m), b"seed", spares=0)
+    found = draw(pool, n, SpreadLimits.for_loss_tolerance(m), b"seed", spares=0)
     return Drawing(tuple(pool), (LeftOut(NodeID(bytes(32)), Reason.JAILED),), n, m, b"seed", found)
 
 

@@ -11,7 +11,7 @@ from dds.client.payment.offers import Offer
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.sites import publish
-from dds.ledger.params import ROOMS
+from dds.ledger.versions import Rules
 from dds.primitives.cid import CID
 from dds.primitives.units import KIB, MIB
 from dds.wire.ledger import SetAsk
@@ -78,7 +78,7 @@ async def test_on_70_nodes_every_put_has_nine_nines_and_a_large_one_survives_20_
 
 
 async def test_a_put_that_finds_too_few_nodes_is_stored_narrower_and_says_so(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 25, rules=ROOMS - 1) as paid:
+    async with paid_network(tmp_path, 25, rules=Rules.V7) as paid:
         connect(paid)
 
         async def put(size: int) -> tuple[str, int, bool]:

@@ -20,8 +20,8 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.content.anchors import anchor_blocks, anchor_bytes
 from dds.ledger.facts import asked_of
-from dds.ledger.params import ROOMS
 from dds.ledger.records import Holding, room_of
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import look_up
 from dds.node.audit.rooms import RoomAudits
 from dds.node.exit.handover import HandingOver
@@ -162,7 +162,7 @@ async def test_a_room_is_listed_as_what_it_is_and_a_stranger_can_renew_and_read_
 
 
 async def test_anchors_of_older_rules_become_rooms_at_the_same_addresses_while_the_writer_goes_on(tmp_path: Path) -> None:
-    async with world(tmp_path, rules=ROOMS - 1, unbonding_epochs=1, evidence_epochs=1) as here:
+    async with world(tmp_path, rules=Rules.V7, unbonding_epochs=1, evidence_epochs=1) as here:
         client, paid = here.client, here.paid
         key, head = client.logs.key("events", ROOM), client.heads.key("latest")
         anchors = [key.anchor.segment, head.anchor.segment]
@@ -182,7 +182,7 @@ async def test_anchors_of_older_rules_become_rooms_at_the_same_addresses_while_t
 
         await an_epoch()
         for site in paid.nodes:
-            await paid.ledger.submit(site.key, AcceptRules(ROOMS))
+            await paid.ledger.submit(site.key, AcceptRules(Rules.V8))
         assert not any(paid.segment(each).room for each in anchors)
         await an_epoch()
         assert all(paid.segment(each).room for each in anchors)
@@ -283,7 +283,7 @@ async def test_no_writer_and_no_denylist_makes_an_honest_holder_fail(tmp_path: P
 async def test_under_rules_8_a_distant_home_starts_its_log_of_posts_as_early_as_a_near_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for rules, expected in ((ROOMS - 1, "small"), (ROOMS, "log")):
+    for rules, expected in ((Rules.V7, "small"), (Rules.V8, "log")):
         async with world(tmp_path / str(rules), rules=rules) as here:
             monkeypatch.setattr(type(here.client.network.connections), "is_distant", True)
             (post := tmp_path / "post").write_bytes(b"hello")

@@ -18,8 +18,8 @@ from dds.ledger.records import (
     Holding,
     NodeStatus,
 )
-from dds.ledger.rules.upgrade import NEWEST, ROOMS, UNATTENDED
-from dds.ledger.seals import ON_REQUEST
+from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_moves_money import (
     Attempt,
@@ -151,15 +151,15 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
 TIERING: Final = ("SetMoveBudget", "AllowMoves", "ForbidMoves", "VoteMoves", "BeginMove", "FinishMove")
 PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "EndowContent")
 SINCE: Final = {  # moves that are not tried under older rules
-    "ReportRollback": UNATTENDED,
-    "RegisterHeld": UNATTENDED,
-    "ReviveSegment": ROOMS,
-    "SealStripes": ON_REQUEST,
-    "Heartbeat": UNATTENDED,
-    "ConvertAnchor": ROOMS,
-    "SetRenewalBudget": ROOMS,
-    "AllowWidening": ROOMS,
-    **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), UNATTENDED),
+    "ReportRollback": Rules.V7,
+    "RegisterHeld": Rules.V7,
+    "ReviveSegment": Rules.V8,
+    "SealStripes": Rules.V6,
+    "Heartbeat": Rules.V7,
+    "ConvertAnchor": Rules.V8,
+    "SetRenewalBudget": Rules.V8,
+    "AllowWidening": Rules.V8,
+    **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), Rules.V7),
 }
 ANCHORS: Final = ("ConvertAnchor",)
 RECOVERY: Final = ("ReportRollback", "RegisterHeld", "ReviveSegment")

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, Final
 
-from dds.ledger.params import ROOMS
 from dds.ledger.records import (
     CONTRACTS,
     DEPOSITS,
@@ -28,6 +27,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.retrieval import direct_key, grant_key
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
@@ -127,7 +127,7 @@ def set_renewing(w: World, rng: Random) -> Attempt | None:
 
 
 def set_renewal_budget(w: World, rng: Random) -> Attempt | None:
-    if w.state.rules < ROOMS:
+    if w.state.rules < Rules.V8:
         return None
     return rng.choice(w.publishers), wire.SetRenewalBudget(rng.choice((0, 10**3, 10**6, 10**12, 10**12)))
 

@@ -14,7 +14,6 @@ import msgspec
 from dds.content.anchors import find_anchor
 from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
-from dds.ledger.params import ROOMS
 from dds.ledger.records import (
     CONTRACTS,
     ENDOWMENTS,
@@ -32,11 +31,11 @@ from dds.ledger.records import (
     room_of,
 )
 from dds.ledger.rules.holding import could_have_passed
-from dds.ledger.rules.losses import MENDED
 from dds.ledger.rules.settlement import closed_before
 from dds.ledger.rules.standing import standing_of
-from dds.ledger.seals import ON_REQUEST, seal_cost
+from dds.ledger.seals import seal_cost
 from dds.ledger.turns import repairer
+from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
@@ -136,7 +135,7 @@ def _fitting(w: World, rng: Random) -> Iterator[tuple[bytes, Reservation, Contra
 def _entry(w: World, rng: Random, name: bytes, reservation: Reservation, stripes: Any) -> wire.SegmentEntry:
     segment = sha256(f"segment {w.name()}".encode()), sha256(name)
     room = None
-    if w.has_anchors and w.state.rules >= ROOMS and name[0] % 2:  # the anchor of a head: its filler, or a room
+    if w.has_anchors and w.state.rules >= Rules.V8 and name[0] % 2:  # the anchor of a head: its filler, or a room
         anchor, is_room = Room(name), name[1] % 3 == 0 and rent.width(stripes) > 1
         room = anchor if is_room else None
         segment = find_anchor(anchor).segment, blank_root(name, stripes) if is_room else segment[1]
@@ -152,7 +151,7 @@ def blank_root(key: bytes, stripes: Any) -> bytes:
 
 def convert_anchor(w: World, rng: Random) -> Attempt | None:
     """An anchor's key is its first reservation. Now and then the claim is false."""
-    for name, segment in _living_segments(w, rng) if w.state.rules >= ROOMS else ():
+    for name, segment in _living_segments(w, rng) if w.state.rules >= Rules.V8 else ():
         holders = [each.node for each in segment.assignments if each.state == Holding.ACTIVE]
         room = Room(segment.reservation)
         if holders and segment.room is None and (find_anchor(room).segment == name or rng.random() < 0.2):
@@ -250,7 +249,7 @@ def add_receipts(w: World, rng: Random) -> Attempt | None:
 
 def hand_over(w: World, rng: Random) -> Attempt | None:
     """By a holder, its operator, or a sponsor whom a holder's last audit gives the right to."""
-    for name, segment in _living_segments(w, rng) if w.state.rules >= MENDED else ():
+    for name, segment in _living_segments(w, rng) if w.state.rules >= Rules.V3 else ():
         coming = awaited(segment)
         held = [at for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE and at not in coming]
         if not held:
@@ -335,7 +334,7 @@ def _sponsored(w: World, rng: Random) -> tuple[bytes, Contract, list[tuple[bytes
 
 
 def seal_stripes(w: World, rng: Random) -> Attempt | None:
-    found = _sponsored(w, rng) if w.state.rules >= ON_REQUEST else None
+    found = _sponsored(w, rng) if w.state.rules >= Rules.V6 else None
     if found is None:
         return None
     name, contract, own = found

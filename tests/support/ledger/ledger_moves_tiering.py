@@ -20,8 +20,8 @@ from dds.ledger.records import (
     Tiering,
     number_key,
 )
-from dds.ledger.rules.upgrade import ROOMS, UNATTENDED
 from dds.ledger.turns import repairer
+from dds.ledger.versions import Rules
 from dds.placement.roles import ASN
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
@@ -32,7 +32,7 @@ from tests.support.ledger.ledger_world import World
 
 def set_move_budget(w: World, rng: Random) -> Attempt | None:
     """Mostly of a publisher that has none."""
-    if w.state.rules < UNATTENDED:
+    if w.state.rules < Rules.V7:
         return None
     without = [key for key in w.publishers if (found := w.get(MOVE_BUDGETS, key.public)) is None or found.pool < 10**6]
     key = rng.choice(without or w.publishers)
@@ -41,7 +41,7 @@ def set_move_budget(w: World, rng: Random) -> Attempt | None:
 
 
 def allow_moves(w: World, rng: Random) -> Attempt | None:
-    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= UNATTENDED else ():
+    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= Rules.V7 else ():
         name = segment.sponsors[0].contract
         contract = w.get(CONTRACTS, name)
         if contract is None or contract.cancelled_epoch >= 0 or contract.publisher == name:
@@ -57,7 +57,7 @@ def allow_moves(w: World, rng: Random) -> Attempt | None:
 
 
 def allow_widening(w: World, rng: Random) -> Attempt | None:
-    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= ROOMS else ():
+    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= Rules.V8 else ():
         name = segment.sponsors[0].contract
         contract = w.get(CONTRACTS, name)
         if contract is None or contract.cancelled_epoch >= 0 or contract.publisher == name:
@@ -132,7 +132,7 @@ def report_refusals(w: World, rng: Random) -> Attempt | None:
     """All witnesses of an epoch agree on one node, and each has a grudge of its own."""
     record, said = w.epoch_record(w.epoch), w.get(REFUSALS, number_key(w.epoch)) or Refusals()
     silent = [number for at, number in enumerate(record.committee) if not said.reported >> at & 1] if record else []
-    if record is None or not silent or w.state.rules < UNATTENDED:
+    if record is None or not silent or w.state.rules < Rules.V7:
         return None
     nodes = sorted({w.epoch // 8 % record.node_count, rng.randrange(record.node_count)})
     return w.keys[node_of(w, rng.choice(silent)).node_id], wire.ReportRefusals(w.epoch, nodes)

@@ -17,8 +17,8 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
-from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.rules.witnesses import beacon_commitment
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256, tagged_hash
 from dds.wire import ledger as wire
 from dds.wire.audit import LeafStatement, open_message, sign_answer
@@ -75,7 +75,7 @@ def _may_reveal(w: World, number: int) -> bool:
 
 def heartbeat(w: World, rng: Random) -> Attempt | None:
     """Mostly by one of those that were silent longest."""
-    if w.state.rules < UNATTENDED:
+    if w.state.rules < Rules.V7:
         return None
     nodes = sorted(nodes_of(w), key=lambda node: -(w.get(STANDINGS, number_key(node.number)) or Standing()).silent)
     return w.keys[rng.choice(nodes[: rng.choice((2, 2, len(nodes)))]).node_id], wire.Heartbeat()

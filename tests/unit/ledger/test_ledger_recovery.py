@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.records import ROLLBACKS, Holding, recovery_id
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import AddReceipts, Redraw, RegisterHeld, ReportRollback, RetireNode, SetContract
 from tests.support.ledger.ledger_committee import key_of, small_params
@@ -19,7 +19,7 @@ from tests.support.ledger.ledger_storage import DEPOSIT, RECORD, SLOT, TERM, Sto
 SPAN = 5
 
 
-def opened(reporters: Sequence[int] = (4, 5, 6), rules: int = UNATTENDED) -> Storage:
+def opened(reporters: Sequence[int] = (4, 5, 6), rules: int = Rules.V7) -> Storage:
     ledger = Storage(params=small_params(recovery_epochs=SPAN, reservation_epochs=2), rules=rules)
     ledger.open()
     for number in reporters:
@@ -66,7 +66,7 @@ def test_recovery_needs_recent_reports_of_more_than_a_third_of_the_storage_bond(
 
 
 def test_older_rules_know_neither_transaction() -> None:
-    ledger = opened((), rules=UNATTENDED - 1)
+    ledger = opened((), rules=Rules.V6)
     assert code(ledger, ReportRollback()) == code(ledger, held(ledger)) == "rules-to-come"
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from dds.ledger import inventory, rent
 from dds.ledger.ended import REMEMBERED_GRACES
-from dds.ledger.params import ROOMS
 from dds.ledger.records import ENDED, SEGMENTS, Holding, recovery_id
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import Loss as Lost
 from dds.wire.ledger import ReportLoss, ReviveSegment, SetRenewing, Unsponsor
@@ -20,7 +20,7 @@ ONE = sha256(b"one")
 TERM, LONG = 2, 40
 
 
-def stored(rules: int = ROOMS) -> tuple[Storage, dict[int, int]]:
+def stored(rules: int = Rules.V8) -> tuple[Storage, dict[int, int]]:
     """With its holders by index. Nothing renews it."""
     ledger = Storage(params=small_params(reservation_epochs=2, grace_ms=2 * small_params().epoch_ms), rules=rules)
     ledger.open(term=TERM)
@@ -100,7 +100,7 @@ def test_the_ledger_remembers_for_a_while_whether_it_was_ended_on_purpose(is_rem
 
 
 def test_older_rules_remember_nothing() -> None:
-    ledger, holders = stored(ROOMS - 1)
+    ledger, holders = stored(Rules.V7)
     run_out(ledger)
     assert ledger.state.find(ENDED, ONE) is None
     assert ledger.send(ledger.anna, revival(ledger, holders)).code == "rules-to-come"

@@ -8,8 +8,8 @@ import pytest
 
 from dds.content.anchors import ROOM_BYTES_MAX, find_anchor
 from dds.ledger.facts import asked_of, target_at
-from dds.ledger.params import ROOMS
 from dds.ledger.records import SEGMENTS, Holding, Segment, receipt_contract, room_of
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import (
     AddReceipts,
@@ -46,7 +46,7 @@ def register(ledger: Storage, root: bytes, rooms: Sequence[Room | None]) -> str:
     return ledger.send(ledger.anna, RegisterSegments([entry])).code
 
 
-def opened(rules: int = ROOMS, **params: int) -> Storage:
+def opened(rules: int = Rules.V8, **params: int) -> Storage:
     ledger = Storage(rules=rules, params=small_params(**params))
     ledger.open()
     return ledger
@@ -83,11 +83,11 @@ def test_a_room_costs_and_pays_what_its_filler_would() -> None:
 @pytest.mark.parametrize(
     ("rules", "root", "rooms", "code"),
     [
-        (ROOMS - 1, BLANK, [ROOM] * 3, "bad-receipt"),
-        (ROOMS, ROOT, [ROOM] * 3, "not-a-room"),
-        (ROOMS, BLANK, [Room(sha256(b"other"))] * 3, "not-a-room"),
-        (ROOMS, BLANK, [ROOM, None, ROOM], "bad-receipt"),
-        (ROOMS, BLANK, [None, ROOM, ROOM], "bad-receipt"),
+        (Rules.V7, BLANK, [ROOM] * 3, "bad-receipt"),
+        (Rules.V8, ROOT, [ROOM] * 3, "not-a-room"),
+        (Rules.V8, BLANK, [Room(sha256(b"other"))] * 3, "not-a-room"),
+        (Rules.V8, BLANK, [ROOM, None, ROOM], "bad-receipt"),
+        (Rules.V8, BLANK, [None, ROOM, ROOM], "bad-receipt"),
     ],
 )
 def test_receipts_for_a_room_register_nothing_else(rules: int, root: bytes, rooms: list[Room | None], code: str) -> None:
@@ -110,7 +110,7 @@ def test_a_conversion_changes_the_audits_of_later_epochs_and_nothing_else() -> N
 
 
 def test_older_rules_convert_nothing() -> None:
-    ledger = opened(ROOMS - 1)
+    ledger = opened(Rules.V7)
     register(ledger, ROOT, [None] * 3)
     assert ledger.send(ledger.nodes[holder(ledger)], ConvertAnchor(ANCHOR, ROOM)).code == "rules-to-come"
 

@@ -9,8 +9,8 @@ import pytest
 from dds.ledger.records import REFUSALS, number_key
 from dds.ledger.rules.serving import serving_ppm
 from dds.ledger.rules.standing import standing_of
-from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.rules.weights import Wanted, screen
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 from dds.wire.ledger import ReportRefusals
 from tests.support.ledger.ledger_storage import PRICE_MAX, Storage
@@ -19,7 +19,7 @@ NODE = 5
 
 
 def stored(witnesses: int = 4) -> Storage:
-    ledger = Storage(rules=UNATTENDED, witnesses=witnesses)
+    ledger = Storage(rules=Rules.V7, witnesses=witnesses)
     ledger.open(term=500)
     ledger.store()
     ledger.pass_until(1)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from dds.ledger import rent, tiering
 from dds.ledger.records import MOVE_BUDGETS, Lease, MoveBudget, Tiering
-from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.turns import repairer
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import MILLION, TOKEN
@@ -47,7 +47,7 @@ class Tiered(Storage):
 
     def __init__(self) -> None:
         params = small_params(reservation_epochs=LEASE, repair_turn_epochs=1)
-        super().__init__(12, params=params, storing_roles=("asn", "ssn"), rules=UNATTENDED)
+        super().__init__(12, params=params, storing_roles=("asn", "ssn"), rules=Rules.V7)
         self.open(term=TERM)
         self.store()
         self.ok(self.anna, SetMoveBudget(TOKEN, 2 * MILLION))

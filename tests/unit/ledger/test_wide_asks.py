@@ -10,9 +10,10 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.genesis import GenesisNode
-from dds.ledger.params import ROOMS, Params
+from dds.ledger.params import Params
 from dds.ledger.records import CONTRACTS, RESERVATIONS, Reservation, Segment, contract_id
 from dds.ledger.rules.rates import earned
+from dds.ledger.versions import Rules
 from dds.placement.roles import SSN
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
@@ -34,7 +35,7 @@ SPREADS = {
 
 
 class Network(Arena):
-    def __init__(self, asks: Sequence[int], *, rules: int = ROOMS, class_name: str = f"wide-{K}-{M}") -> None:
+    def __init__(self, asks: Sequence[int], *, rules: int = Rules.V8, class_name: str = f"wide-{K}-{M}") -> None:
         self.asks, self.wide = dict(enumerate([PRICE, *asks])), contract_id(ANNA.public, class_name)
         super().__init__(NODES, params=Params(), witnesses=1, rules=rules)
         self.tick()
@@ -109,9 +110,9 @@ def test_the_cheapest_fill_in_and_each_earns_the_ask_it_was_selected_at() -> Non
 @pytest.mark.parametrize(
     ("asks", "rules", "class_name"),
     [
-        ([PRICE] * 49 + [2 * PRICE + 1] * 21, ROOMS, "wide-30-20"),
-        (EVEN, ROOMS - 1, "wide-30-20"),
-        (EVEN, ROOMS, "custom-30-20"),
+        ([PRICE] * 49 + [2 * PRICE + 1] * 21, Rules.V8, "wide-30-20"),
+        (EVEN, Rules.V7, "wide-30-20"),
+        (EVEN, Rules.V8, "custom-30-20"),
     ],
 )
 def test_nobody_fills_in_above_twice_the_price_under_rules_7_or_in_another_class(

@@ -11,8 +11,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dds.ledger.params import EPOCHS_PER_YEAR, ROOMS, UNATTENDED, Params
+from dds.ledger.params import EPOCHS_PER_YEAR, Params
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
+from dds.ledger.versions import Rules
 from dds.node.repair.workers import drain
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
@@ -39,7 +40,7 @@ def node_id(number: int) -> NodeID:
 class Network:
     """What a ledger says of nodes that all hold something, and one view of it. A silent node is audited until `gone_epochs`."""
 
-    def __init__(self, nodes: int, policy: Policy | None = None, params: Params = PARAMS, rules: int = ROOMS) -> None:
+    def __init__(self, nodes: int, policy: Policy | None = None, params: Params = PARAMS, rules: int = Rules.V8) -> None:
         self.params, self.nodes, self.epoch, self.rules = params, nodes, 0, rules
         self.missed: dict[int, int] = {}  # of the silent
         self.absences, self.asked = Absences(policy or Policy()), 0
@@ -110,7 +111,13 @@ def test_an_outage_holds_back_what_is_only_due_for_three_days_and_nothing_urgent
 
 @pytest.mark.parametrize(
     ("silent", "rules", "queued"),
-    [(3, ROOMS, []), (4, ROOMS, [Urgency.URGENT]), (6, ROOMS, [Urgency.AT_ONCE]), (7, ROOMS, []), (6, UNATTENDED, [])],
+    [
+        (3, Rules.V8, []),
+        (4, Rules.V8, [Urgency.URGENT]),
+        (6, Rules.V8, [Urgency.AT_ONCE]),
+        (7, Rules.V8, []),
+        (6, Rules.V7, []),
+    ],
 )
 def test_an_endangered_segment_is_queued_after_one_missed_audit_by_a_holder_that_passed(
     silent: int, rules: int, queued: list[Urgency]

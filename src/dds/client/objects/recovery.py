@@ -26,7 +26,6 @@ from dds.client.payment.books import find_all, read_books
 from dds.client.payment.put_payment import FEES
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
-from dds.ledger.params import ROOMS
 from dds.ledger.records import (
     CONTRACTS,
     ENDED,
@@ -44,7 +43,7 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.rules.recovery import is_open
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
@@ -147,8 +146,8 @@ class Recovering:
 
     async def _require_open(self, books: Books) -> None:
         upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
-        if (version := (upgrade or Upgrade()).version) < UNATTENDED:
-            message = f"the ledger uses rules {version}; registering content again requires rules {UNATTENDED} or later"
+        if (version := (upgrade or Upgrade()).version) < Rules.V7:
+            message = f"the ledger uses rules {version}; registering content again requires rules {Rules.V7} or later"
             raise UnavailableError(message, hint=INSTEAD)
         if not is_open(until, books.epoch):
             hint = f"nodes report a restore within five minutes, so try again. If there was no recent restore, {INSTEAD}"
@@ -364,7 +363,7 @@ async def find_revivable(
         ]
         for cid, each in needs.items()
     }
-    if not any(lacking.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < ROOMS:
+    if not any(lacking.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V8:
         return {}
     gone = [at for at in segments if living[at] is None]
     found = {at: each for at, each in zip(gone, await find_all(ledger, ENDED, gone), strict=True) if each is not None}

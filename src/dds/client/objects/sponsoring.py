@@ -17,7 +17,6 @@ from dds.client.discovery.network import Network
 from dds.client.objects.adoption import Adopted, after_moves, find_foreign, publish_manifest
 from dds.client.objects.expiry import RESCUE
 from dds.client.payment.books import find_all
-from dds.ledger.params import UNATTENDED
 from dds.ledger.read_records import RUNNING, ReadFund, read_fund_id
 from dds.ledger.records import (
     CHAIN,
@@ -33,6 +32,7 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.tiering import open_lease, sponsorship_obstacle
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, NotFoundError, UnavailableError
@@ -74,16 +74,16 @@ class ReadSponsorship:
 
 async def has_rules(ledger: LedgerClient) -> bool:
     upgrade = await ledger.find(UPGRADE)
-    return upgrade is not None and upgrade.version >= UNATTENDED
+    return upgrade is not None and upgrade.version >= Rules.V7
 
 
 async def require_rules(ledger: LedgerClient) -> None:
     """Raise InputError if the ledger's rules are too old."""
     upgrade = await ledger.find(UPGRADE)
-    rules = 1 if upgrade is None else upgrade.version
-    if rules < UNATTENDED:
+    rules = Rules.V1 if upgrade is None else upgrade.version
+    if rules < Rules.V7:
         raise InputError(
-            f"this needs ledger rules {UNATTENDED}, but the ledger uses rules {rules}", hint="see: dds ledger status"
+            f"this needs ledger rules {Rules.V7}, but the ledger uses rules {rules}", hint="see: dds ledger status"
         )
 
 

@@ -20,8 +20,8 @@ from dds.client.objects.stored_until import is_estimate, until_text
 from dds.client.payment.books import read_books
 from dds.client.results import ContentStat
 from dds.ledger.records import UPGRADE, Upgrade
-from dds.ledger.scans import SEALED
 from dds.ledger.seals import sealed_stripes
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
@@ -95,7 +95,7 @@ def _class_now(stat: ContentStat, books: Books) -> str:
 
 async def _sealed(ledger: LedgerClient, books: Books, needs: Mapping[SegmentID, int]) -> str | None:
     found = {each: sealed_stripes(segment) & needs[each] for each in needs if (segment := books.segments.get(each))}
-    if not any(found.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < SEALED:
+    if not any(found.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V5:
         return None
     return "all" if found == needs else "partly"
 

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from dds.erasure.geometry import built_in_contracts
-from dds.ledger.params import ROOMS
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -23,6 +22,7 @@ from dds.ledger.records import (
     contract_id,
 )
 from dds.ledger.rules.rates import is_rated, told_in_epochs
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
@@ -80,7 +80,7 @@ async def read_books(
 
 
 def has_budgets(upgrade: Upgrade | None) -> bool:
-    return upgrade is not None and upgrade.version >= ROOMS
+    return upgrade is not None and upgrade.version >= Rules.V8
 
 
 async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[bytes, Contract]) -> Budget | None:

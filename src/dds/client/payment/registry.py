@@ -9,10 +9,11 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from dds.erasure.geometry import WIDE_LADDER, Geometry
-from dds.ledger.params import ROOMS, Params
+from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
 from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.standing import is_gone, is_offline, is_suspended
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
 from dds.placement.sizing import nodes_for_wide
@@ -70,7 +71,7 @@ async def count_established(ledger: LedgerClient, chain: Chain, params: Params, 
         page = await ledger.find_many([(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)])
         for node, standing in zip(page[::2], page[1::2], strict=True):
             if node is not None and (node.genesis or node.registered_epoch + params.vetted_epochs <= chain.epoch):
-                count += _stores(node, SSN) and _is_available(node, standing or Standing(), chain, params, ROOMS)
+                count += _stores(node, SSN) and _is_available(node, standing or Standing(), chain, params, Rules.V8)
         if count >= enough:
             break
     return count

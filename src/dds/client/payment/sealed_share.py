@@ -12,7 +12,8 @@ from dds.client.payment.put_terms import PutTerms
 from dds.client.payment.stored_share import Share
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, SEGMENTS, UPGRADE, Upgrade
-from dds.ledger.seals import ON_REQUEST, first_term_price, seal_cost
+from dds.ledger.seals import first_term_price, seal_cost
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
 from dds.primitives.errors import InputError, UnavailableError
@@ -26,8 +27,8 @@ ROUNDED_UNITS: Final = 2  # base units: both the rent and a sponsor's fractional
 async def require_seals(ledger: LedgerClient) -> None:
     """Raise InputError if the ledger's rules do not support sealing on request."""
     rules = (await ledger.find(UPGRADE) or Upgrade()).version
-    if rules < ON_REQUEST:
-        message = f"sealing on request requires rules {ON_REQUEST} or later, but this ledger uses rules {rules}"
+    if rules < Rules.V6:
+        message = f"sealing on request requires rules {Rules.V6} or later, but this ledger uses rules {rules}"
         raise InputError(message, hint="omit --sealed; 'dds ledger status' shows when new rules take effect")
 
 

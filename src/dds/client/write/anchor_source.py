@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from dds.content.anchors import anchor_blocks, anchor_bytes, find_anchor
 from dds.content.block import Built
 from dds.content.builder import Sink
-from dds.ledger.params import ROOMS
 from dds.ledger.records import UPGRADE
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.storage.trees.source import BuiltTree
 from dds.wire.rooms import Room
@@ -38,7 +38,7 @@ async def has_rooms(ledger: LedgerClient | None) -> bool:
     """
     if ledger is None:
         return False
-    if ledger.upgrade.version >= ROOMS:
+    if ledger.upgrade.version >= Rules.V8:
         return True
     upgrade = await ledger.find(UPGRADE)
-    return upgrade is not None and upgrade.version >= ROOMS
+    return upgrade is not None and upgrade.version >= Rules.V8

@@ -21,7 +21,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.segment_builder import ClosedSegment
-from dds.placement.draw import Draw, Rules, draw
+from dds.placement.draw import Draw, SpreadLimits, draw
 from dds.placement.roles import too_few
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -94,7 +94,7 @@ class Placing:
     def _draw(self, wanted: Wanted, note: UploadNote | None, taken: Collection[NodeID]) -> tuple[Draw, UploadNote | None]:
         """Where nobody pays; with the note of a broken run whose nodes are all still there."""
         free = [each for each in self.network.candidates(wanted.class_name) if each.node_id not in taken]
-        rules = Rules.for_loss_tolerance(wanted.m)
+        rules = SpreadLimits.for_loss_tolerance(wanted.m)
         seed = tagged_hash(b"dds/candidates/v1", self.network.key.public, os.urandom(32))
         if note is not None and len(note.nodes) == wanted.width:
             there = set(self.network.known_nodes()).difference(taken)

@@ -36,6 +36,7 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.records import Segment as LedgerSegment
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
@@ -144,7 +145,7 @@ class StoredSegments:
             if entry is None:
                 return Stored((), width, 0, "is not registered on the ledger", is_ended=True)
             nodes = tuple(self._node_ids[number] for number in _assigned(entry) if number in self._node_ids)
-            unpaid = self._why_unpaid(entry, chain, paying, params.sponsors_limit(upgrade.version if upgrade else 1))
+            unpaid = self._why_unpaid(entry, chain, paying, params.sponsors_limit(upgrade.version if upgrade else Rules.V1))
             return Stored(nodes, len(entry.assignments), len(nodes), unpaid, entry)
 
         return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}

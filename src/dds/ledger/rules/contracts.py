@@ -13,8 +13,8 @@ from dds.ledger.money import credit, debit
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
 from dds.ledger.rules.endowments import give_back
 from dds.ledger.rules.funding import find_contract, living_contract, own_contract, require_escrow
-from dds.ledger.rules.rates import RATED
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens
 from dds.primitives.units import N_MAX
 from dds.wire.ledger import CancelContract, OpenContract, SetContract, SetRenewing, TopUp, Tx, WithdrawEscrow
@@ -28,7 +28,7 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
     if old is not None:
         require(old.cancelled_epoch >= 0, "contract-exists", f"a contract for class {body.class_name} already exists")
         endowment = state.find(ENDOWMENTS, identifier)
-        is_endowed = state.rules >= RATED and endowment is not None and endowment.pool > 0  # what it keeps goes on beside
+        is_endowed = state.rules >= Rules.V2 and endowment is not None and endowment.pool > 0  # what it keeps goes on beside
         require(
             (old.segments == 0 or is_endowed) and old.reserved == 0,
             "contract-in-use",
@@ -48,7 +48,7 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
         segments=old.segments if old else 0,
         rent_bytes=old.rent_bytes if old else 0,
         swept=old.swept if old else 0,
-        renews=state.rules >= RATED,
+        renews=state.rules >= Rules.V2,
     )
     state.put(CONTRACTS, identifier, opened)
     state.emit("contract-opened", contract=identifier, detail=body.class_name)
@@ -66,9 +66,9 @@ def set_renewing(state: State, tx: Tx, body: SetRenewing) -> None:
     """Whether what the contract sponsors is renewed when its paid time is over."""
     contract = own_contract(state, body.contract, tx.sender)
     require(
-        state.rules >= RATED,
+        state.rules >= Rules.V2,
         "rules-to-come",
-        f"automatic renewal requires rules {RATED}, but the ledger uses rules {state.rules}",
+        f"automatic renewal requires rules {Rules.V2}, but the ledger uses rules {state.rules}",
     )
     state.put(CONTRACTS, body.contract, replace(contract, renews=body.renews))
     state.emit("contract-changed", contract=body.contract, detail="renews itself" if body.renews else "does not renew itself")

@@ -15,13 +15,13 @@ from dataclasses import replace as replace_fields
 from typing import Final
 
 from dds.ledger.faults import Refused
-from dds.ledger.params import ROOMS
-from dds.ledger.rules.roster import EVERYBODY_MAX, SINCE_RULES, deal, least_limit, regions_listed, shares_ppm
+from dds.ledger.rules.roster import EVERYBODY_MAX, deal, least_limit, regions_listed, shares_ppm
 from dds.ledger.rules.standing import is_vetted
 from dds.ledger.rules.weights import Screened, Wanted, candidate_of, refusal, screen
 from dds.ledger.rules.witnesses import beacon_of
 from dds.ledger.state import State
-from dds.placement.draw import SPARES, Candidate, Draw, Rules, draw, spares_for
+from dds.ledger.versions import Rules
+from dds.placement.draw import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for
 from dds.placement.explain import Drawing, LeftOut, Reason, count_left_out
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
@@ -64,7 +64,7 @@ class Draws:
         """
         state = self._state
         seed = tagged_hash(SEED_TAG, beacon_of(state, state.epoch), identifier)
-        if state.rules >= SINCE_RULES and state.chain.nodes > EVERYBODY_MAX:
+        if state.rules >= Rules.V2 and state.chain.nodes > EVERYBODY_MAX:
             dealt = self._among_dealt(count, loss_tolerance, seed)
             if dealt is not None:
                 return dealt
@@ -84,7 +84,7 @@ class Draws:
                 yield NodeID(node.node_id)
 
     def _spares(self, count: int) -> int:
-        return spares_for(count) if self._state.rules >= ROOMS else SPARES
+        return spares_for(count) if self._state.rules >= Rules.V8 else SPARES
 
     # -- among everybody ------------------------------------------------------------------------------------------------------
 
@@ -93,7 +93,7 @@ class Draws:
         pool, role = self._cheapest_first(screened.candidates, count, seed), self._wanted.role
         try:
             found = draw(
-                pool, count, Rules.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
+                pool, count, SpreadLimits.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
             )
         except NotEnoughNodes:
             others = count_left_out(screened.left_out)
@@ -126,7 +126,7 @@ class Draws:
         """None: they do not do."""
         spares, role = self._spares(count), self._wanted.role
         words = WORDS_A_SEAT * (count + spares)
-        regions, rules = regions_listed(self._state, role), Rules.for_loss_tolerance(loss_tolerance)
+        regions, rules = regions_listed(self._state, role), SpreadLimits.for_loss_tolerance(loss_tolerance)
         for dealt in (words, words * MORE_WORDS):
             pool, unvetted = self._fitting(deal(self._state, role, tagged_hash(DEAL_TAG, seed), dealt))
             if len(pool) >= count + spares:

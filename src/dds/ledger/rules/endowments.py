@@ -17,12 +17,13 @@ from dds.ledger.money import debit
 from dds.ledger.params import EPOCHS_PER_YEAR, RATE_DIVISOR, Params
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Endowment
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.errors import InputError
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import Endow, SpendEndowment, Tx
 
-BY_ITSELF: Final = 2  # the first rules under which a pool renews content by itself (renewal.py)
+BY_ITSELF: Final = Rules.V2  # released name
 YEAR_PPM: Final = EPOCHS_PER_YEAR * MILLION
 FRACTION_BITS: Final = 192  # of fixed-point numbers: errors stay far below a base unit for any pool and pause
 
@@ -116,7 +117,7 @@ def spend_endowment(state: State, tx: Tx, body: SpendEndowment) -> None:
     """An epoch that allows nothing is over all the same: what was not needed then is not caught up later."""
     _living_contract(state, body.contract)
     require(
-        state.rules < BY_ITSELF,
+        state.rules < Rules.V2,
         "pays-by-itself",
         "the endowment pays automatically when the escrow cannot; there is nothing to move",
     )
@@ -137,7 +138,7 @@ def spend_due(state: State, contract_id: bytes) -> None:
     To be called before a contract's `rent_bytes` change, so that each epoch is spent for at its own cost.
     """
     endowment = state.find(ENDOWMENTS, contract_id)
-    if endowment is None or endowment.spent_through >= state.epoch or state.rules >= BY_ITSELF:
+    if endowment is None or endowment.spent_through >= state.epoch or state.rules >= Rules.V2:
         return
     contract = state.get(CONTRACTS, contract_id, "no-such-contract", "contract")
     if contract.cancelled_epoch >= 0:

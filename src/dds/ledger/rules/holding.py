@@ -30,25 +30,15 @@ from dds.ledger.records import (
 from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored
 from dds.ledger.rules.gaps import return_aid
-from dds.ledger.rules.losses import MENDED, end_unneeded, is_remembered, remember, see_answers
-from dds.ledger.rules.rates import (
-    RATED,
-    begin_rate,
-    charge,
-    charge_open_epochs,
-    due_key,
-    is_rated,
-    keep,
-    pay_part,
-    rent_of,
-)
+from dds.ledger.rules.losses import end_unneeded, is_remembered, remember, see_answers
+from dds.ledger.rules.rates import begin_rate, charge, charge_open_epochs, due_key, is_rated, keep, pay_part, rent_of
 from dds.ledger.rules.renewal import go_on, is_pools_alone
 from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
-from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.seals import following_sponsors
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens, share_ppm
 
 FREED = Assignment()
@@ -69,7 +59,7 @@ def touch(state: State, segment_id: bytes) -> Segment:
         segment = _free_if_due(state, segment_id, segment, index)
     segment = see_answers(state, segment_id, segment)
     segment = _end_sponsors(state, segment_id, segment)
-    if state.rules >= RATED and not is_rated(segment):
+    if state.rules >= Rules.V2 and not is_rated(segment):
         segment = begin_rate(state, segment)
     return segment if segment == before else keep(state, segment_id, segment)
 
@@ -199,7 +189,7 @@ def is_absent(state: State, holder: Assignment) -> bool:
 
 def could_have_passed(state: State, holder: Assignment) -> bool:
     """Whether epochs are closed in which it could be asked for what it holds: what it missed before says nothing of that."""
-    return state.rules < MENDED or holder.first_epoch + 1 < closed_before(state)
+    return state.rules < Rules.V3 or holder.first_epoch + 1 < closed_before(state)
 
 
 def promise(state: State, number: int, count: int, size: int) -> None:
@@ -350,7 +340,7 @@ def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:
         (go_on(state, segment_id, segment, entry) or entry) if entry.end_epoch <= segment.charged else entry
         for entry in segment.sponsors
     )
-    if state.rules >= UNATTENDED and sponsors != segment.sponsors:
+    if state.rules >= Rules.V7 and sponsors != segment.sponsors:
         segment = replace(segment, price=state.chain.lane(segment.role).price)
     return replace(segment, sponsors=sponsors)
 

@@ -24,16 +24,17 @@ from dds.ledger.rules.rates import is_rated, rent_of
 from dds.ledger.rules.standing import passes_in, standing_of
 from dds.ledger.state import State
 from dds.ledger.turns import repairer
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, share_ppm
 
-MENDED: Final = 3  # the first rules under which segments are repaired and handed over
+MENDED: Final = Rules.V3  # released name
 SHOWN: Final = "it is back, and has shown it"
 ANSWERED_AFTER: Final = 3  # epochs that count: the present one, the next in which it is asked, and one more to report on that
 
 
 def is_remembered(state: State, segment: Segment, assignment: Assignment, slash_ppm: int) -> bool:
     """Whether a holder that is let go with such a slash leaves something behind. What rules 1 keep has no place for it."""
-    return state.rules >= MENDED and is_rated(segment) and assignment.state == Holding.ACTIVE and slash_ppm > 0
+    return state.rules >= Rules.V3 and is_rated(segment) and assignment.state == Holding.ACTIVE and slash_ppm > 0
 
 
 def remember(

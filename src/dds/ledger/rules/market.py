@@ -21,10 +21,11 @@ from typing import Final
 import msgspec
 
 from dds.erasure.geometry import ARCHIVE, STANDARD
-from dds.ledger.params import RATE_DIVISOR, ROOMS, Params
+from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import LANES, OPERATORS, Lane, Node, NodeStatus, Operator
 from dds.ledger.rules.standing import is_offline, is_suspended
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, SSN, STORAGE_ROLES
 from dds.primitives.money import AMOUNT_MAX, MILLION, mul_div_ceil, share_ppm
 from dds.primitives.units import MIB
@@ -159,7 +160,7 @@ def ceiling(reference: int, params: Params) -> int:
 def wide_ask_max(lane: Lane, params: Params, rules: int) -> int:
     """The highest ask that is selected for a wide segment. The price itself makes sure of only `WIDTHS` nodes: if it included
     50 of 70, the dearest third of the nodes could set it."""
-    if rules < ROOMS:
+    if rules < Rules.V8:
         return lane.price
     return max(lane.price, min(lane.price * WIDE_ASK_MULTIPLE, ceiling(lane.reference, params)))
 

@@ -16,10 +16,11 @@ from msgspec.structs import replace
 from dds.ledger.records import Segment
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 
-SINCE_RULES: Final = 4
-LOSERS_SINCE_RULES: Final = 6
+SINCE_RULES: Final = Rules.V4  # released name
+LOSERS_SINCE_RULES: Final = Rules.V6  # released name
 REMEMBERED_MAX: Final = 32  # nodes a segment
 
 
@@ -31,7 +32,7 @@ def without_the_absent(
     Who only missed an audit may be back, so no spread rule bends to avoid it. For who did not come one does: a fragment in a
     crowded region is better than none.
     """
-    if state.rules < SINCE_RULES:
+    if state.rules < Rules.V4:
         return first
     numbers = {each.node_id: number for each in first.pool if (number := state.node_number(each.node_id)) is not None}
     pool, chosen = set(numbers.values()), {numbers[each] for each in first.found.chosen}
@@ -49,12 +50,12 @@ def without_the_absent(
 
 def has_tried_all(state: State, segment: Segment, drawing: Drawing) -> bool:
     """Whether passing over had to come back to somebody who was drawn in vain: then those who lost an index have a turn."""
-    return state.rules >= LOSERS_SINCE_RULES and any(state.node_number(each) in segment.drawn for each in drawing.found.chosen)
+    return state.rules >= Rules.V6 and any(state.node_number(each) in segment.drawn for each in drawing.found.chosen)
 
 
 def with_drawn(state: State, segment: Segment, numbers: Sequence[int]) -> Segment:
     """These were drawn now; who comes is forgotten then (holding.py)."""
-    if state.rules < SINCE_RULES:
+    if state.rules < Rules.V4:
         return segment
     earlier = (number for number in segment.drawn if number not in numbers)
     return replace(segment, drawn=(*earlier, *numbers)[-REMEMBERED_MAX:])

@@ -39,10 +39,11 @@ from dds.ledger.rent import subsidy
 from dds.ledger.rules.gaps import covered, funded, parts, price_for
 from dds.ledger.rules.settlement import UNIT, closed_before
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 from dds.wire.ledger import CollectPay, Tx
 
-RATED: Final = 2  # the first rules under which rent is paid so
+RATED: Final = Rules.V2  # released name
 
 
 def is_rated(segment: Segment) -> bool:

@@ -41,7 +41,7 @@ from dds.ledger.rules.standing import is_gone
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
 from dds.ledger.state import State
-from dds.placement.draw import RULES, Rules
+from dds.placement.draw import RULES, SpreadLimits
 from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role
 from dds.primitives.units import N_MAX
@@ -145,7 +145,7 @@ def _require_readable(segment: Segment) -> None:
 def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int], list[str]]:
     """The spread rules, relaxed as far as a draw has to relax them today, and in words where that is so."""
     m, width = segment.loss_tolerance, len(segment.assignments)
-    rules = Rules.for_loss_tolerance(m)
+    rules = SpreadLimits.for_loss_tolerance(m)
     limits = {"subnet": rules.per_subnet, "operator": rules.per_operator, "region": rules.per_region}
     draws = Draws(state, Wanted(segment.role, rent.stripes_bytes(segment.stripes, 0), segment.price, 1))
     for count in (width, signers):

@@ -19,9 +19,8 @@ from dds.ledger.rules.holding import end_encoding, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.reservations import find_reservation
 from dds.ledger.rules.segments import assign, begin_segment, check_entry
-from dds.ledger.rules.upgrade import ROOMS, UNATTENDED
-from dds.ledger.scans import SEALED
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.wire.ledger import Reencode, SegmentEntry, Tx
 
@@ -45,7 +44,7 @@ def reencode(state: State, tx: Tx, body: Reencode) -> None:
 
 def former_of(state: State, old: Segment) -> Former:
     """What the present epoch's challenges need of an encoding that ends."""
-    role = old.role if state.rules >= SEALED else ""
+    role = old.role if state.rules >= Rules.V5 else ""
     return Former(old.segment_root, old.stripes, old.registered_epoch, role, old.seals, old.room)
 
 
@@ -62,8 +61,8 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes)
         "the segment cannot be re-encoded: another publisher also pays for it",
     )
     contract = find_contract(state, target)
-    was_moved = state.rules >= UNATTENDED and old.role != storage_role(contract.class_name)  # by tiering
-    was_moved |= state.rules >= ROOMS and old.former is not None and old.loss_tolerance > contract.m  # by widening
+    was_moved = state.rules >= Rules.V7 and old.role != storage_role(contract.class_name)  # by tiering
+    was_moved |= state.rules >= Rules.V8 and old.former is not None and old.loss_tolerance > contract.m  # by widening
     require(
         was_moved or all(entry.contract != target for entry in old.sponsors),
         "same-contract",

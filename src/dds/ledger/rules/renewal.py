@@ -13,12 +13,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
-from dds.ledger.params import RATE_DIVISOR, UNATTENDED
+from dds.ledger.params import RATE_DIVISOR
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.funding import Paid, book_rent, cost_of, pay_rent
 from dds.ledger.rules.rates import calm_price, pay_part
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 
 SPREAD: Final = 8  # what was put on one day is renewed over the eighth part of a term
 
@@ -77,7 +78,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     state.emit("endowment", amount=cost.total, contract=entry.contract, segment=segment_id, detail="for a renewal")
     paid = book_rent(state, entry.contract, cost, segment_id, is_told=False)
     longer = _longer(state, segment_id, segment, own, paid, epochs, price)
-    return replace(longer, from_pool=own.pool_money + paid.prepaid + paid.reserve) if state.rules >= UNATTENDED else longer
+    return replace(longer, from_pool=own.pool_money + paid.prepaid + paid.reserve) if state.rules >= Rules.V7 else longer
 
 
 def _budgeted(

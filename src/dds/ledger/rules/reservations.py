@@ -32,13 +32,13 @@ from dds.ledger.rules.funding import find_contract, own_contract, require_escrow
 from dds.ledger.rules.gaps import asks_above, with_asks
 from dds.ledger.rules.holding import AWAY, is_absent, promise, release, touch_living
 from dds.ledger.rules.market import ceiling, wide_ask_max
-from dds.ledger.rules.passing_over import SINCE_RULES, has_tried_all, with_drawn, without_the_absent
+from dds.ledger.rules.passing_over import has_tried_all, with_drawn, without_the_absent
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.standing import is_vetted, standing_of
-from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.draw import Draw
 from dds.placement.explain import Drawing
 from dds.placement.roles import storage_role
@@ -230,7 +230,7 @@ def draw_anew(
     bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
     chosen = numbers_of(state, drawing.found.chosen)
     segment = with_drawn(state, replace(segment, redraws=number), chosen)
-    if state.rules >= UNATTENDED:
+    if state.rules >= Rules.V7:
         segment = with_asks(state, segment, chosen)
     pending = {}
     for index, drawn in zip(indices, chosen, strict=True):
@@ -245,7 +245,7 @@ def _prices(state: State, segment: Segment) -> list[int]:
 
     Rules 7: the market's price only makes sure of as many nodes as one segment has, and those may all hold this one already.
     """
-    if state.rules < UNATTENDED:
+    if state.rules < Rules.V7:
         return [segment.price]
     lane = state.chain.lane(segment.role)
     return sorted({max(segment.price, price) for price in (lane.price, ceiling(lane.reference, state.params))})
@@ -314,7 +314,7 @@ def _newcomers(
         role=segment.role,
         fragment_bytes=max(rent.stripes_bytes(segment.stripes, index, segment.released) for index in indices),
         price=price,
-        term_epochs=1 if state.rules >= SINCE_RULES else paid_epochs,
+        term_epochs=1 if state.rules >= Rules.V4 else paid_epochs,
     )
     return Draws(state, wanted, holders, barred, explained=explained)
 

@@ -22,13 +22,14 @@ from dds.ledger.records import LANES, ROSTERS, Node, NodeStatus, Roster
 from dds.ledger.rules.standing import is_offline, is_suspended
 from dds.ledger.rules.weights import bond_needs, weigh
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.draw import RULES, Regions, regions_of
 from dds.primitives.hashing import xof_integers
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 from dds.primitives.units import N_MAX
 
-SINCE_RULES: Final = 2
+SINCE_RULES: Final = Rules.V2  # released name
 EVERYBODY_MAX: Final = 256  # nodes: in a smaller network a draw looks at all of them, for that is as cheap
 PAGE_NODES: Final = 512
 REGIONS_MAX: Final = 256  # that a roster knows; in so many others a segment is spread without an aim
@@ -36,7 +37,7 @@ REGIONS_MAX: Final = 256  # that a roster knows; in so many others a segment is 
 
 def prepare(state: State, _ending: int, beginning: int) -> None:
     """Epoch step: the rosters of the epoch that begins. Prices are those of that epoch already."""
-    if state.rules < SINCE_RULES or state.chain.nodes <= EVERYBODY_MAX:
+    if state.rules < Rules.V2 or state.chain.nodes <= EVERYBODY_MAX:
         return
     params, needs = state.params, bond_needs(state)
     for role in LANES:

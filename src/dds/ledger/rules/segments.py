@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.params import ROOMS
 from dds.ledger.records import (
     SEGMENTS,
     Assignment,
@@ -30,11 +29,12 @@ from dds.ledger.records import (
 from dds.ledger.rules.funding import count_sponsored, own_contract, pay_rent
 from dds.ledger.rules.holding import FREED, hold, promise, release, take_over, touch_living
 from dds.ledger.rules.losses import settle_repair
-from dds.ledger.rules.rates import RATED, keep, rent_of
+from dds.ledger.rules.rates import keep, rent_of
 from dds.ledger.rules.reservations import close_reservation, find_reservation
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError
 from dds.primitives.units import STRIPES_PER_SEGMENT_MAX
@@ -103,7 +103,7 @@ def paid_segment(state: State, entry: SegmentEntry, reservation: Reservation, co
     total = rent.sponsored_bytes(entry.stripes, sponsored)
     paid = pay_rent(state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id)
     count_sponsored(state, reservation.contract, 1, total)
-    rated = state.rules >= RATED
+    rated = state.rules >= Rules.V2
     begins = (rent_of(state).clock if rated else state.epoch) + 1
     sponsor = SponsorEntry(
         contract=reservation.contract,
@@ -205,7 +205,7 @@ def receipt_of(state: State, raw: bytes) -> Receipt:
         receipt = open_receipt(raw, plain_name(state.chain.network))
     except DDSError as error:
         raise Refused("bad-receipt", f"invalid receipt: {error}") from None
-    is_known = state.rules >= ROOMS or room_named(receipt.contract) is None
+    is_known = state.rules >= Rules.V8 or room_named(receipt.contract) is None
     require(is_known, "bad-receipt", "invalid receipt: a receipt has malformed fields")
     return receipt
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.params import UNATTENDED
 from dds.ledger.records import ENDOWMENTS, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import count_sponsored, find_contract, living_contract, own_contract, pay_rent, require_price
@@ -19,6 +18,7 @@ from dds.ledger.rules.holding import touch, touch_living
 from dds.ledger.rules.rates import is_rated, keep
 from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens
 from dds.wire.ledger import EPOCH_MAX, ExtendSegments, Settle, Sponsor, Tx, Unsponsor
 
@@ -95,7 +95,7 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
         segment, at = sponsored(state, body.contract, segment_id)
         entry = segment.sponsors[at]
         require(  # its prepaid rent would make this free, and the escrow would then renew it
-            state.rules < UNATTENDED or entry.course != Course.LEAVING or contract.publisher == tx.sender,
+            state.rules < Rules.V7 or entry.course != Course.LEAVING or contract.publisher == tx.sender,
             "not-the-publisher",
             "only the publisher can extend a sponsorship that it has ended",
         )

@@ -17,6 +17,7 @@ from dds.ledger.params import Params
 from dds.ledger.records import RUNS_MAX, STANDINGS, Node, NodeStatus, Run, Standing, number_key
 from dds.ledger.rules.slashing import fault_node, take_for_miss
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 
 VERDICT: Final = 10**6  # what one verdict adds to a counter
@@ -107,7 +108,7 @@ def record_miss(state: State, number: int, epoch: int) -> None:
     state.put(STANDINGS, number_key(number), _judged(before, params, epoch, before.runs, missed_in_row=missed))
     reason = f"audit of epoch {epoch} missed, {missed} in a row"
     state.emit("withheld", node=number, detail=reason)
-    if state.rules >= 2:  # being away costs the pay of that time, and what it takes to replace it (reservations.py)
+    if state.rules >= Rules.V2:  # being away costs the pay of that time, and what it takes to replace it (reservations.py)
         if missed >= params.gone_epochs and state.node(number).status != NodeStatus.FAULTED:
             fault_node(state, number, params.loss_slash_ppm, f"gone for {missed} epochs", since=epoch + 1)
     elif missed >= params.down_epochs and state.node(number).status != NodeStatus.FAULTED:
@@ -118,7 +119,7 @@ def record_miss(state: State, number: int, epoch: int) -> None:
 
 def is_away(state: State, number: int) -> bool:
     """Whether others may take its place, though it may come back (rules 2)."""
-    return state.rules >= 2 and standing_of(state, number).missed_in_row >= state.params.down_epochs
+    return state.rules >= Rules.V2 and standing_of(state, number).missed_in_row >= state.params.down_epochs
 
 
 def forgive_misses(state: State, number: int) -> None:

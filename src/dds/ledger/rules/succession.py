@@ -17,7 +17,6 @@ from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
 from dds.ledger.danger import replaceable_at_once
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.params import ROOMS
 from dds.ledger.records import CONTRACTS, OPERATORS, Assignment, Holding, Node, NodeStatus, Segment, Successor
 from dds.ledger.rules.holding import could_have_passed, end_pending, hold, promise, touch_living
 from dds.ledger.rules.losses import ask, find
@@ -26,6 +25,7 @@ from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reservations import draw_anew
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.wire.ledger import HandOver, Loss, TakeUp, Tx
 
@@ -59,7 +59,7 @@ def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False
 
 
 def _urgent(state: State, segment: Segment) -> set[int]:
-    if state.rules < ROOMS:
+    if state.rules < Rules.V8:
         return set()
     held = {index: each.node for index, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE}
     return replaceable_at_once(segment, {index: standing_of(state, node).missed_in_row for index, node in held.items()})

@@ -14,11 +14,12 @@ from dds.ledger import money
 from dds.ledger.faults import require
 from dds.ledger.records import TRAFFIC, Traffic
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
 from dds.wire.ledger import AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, Tx, WitnessReport
 
-PRICED: Final = 2  # the first rules under which traffic has a price
+PRICED: Final = Rules.V2  # released name
 CROWDED: Final = "crowded"
 FREE: Final = (AcceptRules, CollectPay, Heartbeat, ReportLoss, SubmitEvidence, WitnessReport)
 
@@ -27,7 +28,7 @@ def price_of(state: State, tx: Tx) -> int:
     """In base units."""
     params, used = state.params, _used(state)
     crowded = used - params.traffic_free_bytes
-    if state.rules < PRICED or crowded <= 0 or isinstance(tx.body, FREE):
+    if state.rules < Rules.V2 or crowded <= 0 or isinstance(tx.body, FREE):
         return 0
     each = mul_div_ceil(params.traffic_price, crowded, max(1, params.traffic_free_bytes))
     return mul_div_ceil(tx.size, each, KIB)
@@ -43,7 +44,7 @@ def pay_for(state: State, tx: Tx) -> None:
     Raises:
         Refused: the account has too little.
     """
-    if state.rules < PRICED:
+    if state.rules < Rules.V2:
         return
     price = price_of(state, tx)
     has = money.balance(state, tx.sender)

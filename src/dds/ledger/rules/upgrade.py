@@ -18,19 +18,19 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
-from dds.ledger.params import ROOMS as ROOMS
-from dds.ledger.params import UNATTENDED as UNATTENDED
 from dds.ledger.records import EARNINGS, KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade, number_key
 from dds.ledger.rent import subsidy
 from dds.ledger.rules.standing import is_gone
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.errors import UnsupportedVersion
 from dds.primitives.money import MILLION
 from dds.wire.ledger import AcceptRules, Tx
 from dds.wire.seal import seal
 
-FIRST: Final = 1  # what every ledger made before there were others follows
-NEWEST: Final = ROOMS
+FIRST: Final = Rules.V1  # released name
+NEWEST: Final = max(Rules).value
+UNATTENDED: Final = Rules.V7  # released name
 
 
 def require_known(version: int) -> None:
@@ -135,21 +135,21 @@ def _resize_subsidies(state: State, _genesis: bytes) -> None:
     """Rules 7: another part of the fee backs subsidies, so the sum that is due each epoch changes."""
     earnings = state.find_all(EARNINGS, map(number_key, range(state.chain.nodes)))
     rates, params = [each.rate for each in earnings if each is not None], state.params
-    more = sum(subsidy(params, rate, UNATTENDED) - subsidy(params, rate, UNATTENDED - 1) for rate in rates)
+    more = sum(subsidy(params, rate, Rules.V7) - subsidy(params, rate, Rules.V6) for rate in rates)
     state.set_chain(subsidy_due=state.chain.subsidy_due + more)
 
 
 _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
-    2: _seal,
-    **dict.fromkeys(range(3, UNATTENDED), _nothing),
-    UNATTENDED: _resize_subsidies,
-    ROOMS: _nothing,
+    Rules.V2: _seal,
+    **dict.fromkeys(range(Rules.V3, Rules.V7), _nothing),
+    Rules.V7: _resize_subsidies,
+    Rules.V8: _nothing,
 }
 
 
 def begin_with(state: State, version: int, genesis: bytes) -> None:
     """A new ledger that follows rules `version` from its first epoch on."""
-    for newer in range(FIRST + 1, version + 1):
+    for newer in range(Rules.V1 + 1, version + 1):
         _CHANGES[newer](state, genesis)
-    if version > FIRST:
+    if version > Rules.V1:
         state.put(UPGRADE, b"", Upgrade(version))

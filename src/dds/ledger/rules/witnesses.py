@@ -35,14 +35,14 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.holding import end_due, release
 from dds.ledger.rules.presence import count_silence
-from dds.ledger.rules.rates import RATED, tick
+from dds.ledger.rules.rates import tick
 from dds.ledger.rules.seats import WITNESS_ROLE, count_absence, is_unseated, pay, reporters_of
 from dds.ledger.rules.serving import close_refusals
 from dds.ledger.rules.slashing import take_bond
 from dds.ledger.rules.standing import is_suspended, record_miss, record_passes, score_ppm
-from dds.ledger.rules.upgrade import UNATTENDED
 from dds.ledger.state import State
-from dds.placement.draw import WEIGHT_MAX, Candidate, Rules, draw
+from dds.ledger.versions import Rules
+from dds.placement.draw import WEIGHT_MAX, Candidate, SpreadLimits, draw
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION, mul_div_ceil
@@ -255,7 +255,7 @@ def _excuse(state: State, number: int, epoch: int) -> bool:
 
     An operator earns one excuse in `excused_epochs` and can save `EXCUSES_SAVED_MAX`, because honest outages come in clusters.
     """
-    if state.rules < UNATTENDED:
+    if state.rules < Rules.V7:
         return False
     operator, following = state.node(number).operator, _record(state, epoch + 1)
     if following is not None and number in reporters_of(following):
@@ -291,7 +291,7 @@ def _close(state: State, epoch: int) -> None:
         return
     needed = quorum(state.params, len(record.committee))
     reports = record.reported.bit_count()
-    if state.rules >= UNATTENDED:
+    if state.rules >= Rules.V7:
         close_refusals(state, epoch, record, is_judged=reports >= max(1, needed))
     if not record.reported:  # nothing was said of it: nothing to keep
         state.delete(EPOCHS, number_key(epoch))
@@ -301,9 +301,9 @@ def _close(state: State, epoch: int) -> None:
         state.emit("epoch-unknown", detail=detail)
     else:
         _judge(state, epoch, record, needed)
-        if state.rules >= RATED:
+        if state.rules >= Rules.V2:
             end_due(state, tick(state))
-    if state.rules >= UNATTENDED:
+    if state.rules >= Rules.V7:
         count_absence(state, record)
     state.put(EPOCHS, number_key(epoch), replace(record, passes=b"", losses=()))
 
@@ -325,7 +325,7 @@ def _judge(state: State, epoch: int, record: EpochRecord, needed: int) -> None:
             state.emit("withheld", node=number, detail=detail)
         else:
             record_miss(state, number, epoch)
-    if state.rules >= UNATTENDED:
+    if state.rules >= Rules.V7:
         reporters = reporters_of(record)
         heard = {*passes, *disputed, *(each for each in reporters if not was_audited(record, each))}
         count_silence(state, heard, record.node_count)
@@ -337,7 +337,7 @@ def _disputed(state: State, record: EpochRecord, numbers: list[int], needed: int
 
     Otherwise a third of the witnesses, cut off from the nodes, would have every node replaced and slashed.
     """
-    if state.rules < UNATTENDED:
+    if state.rules < Rules.V7:
         return set()
     reports, majority = record.reported.bit_count(), min(needed, len(record.committee) // 2 + 1)
     return {number for number in numbers if reports - record.passes[number] < majority}
@@ -361,7 +361,7 @@ def open_epoch(state: State, ending: int, beginning: int) -> None:
 
 def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
     """One witness an operator, weighed by bond and squared score, drawn without replacement."""
-    has_seats = state.rules >= UNATTENDED  # older rules must not read them: their evidence files have no such entries
+    has_seats = state.rules >= Rules.V7  # older rules must not read them: their evidence files have no such entries
     weights = _fit_witnesses(state, epoch, with_unseated=not has_seats) or _fit_witnesses(state, epoch, with_unseated=True)
     surplus = max(0, max((weight for _, weight in weights.values()), default=0).bit_length() - (WEIGHT_MAX.bit_length() - 1))
     pool = [
@@ -369,7 +369,7 @@ def _draw_committee(state: State, epoch: int, beacon: bytes) -> tuple[int, ...]:
         for operator, (number, weight) in weights.items()
     ]
     seats = min(len(pool), state.params.committee_max)
-    free = Rules(per_region=max(1, seats), per_operator=1, per_subnet=max(1, seats))
+    free = SpreadLimits(per_region=max(1, seats), per_operator=1, per_subnet=max(1, seats))
     drawn = draw(pool, seats, free, tagged_hash(_COMMITTEE_TAG, beacon), spares=0)
     return tuple(int.from_bytes(seat, "big") for seat in drawn.chosen)
 

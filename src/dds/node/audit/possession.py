@@ -18,8 +18,7 @@ from functools import partial
 from typing import Final
 
 from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, UPGRADE, number_key
-from dds.ledger.rules.upgrade import UNATTENDED
-from dds.ledger.seals import ON_REQUEST
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.audit.recheck import Rechecker
 from dds.primitives.errors import DDSError, PeerUnreachable
@@ -85,7 +84,7 @@ class Possession:
         if not scanned:
             return
         upgrade, params, record = await self._ledger.find_many([(UPGRADE, b""), (PARAMS, b""), (EPOCHS, number_key(epoch))])
-        if upgrade is None or upgrade.version < ON_REQUEST or record is None:
+        if upgrade is None or upgrade.version < Rules.V6 or record is None:
             return
         drawn = drawn_segments(record.beacon, scanned)
         entries = zip(drawn, await self._ledger.find_many([(SEGMENTS, each) for each in drawn]), strict=True)
@@ -98,7 +97,7 @@ class Possession:
                 index: NodeID(node.node_id) for index, node in zip(folding.holders, nodes, strict=True) if node is not None
             }
             holders = {index: node for index, node in known.items() if self._can_dial(node)}
-            asking = _Asking(folding, holders, timeout_s, secrets.token_bytes(ID_BYTES), upgrade.version >= UNATTENDED)
+            asking = _Asking(folding, holders, timeout_s, secrets.token_bytes(ID_BYTES), upgrade.version >= Rules.V7)
             await gather_all([self._fold(asking, index) for index in holders])
             doubts = doubted(record.beacon, folding, asking.folds)
             self._shares.add(len(doubts), "doubted")

@@ -19,7 +19,7 @@ from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
 from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, UPGRADE, number_key
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Job, Part
 from dds.primitives.errors import DDSError, LocalError, PeerRefused, PeerUnreachable, UnavailableError
@@ -94,7 +94,7 @@ class Prober(Part):
     async def _watch(self, epoch: int, period_epochs: int | None) -> None:
         keys = (EPOCHS, number_key(epoch)), (REFUSALS, number_key(max(0, epoch - 1))), (NUMBERS, self._key.public)
         record, said, own, upgrade = await self._ledger.find_many([*keys, (UPGRADE, b"")])
-        if upgrade is None or upgrade.version < UNATTENDED or record is None or own is None:
+        if upgrade is None or upgrade.version < Rules.V7 or record is None or own is None:
             return
         self._suspects.hear([] if said is None else [number for number, _ in said.votes], epoch)
         numbers = range(record.node_count) if own.number in record.committee else ()

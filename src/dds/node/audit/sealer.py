@@ -15,8 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
-from dds.ledger.scans import SEALED
 from dds.ledger.seals import seals_of
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.service import own_encoding
@@ -84,7 +84,7 @@ class Sealer(Part):
         """
         held, self._held = self._held, {}
         upgrade, chain, params = await self._ledger.find_many([(UPGRADE, b""), (CHAIN, b""), (PARAMS, b"")])
-        if upgrade is None or upgrade.version < SEALED:
+        if upgrade is None or upgrade.version < Rules.V5:
             return
         loop = asyncio.get_running_loop()
         asked_s = loop.time()

@@ -18,7 +18,7 @@ from typing import Final
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Node, NodeStatus, Upgrade
 from dds.ledger.requirements import capacity_least
-from dds.ledger.rules.losses import MENDED
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
 from dds.node.exit.handover import HandingOver
@@ -109,8 +109,8 @@ class PaidExit(GracefulExit):
         """
         (found,) = await self._ledger.find_many([(UPGRADE, b"")])
         version = (found or Upgrade()).version
-        if version < MENDED:
-            raise UnavailableError(f"the ledger uses rules {version}; handing over shares requires rules {MENDED} or later")
+        if version < Rules.V3:
+            raise UnavailableError(f"the ledger uses rules {version}; handing over shares requires rules {Rules.V3} or later")
 
     async def _close(self, node: Node, params: Params) -> None:
         """Nothing new is drawn for it from now on; what it offered is noted first."""

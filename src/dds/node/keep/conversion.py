@@ -14,8 +14,8 @@ from typing import Final
 
 from dds.content.anchors import is_anchor_of
 from dds.ledger import rent
-from dds.ledger.params import ROOMS
 from dds.ledger.records import CHAIN, NUMBERS, UPGRADE, Holding, Segment, room_of
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Job, Part
@@ -81,7 +81,7 @@ class Conversion(Part):
         if not anchors:
             return
         chain, upgrade, own = await self._ledger.find_many([(CHAIN, b""), (UPGRADE, b""), (NUMBERS, self._key.public)])
-        if upgrade is None or upgrade.version < ROOMS or own is None:
+        if upgrade is None or upgrade.version < Rules.V8 or own is None:
             return
         may_ask = True
         for segment_id, room in anchors.items():

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, NODES, NUMBERS, ROLLBACKS, UPGRADE, number_key, recovery_id
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.assignment_tracker import Verdicts
 from dds.node.keep.garbage_collector import GarbageCollector
@@ -132,7 +132,7 @@ class Recovery(Part):
     async def _report(self, rollback: Rollback) -> bool:
         """Whether the ledger has the report of this node's operator now."""
         upgrade, number = await self._ledger.find_many([(UPGRADE, b""), (NUMBERS, self._key.public)])
-        if upgrade is None or upgrade.version < UNATTENDED or number is None:
+        if upgrade is None or upgrade.version < Rules.V7 or number is None:
             return False
         (node,) = await self._ledger.find_many([(NODES, number_key(number.number))])
         (report,) = await self._ledger.find_many([(ROLLBACKS, node.operator)])

@@ -17,9 +17,10 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.ledger.params import UNATTENDED, Params
+from dds.ledger.params import Params
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
 from dds.ledger.rules.witnesses import quorum
+from dds.ledger.versions import Rules
 from dds.protocol.repair.health import Member, member_of
 from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, Policy, ppm
 
@@ -68,7 +69,7 @@ class Absences:
         doubtful = {each for each in holders if each in self._suspects or each in self.silent or each not in self.members}
         return sorted(doubtful | self._failed if self._silent_ppm(len(self._failed)) >= MASS_PPM else doubtful)
 
-    def learn(self, entries: NodeEntries, params: Params, rules: int = UNATTENDED) -> None:
+    def learn(self, entries: NodeEntries, params: Params, rules: int = Rules.V7) -> None:
         """The ledger's entries of all nodes that were `wanted`. `rules`: the version that it follows."""
         nodes = {number: node for number, (node, _) in entries.items() if node is not None}
         standings = {number: None if number in self._passed else standing for number, (_, standing) in entries.items()}

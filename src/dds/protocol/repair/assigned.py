@@ -15,14 +15,15 @@ from typing import Final, Protocol
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
 from dds.ledger.danger import is_endangered, needed_shape, replaceable_at_once
-from dds.ledger.params import ROOMS, Params
+from dds.ledger.params import Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, receipt_contract, room_of
+from dds.ledger.versions import Rules
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.repair.absence import NodeEntries
 from dds.wire.ledger import stripes_hash
 from dds.wire.rooms import room_terms
 
-AWAY_SINCE_RULES: Final = 2  # from these on the ledger lets others take the place of a node that has been offline for long
+AWAY_SINCE_RULES: Final = Rules.V2  # released name
 JUDGED_AFTER_EPOCHS: Final = 3  # from a holder's first paid epoch until a missed audit says anything about that share
 
 
@@ -82,14 +83,14 @@ def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Param
     missed = {number: 0 if standing is None else standing.missed_in_row for number, (_, standing) in nodes.items()}
     left = {index: each.expires_epoch - epoch for index, each in waits.items()}
     there, away = _live(held, nodes), dict[int, NodeID]()
-    if rules >= AWAY_SINCE_RULES:
+    if rules >= Rules.V2:
         away = {index: node for index, node in there.items() if missed[held[index].node] >= params.down_epochs}
         left |= {index: params.down_epochs - missed[each.node] for index, each in held.items() if index not in waits}
     active = {index: node for index, node in there.items() if index not in away}
     waits_ms = {index: epochs * params.epoch_ms for index, epochs in left.items()}
     known = Assigned(segment_id, entry, active, _live(waits, nodes), frozenset(), away, waits_ms)
     needed = {index for index in range(len(entry.assignments)) if rent.stripes_bytes(entry.stripes, index, entry.released) > 0}
-    silent = replaceable_at_once(entry, {index: missed[held[index].node] for index in there}) if rules >= ROOMS else set()
+    silent = replaceable_at_once(entry, {index: missed[held[index].node] for index in there}) if rules >= Rules.V8 else set()
     urgent = frozenset(index for index in silent & active.keys() if held[index].first_epoch + JUDGED_AFTER_EPOCHS <= epoch)
     return replace(known, free=frozenset(needed - known.active.keys() - known.pending.keys()), urgent=urgent)
 

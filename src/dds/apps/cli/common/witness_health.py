@@ -99,8 +99,8 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     """
     from dds.ledger.records import EPOCHS, UPGRADE, number_key
     from dds.ledger.rules.seats import EPOCH_STEPS, steps_of
-    from dds.ledger.rules.upgrade import UNATTENDED
     from dds.ledger.rules.witnesses import quorum
+    from dds.ledger.versions import Rules
 
     first = _last_closed(epoch).start
     epochs = range(epoch, max(0, first - 1), -1)
@@ -110,7 +110,7 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     reported = [record for record in records if record is not None and record.reported]
     is_judged = any(each.reported.bit_count() >= quorum(params, len(each.committee)) for each in reported)
     reports = max((each.reported.bit_count() for each in reported), default=0)
-    recovers = reports > 0 and upgrade is not None and upgrade.version >= UNATTENDED
+    recovers = reports > 0 and upgrade is not None and upgrade.version >= Rules.V7
     wait = -(-params.unseat_epochs * EPOCH_STEPS // steps_of(reports, seats)) if recovers else 0
     closed = dict(zip(epochs, records, strict=True)).get(_last_closed(epoch)[-1])
     last = closed.reported.bit_count() if closed is not None and closed.committee else None

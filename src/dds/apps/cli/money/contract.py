@@ -209,7 +209,7 @@ def topup(
 
     The escrow pays for renewing the contract's content. Any account can add to it.
     """
-    from dds.ledger.rules.rates import RATED
+    from dds.ledger.versions import Rules
     from dds.placement.roles import storage_role
     from dds.wire.ledger import TopUp
 
@@ -229,7 +229,7 @@ def topup(
         if record.renews:
             price = (await desk.chain()).lane(storage_role(record.class_name)).price
             text += f"; {lasting_text(record, price, escrow - record.reserved, params)}"
-        elif desk.client.upgrade.version >= RATED:
+        elif desk.client.upgrade.version >= Rules.V2:
             text += f". Automatic renewal is off; to turn it on, run: dds contract set {contract} --renew"
         told(session, done, text, contract=id_text(identifier), amount=units)
 
@@ -289,7 +289,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
 
     Prepaid rent is refunded.
     """
-    from dds.ledger.rules.rates import RATED
+    from dds.ledger.versions import Rules
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
     async def work(desk: Desk) -> None:
@@ -302,7 +302,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
         )
         done = await desk.send(CancelContract(identifier))
         back = sum(event.delta for event in done.events if event.account == record.publisher)
-        names = sorted({item.segment for item in standing.paying}) if desk.client.upgrade.version >= RATED else []
+        names = sorted({item.segment for item in standing.paying}) if desk.client.upgrade.version >= Rules.V2 else []
         for at in range(0, len(names), BATCH_MAX):  # or what was paid ahead came back at the end of each term only
             settled = await desk.send(Settle(names[at : at + BATCH_MAX]))
             back += sum(event.delta for event in settled.events if event.account == record.publisher)

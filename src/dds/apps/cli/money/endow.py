@@ -212,12 +212,12 @@ def _give(session: Session, contract: str, units: int, wallet: str | None, *, ye
 def _spend(session: Session, contract: str, wallet: str | None) -> None:
     async def work(desk: Desk) -> None:
         from dds.ledger.records import UPGRADE
-        from dds.ledger.rules.endowments import BY_ITSELF
+        from dds.ledger.versions import Rules
         from dds.wire.ledger import SpendEndowment
 
         identifier, _ = await desk.contract(contract)
         rules = await desk.client.find(UPGRADE)
-        if rules is not None and rules.version >= BY_ITSELF:
+        if rules is not None and rules.version >= Rules.V2:
             nothing = {"contract": id_text(identifier), "amount": 0, "tx": None, "height": None, "events": []}
             session.result(nothing, "nothing to move: the endowment pays automatically when the escrow runs out")
             return
@@ -248,13 +248,13 @@ async def coverage_of(desk: Desk, contract: bytes, record: Contract) -> Coverage
 
     from dds.ledger.records import ENDOWMENTS, LANES, RENT, UPGRADE
     from dds.ledger.records import Endowment as Empty
-    from dds.ledger.rules.endowments import BY_ITSELF
+    from dds.ledger.versions import Rules
     from dds.placement.roles import storage_role
 
     chain, params, role = await desk.chain(), await desk.params(), storage_role(record.class_name)
     rules, rent = await desk.client.find(UPGRADE), await desk.client.find(RENT)
     price = chain.lane(role).reference
-    if rules is not None and rules.version >= BY_ITSELF:  # the market's price without its peaks, whatever the contract's limit
+    if rules is not None and rules.version >= Rules.V2:  # the market's price without its peaks, whatever the contract's limit
         price = chain.lane(role).price
         if rent is not None and rent.calm:
             price = min(price, -(-rent.calm[LANES.index(role)] // MILLION))

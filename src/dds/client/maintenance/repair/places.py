@@ -16,7 +16,7 @@ from dds.client.maintenance.repair.holdings import Holdings
 from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, UPGRADE, Upgrade
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.node_entries import node_entries
-from dds.placement.draw import Draw, Rules, draw
+from dds.placement.draw import Draw, SpreadLimits, draw
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
@@ -58,7 +58,7 @@ def draw_places(network: Network, holdings: Holdings, count: int, avoid: Collect
     taken = held | holdings.silent | set(avoid)
     free = [each for each in network.candidates(record.class_name) if each.node_id not in taken]
     seed = tagged_hash(b"dds/mend-draw/v1", record.segment_id, os.urandom(32))
-    rules = Rules.for_loss_tolerance(record.loss_tolerance)
+    rules = SpreadLimits.for_loss_tolerance(record.loss_tolerance)
     return draw(free, min(count, len(free)), rules, seed, held=network.places(held))
 
 

@@ -23,7 +23,7 @@ from dds.client.write.widening import named_encoding
 from dds.erasure.geometry import ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
 from dds.ledger import tiering
 from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment
-from dds.ledger.rules.upgrade import UNATTENDED
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
 from dds.primitives.cid import CID, cid_text
@@ -70,9 +70,9 @@ class AutoTiering:
             UnavailableError: the ledger's rules have no automatic tiering.
         """
         upgrade, found = await self.ledger.find_many([(UPGRADE, b""), (MOVE_BUDGETS, self.network.key.public)])
-        if upgrade is None or upgrade.version < UNATTENDED:
+        if upgrade is None or upgrade.version < Rules.V7:
             raise UnavailableError(
-                f"automatic tiering requires ledger rules {UNATTENDED}", hint="until then, move content with: dds tier run"
+                f"automatic tiering requires ledger rules {Rules.V7}", hint="until then, move content with: dds tier run"
             )
         budget: MoveBudget | None = found
         return budget

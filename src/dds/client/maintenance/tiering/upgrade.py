@@ -35,8 +35,8 @@ from dds.client.payment.registry import count_nodes
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
-from dds.ledger.params import ROOMS
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, Segment, contract_id
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
@@ -73,7 +73,7 @@ async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
     if not narrow_segments(found):
         return plan_upgrades(found, 0)
     nodes, upgrade = await count_nodes(ledger, SSN, NODES_ENOUGH), await ledger.find(UPGRADE, b"")
-    return plan_upgrades(found, nodes, more_spares=upgrade is not None and upgrade.version >= ROOMS)
+    return plan_upgrades(found, nodes, more_spares=upgrade is not None and upgrade.version >= Rules.V8)
 
 
 def upgradable_contents(catalog: Catalog) -> list[ContentNote]:

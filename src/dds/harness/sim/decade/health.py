@@ -16,8 +16,8 @@ from dds.harness.sim.decade.network import Network, Stored
 from dds.harness.sim.decade.publishers import CUSTOMER
 from dds.harness.sim.decade.scenario import DAY_EPOCHS, WEEK_EPOCHS
 from dds.harness.sim.upload_run import Violation
-from dds.ledger.params import ROOMS
 from dds.ledger.records import SEGMENTS, Holding
+from dds.ledger.versions import Rules
 from dds.primitives.ids import SegmentID
 from dds.protocol.repair.policy import levels
 
@@ -87,7 +87,7 @@ class Health:
             self.fewest[shape] = min(count, self.fewest.get(shape, count))
             if count < each.k:
                 raise Violation(f"a segment funded by the {each.publisher} is lost: {count} of its shares are left")
-            if count <= each.k + MARGIN_SHARES and self.network.scenario.rules >= ROOMS:
+            if count <= each.k + MARGIN_SHARES and self.network.scenario.rules >= Rules.V8:
                 raise Violation(f"a segment of the {each.publisher} is close to its limit: {count} shares are left ({shape})")
             if count <= levels(each.k, each.m).due and self.network.ledger.find(SEGMENTS, each.segment_id) is not None:
                 since = due[each.segment_id] = self._due.get(each.segment_id, epoch)

@@ -20,8 +20,9 @@ from dds.harness.sim.ledger import key_of
 from dds.harness.sim.rollback import register_held
 from dds.ledger import rent
 from dds.ledger.genesis import GenesisAccount
-from dds.ledger.params import EPOCHS_PER_YEAR, ROOMS
+from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, RESERVATIONS, SEGMENTS, contract_id, reservation_id
+from dds.ledger.versions import Rules
 from dds.placement.sizing import DefaultClass, class_within
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
@@ -84,7 +85,7 @@ def _funded_parts(segments: int) -> list[Part]:
 class Publishers:
     def __init__(self, network: Network) -> None:
         self.network = network
-        self._is_budgeted = network.scenario.rules >= ROOMS
+        self._is_budgeted = network.scenario.rules >= Rules.V8
         self._wanted = _funded_parts(network.scenario.segments)  # puts that are still to be made
         self._owned = [self._contract(part) for part in self._wanted if part.publisher in OWNERS]
         self._made = 0

@@ -33,8 +33,8 @@ from dds.harness.sim.tester.world import World
 from dds.harness.sim.virtual import system
 from dds.harness.sim.virtual.network import Network
 from dds.harness.sim.virtual.process import Machine, Process, Scheduler, resolve
-from dds.ledger.params import ROOMS
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
@@ -122,7 +122,7 @@ class Run:
         Quotes(world)
         await self._fund()
         operations, events = self._choose(buckets)
-        if self._expires and self._rules >= ROOMS and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+        if self._expires and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
         for number in range(random.randint(*STEPS)):
             await self._faults.step()
