@@ -1,1 +1,1 @@
-"""The only definition of every message and record: canonical bytes and limits. Pure."""
+"""The definitions of all messages and records: canonical bytes and limits. Pure."""

@@ -3,7 +3,7 @@
     GET /v1/pointers/{purpose}/{cid}    PointersReply: the segments here whose annotations list this block
 
 An annotation has the form of a manifest, under a name derived from the segment. So nodes of any release store, reconcile,
-hand on and delete it with the segment. Source: docs/spec/manifest.md, "Annotations".
+transfer and delete it with the segment. Source: docs/spec/manifest.md, "Annotations".
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ POINTERS_REPLY_BYTES_MAX: Final = KIB
 
 
 class Purpose(StrEnum):
-    """Each has its own keys, so that a deduplication fingerprint does not make its block readable by CID."""
+    """Each purpose has its own keys, so that a deduplication fingerprint does not make its block readable by CID."""
 
     HOOKS = "hooks"  # the segment's deduplication fingerprints
     BLOCKS = "blocks"  # its blocks of indexed content
@@ -39,7 +39,7 @@ class Purpose(StrEnum):
 
 
 class PointersReply(Message, frozen=True):
-    pointers: Annotated[list[tuple[ID, ID]], Meta(max_length=POINTERS_PER_REPLY_MAX)]  # segment, and who says so
+    pointers: Annotated[list[tuple[ID, ID]], Meta(max_length=POINTERS_PER_REPLY_MAX)]  # (segment, publisher)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +49,18 @@ class Annotation:
     keys: Collection[ProviderKey] = ()
 
     def manifest(self, publisher: PublisherID) -> Manifest:
-        """Nodes keep a publisher's manifest with the larger `dag_bytes`, so a list only grows. It has no date, so the same
-        annotation from two homes is the same bytes."""
+        """Encode the annotation as a manifest.
+
+        Nodes keep a publisher's manifest with the larger `dag_bytes`, so a list only grows. It has no date, so two homes
+        produce the same bytes for the same annotation.
+        """
         runs = tuple(Run(0, 0, 1, int.from_bytes(key, "big") >> 1) for key in sorted(self.keys))
         name, body = annotation_name(self.purpose, self.segment_id), Body((SegmentRow(self.segment_id, ()),), runs)
         return Manifest(name, publisher, KIND, self.purpose.value, "none", 0, len(runs), 0, 0, 0, body)
 
 
 def annotation_of(manifest: Manifest) -> Annotation | None:
-    """None for the manifest of content, an unknown purpose, or a name that is not the segment's."""
+    """Decode an annotation; None for an ordinary manifest, an unknown purpose, or a name that does not match the segment."""
     if manifest.kind != KIND or manifest.class_name not in list(Purpose) or len(manifest.body.segments) != 1:
         return None
     purpose, segment_id = Purpose(manifest.class_name), manifest.body.segments[0].segment_id

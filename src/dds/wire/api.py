@@ -40,26 +40,26 @@ FRAGMENT_BODY_BYTES_MAX = SLOT_BYTES_MAX
 FRAMES_MAX = 1024
 FRAME_FIELD_BYTES = 4  # of a frame list's count, and of each frame's length
 FRAME_BODY_BYTES_MAX = 4 * MIB
-INLINE_BYTES_MAX = 64 * KIB  # fragments that ride in a commit or content reply, together
+INLINE_BYTES_MAX = 64 * KIB  # total of the fragments inlined in a commit or content reply
 COMMIT_BYTES_MAX = RECORD_BYTES_MAX + SIGNED_MANIFEST_BYTES_MAX + INLINE_BYTES_MAX + 64 * KIB
-MANIFESTS_PER_CONTENT_MAX = 4  # of publishers who stored nothing of it at the node; all others always have a place
+MANIFESTS_PER_CONTENT_MAX = 4  # from publishers with no data of it on this node; the others are always kept
 MANIFESTS_PER_REPLY_MAX = 12
 ENCODINGS_PER_SEGMENT_MAX = 4
 CONTENT_REPLY_BYTES_MAX = MANIFESTS_PER_CONTENT_MAX * (SIGNED_MANIFEST_BYTES_MAX + RECORD_BYTES_MAX) + INLINE_BYTES_MAX
 SEGMENT_REPLY_BYTES_MAX = ENCODINGS_PER_SEGMENT_MAX * (RECORD_BYTES_MAX + ENVELOPE_BYTES_MAX) + 4 * KIB
 SEGMENTS_PER_QUERY_MAX = 256
-LEAVES_MAX = 300  # a whole 1 MiB fragment has 265
+LEAVES_MAX = 300  # a full 1 MiB fragment has 265
 PEERS_MAX = 256
 PEERS_REPLY_BYTES_MAX = 512 * KIB
 SMALL_REQUEST_BYTES_MAX = 64 * KIB
-FULL_ANSWER = "?answer=full"  # behind the path of a commit
-PROBE = "?probe"  # behind the path of a content: keep the reply small; an older node ignores it
+FULL_ANSWER = "?answer=full"  # appended to the path of a commit
+PROBE = "?probe"  # appended to a content path to keep the reply small; older nodes ignore it
 PROBE_REPLY_BYTES_MAX = 6 * KIB
-PROBED_HOLDERS = 3  # that the probes of one read typically reach: each counts its share of the read
-FOR_REPAIR = "?for=repair"  # behind the path of a fragment; an older node passes it over
-FOR_UPKEEP = "for=upkeep"  # a query field of a read that is not counted as one; an older node ignores it
+PROBED_HOLDERS = 3  # holders that one read's probes typically reach; each counts its share of the read
+FOR_REPAIR = "?for=repair"  # appended to a fragment path; older nodes ignore it
+FOR_UPKEEP = "for=upkeep"  # query field for a read that does not count toward popularity; older nodes ignore it
 READ_PATH = "/v1/read"
-REPAIR_READ_PATH = "/v1/read/repair"  # no query, or an older node would charge for it instead of refusing it
+REPAIR_READ_PATH = "/v1/read/repair"  # a path, not a query: an older node must refuse it rather than charge for it
 
 
 def is_probe(query: str) -> bool:
@@ -107,14 +107,14 @@ class PaidCommitRequest(Message, frozen=True):
 
 
 class TicketRequest(Message, frozen=True):
-    """Before fragments are staged at a node that is paid: who shows a ticket has room there that strangers cannot take."""
+    """Sent before staging fragments on a paid node. The ticket reserves space that other uploads cannot take."""
 
     reservation: bytes
     ticket: bytes  # as in PaidCommitRequest
 
 
 class TicketReply(Message, frozen=True):
-    fragment_bytes_max: int  # that the reservation gives this node; 0: nobody pays here
+    fragment_bytes_max: int  # reserved on this node; 0 on a network without payment
 
 
 class CommitReply(Message, frozen=True):
@@ -122,11 +122,14 @@ class CommitReply(Message, frozen=True):
 
 
 class CommitAnswer(Message, frozen=True):
-    """The full answer to a commit. A node sends it to who asks by the query FULL_ANSWER, because others refuse a field that
-    they do not know; an older node passes the query over and sends a CommitReply, which reads as one of these."""
+    """The reply to a commit with the query FULL_ANSWER.
+
+    It is opt-in because older clients refuse unknown fields. An older node ignores the query and sends a CommitReply, which
+    decodes as this type.
+    """
 
     receipt: bytes
-    kept: bool | None = None  # whether the node holds the manifest that came along; None: none came, or the node does not say
+    kept: bool | None = None  # whether the node kept the attached manifest; None: none attached, or not reported
 
 
 class ManifestRequest(Message, frozen=True):
@@ -134,7 +137,7 @@ class ManifestRequest(Message, frozen=True):
 
 
 class ManifestReply(Message, frozen=True):
-    kept: bool  # this very one. False: a newer one of the same publisher, or those of enough others, are held already
+    kept: bool  # False: the node has a newer one from this publisher, or too many from others
 
 
 class InlineFragment(Message, frozen=True):
@@ -188,12 +191,11 @@ _ABSENT = 0xFFFFFFFF
 
 
 def encode_frames(frames: list[bytes | memoryview | None]) -> bytes:
-    """A frame list."""
     return b"".join((frames_head(frames), *(frame for frame in frames if frame is not None)))
 
 
 def frames_head(frames: Sequence[bytes | memoryview | None]) -> bytes:
-    """What precedes the frames' bytes in their list."""
+    """The count and lengths that precede the frames' bytes."""
     assert len(frames) <= FRAMES_MAX
     lengths = [_ABSENT if frame is None else len(frame) for frame in frames]
     return struct.pack(f">{len(lengths) + 1}I", len(frames), *lengths)
@@ -215,11 +217,7 @@ def decode_frames(raw: bytes, *, max_frame_bytes: int = FRAGMENT_BODY_BYTES_MAX)
 
 
 def frame_count(field: memoryview, list_bytes: int) -> int:
-    """From the first field of a frame list.
-
-    Raises:
-        FormatError
-    """
+    """Parse the first field of a frame list; raises FormatError."""
     if len(field) < FRAME_FIELD_BYTES:
         raise FormatError("a frame list has no count")
     count: int = _COUNT.unpack(field)[0]
@@ -229,11 +227,7 @@ def frame_count(field: memoryview, list_bytes: int) -> int:
 
 
 def frame_sizes(fields: memoryview, rest_bytes: int, max_frame_bytes: int = FRAGMENT_BODY_BYTES_MAX) -> list[int | None]:
-    """From the fields behind the count, which `rest_bytes` follow. None: the frame is absent.
-
-    Raises:
-        FormatError
-    """
+    """Parse the length fields, which `rest_bytes` of data follow; None marks an absent frame. Raises FormatError."""
     sizes = [None if size == _ABSENT else size for (size,) in _COUNT.iter_unpack(fields)]
     present = [size for size in sizes if size]
     if max(present, default=0) > max_frame_bytes or sum(present) > rest_bytes:

@@ -1,13 +1,13 @@
-"""Audits on the wire: a node's signed answer to what an epoch's challenge asks of it (docs/spec/proofs.md, "Answers").
+"""Audit messages: a node's signed answer to an epoch's challenge (docs/spec/proofs.md, "Answers").
 
-    POST /v1/audits    AuditMessage -> AuditReply    to a witness, by the node itself
+    POST /v1/audits    AuditMessage -> AuditReply    from the node to a witness
 
     leaf statement   "leaf L of my fragment of stripe S of this segment, under this root, is these bytes", with both paths
-    answer           Signed AuditAnswer under b"dds/audit/v1": who, which epoch and beacon, and the digests of the statements
+    answer           Signed AuditAnswer under b"dds/audit/v1": the node, the epoch and beacon, and the statements' digests
     message          the signed answer and the statements themselves
 
-Only digests are signed, so that one false statement can be shown with the signed answer alone, without its neighbours. Bounds
-are those of a segment: 1 MiB fragments have 265 leaves (9 siblings), 64 stripes of 128 have 8,192 records (13 siblings).
+Only digests are signed, so that one false statement can be shown with the signed answer alone, without the others. The bounds
+follow from a segment's: 1 MiB fragments have 265 leaves (9 siblings), 64 stripes of 128 have 8,192 records (13 siblings).
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ FRAGMENT_LEAVES_MAX: Final = -(-SLOT_BYTES_MAX // LEAF_BYTES)
 FRAGMENT_PATH_MAX: Final = (FRAGMENT_LEAVES_MAX - 1).bit_length()
 RECORD_PATH_MAX: Final = (STRIPES_PER_SEGMENT_MAX * N_MAX - 1).bit_length()
 STATEMENT_BYTES_MAX: Final = 5 * KIB
-STATEMENTS_MAX: Final = 32  # in one message; a longer answer comes in several
+STATEMENTS_MAX: Final = 32  # per message; a longer answer is split
 ANSWER_BYTES_MAX: Final = 2 * KIB  # of the signed part
 SIGNED_ANSWER_BYTES_MAX: Final = ANSWER_BYTES_MAX + ENVELOPE_BYTES_MAX
 AUDIT_MESSAGE_BYTES_MAX: Final = STATEMENTS_MAX * (STATEMENT_BYTES_MAX + 3) + SIGNED_ANSWER_BYTES_MAX + 16
 
 
 class LeafStatement(Message, frozen=True):
-    """What a node says one leaf is. Sizes, counts and positions are not said: they follow from the ledger's entry."""
+    """A node's claim about one leaf. Sizes, counts and positions are omitted: they follow from the ledger's entry."""
 
     segment_id: ID
     segment_root: ID
@@ -52,7 +52,7 @@ class LeafStatement(Message, frozen=True):
 
 
 class AuditAnswer(Message, frozen=True):
-    """What is signed. The beacon ties it to one epoch's challenge; an answer may come in several, in any order."""
+    """The signed part of an answer, bound to one epoch's challenge by the beacon. An answer may have several, in any order."""
 
     version: int
     network: SignedNetwork
@@ -68,15 +68,15 @@ class AuditMessage(Message, frozen=True):
 
 
 class AuditReply(Message, frozen=True):
-    """What the witness has of the node for this epoch now. It promises nothing about the vote."""
+    """The node's progress with this witness in this epoch. It promises nothing about the vote."""
 
     asked: Annotated[int, Meta(ge=0, le=1 << 16)]
     passed: Annotated[int, Meta(ge=0, le=1 << 16)]
-    wrong: Annotated[int, Meta(ge=0, le=1 << 16)]  # statements of this message that do not hold, or were not asked for
+    wrong: Annotated[int, Meta(ge=0, le=1 << 16)]  # statements in this message that are false or were not requested
 
 
 def statement_digest(raw: bytes) -> bytes:
-    """What an answer signs of a statement: of its exact bytes."""
+    """The digest of a statement's exact bytes, which the answer signs."""
     return tagged_hash(b"dds/audit-leaf/v1", raw)
 
 
@@ -89,7 +89,7 @@ def sign_answer(key: SigningKey, network: str, epoch: int, beacon: bytes, statem
 
 
 def open_answer(raw: bytes, network: Networks) -> AuditAnswer:
-    """Parse and check a signed answer, its NodeID against its signer; says nothing about the statements.
+    """Parse a signed answer and check that its NodeID is the signer. The statements are not checked.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion
@@ -110,11 +110,7 @@ def open_message(raw: bytes) -> AuditMessage:
 
 
 def claimed_epoch(message: AuditMessage) -> int:
-    """The epoch that a message says it answers; nothing of it is checked.
-
-    Raises:
-        FormatError
-    """
+    """The epoch that a message claims to answer, unverified. Raises FormatError."""
     envelope = decode(message.signed, Signed, max_bytes=SIGNED_ANSWER_BYTES_MAX)
     return decode(envelope.payload, AuditAnswer, max_bytes=ANSWER_BYTES_MAX).epoch
 
@@ -128,7 +124,7 @@ def open_statement(raw: bytes) -> LeafStatement:
 
 
 def statement_in(answer: AuditAnswer, raw: bytes) -> LeafStatement:
-    """A statement that the answer signs.
+    """Parse a statement that the answer signs.
 
     Raises:
         FormatError: malformed.

@@ -11,7 +11,7 @@ from dds.wire.ledger import ID
 
 class Greeting(Message, frozen=True):
     round_trip_s: float  # of the daemon's link
-    records: list[bytes]  # signed, of the nodes that it knows
+    records: list[bytes]  # signed records of the nodes that the daemon knows
 
 
 class BorrowedRequest(Message, frozen=True):
@@ -34,8 +34,8 @@ class PeerFailure(Message, frozen=True):
 
 
 class BorrowedReply(Message, frozen=True):
-    """Sent every so often with neither `body` nor `failure`, until one of them ends the request."""
+    """Sent periodically as progress; a reply with `body` or `failure` ends the request."""
 
-    received_bytes: int  # from the peer since the last of these
+    received_bytes: int  # from the peer since the previous reply
     body: bytes | None = None
     failure: PeerFailure | None = None

@@ -1,6 +1,6 @@
-"""A store of buckets as the network keeps it: the index's keys and values, log records, the root, and their encryption.
+"""The format of a bucket store on the network: the index's keys and values, log records, the root, and their encryption.
 
-The index is one sorted map. A *change* gives a key its whole new value, or None to remove it, so it is safe to apply twice.
+The index is one sorted map. A *change* sets a key's entire value, or removes the key with None, so it is idempotent.
 Source: docs/spec/buckets.md, "Format".
 """
 
@@ -64,7 +64,7 @@ class Object(msgspec.Struct, frozen=True, array_like=True):
     meta: dict[str, str] = {}
     extents: tuple[Extent, ...] = ()
     part_sizes: tuple[int, ...] = ()  # only of a multipart upload
-    upload: str = ""  # the one that it completed
+    upload: str = ""  # the id of the multipart upload that created it
 
 
 class Upload(msgspec.Struct, frozen=True, array_like=True):
@@ -87,20 +87,20 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Immutable encrypted bytes. Without `pack` they are in the log; without `block` they are the rest of the pack."""
 
     size: int
-    uses: int = 0  # extents that name it
+    uses: int = 0  # the number of extents that refer to it
     pack: bytes = b""
     block: bytes = b""  # its CID
     position: int = 0  # of that block in the pack's DAG; without one, the piece's offset in the pack
 
 
 class Pack(msgspec.Struct, frozen=True, array_like=True):
-    """Ordinary content that holds pieces. `entry` lets another home renew and release it."""
+    """An ordinary object that holds pieces. `entry` lets another home renew and release it."""
 
     size: int
     live: int  # bytes of the pieces that are still in it; 0 for a layer that was replaced
     entry: Entry
     is_narrow: bool = False  # stored with fewer data fragments during an outage
-    pieces: int = 0  # that were moved into it
+    pieces: int = 0  # the number of pieces moved into it
 
 
 class Totals(msgspec.Struct, frozen=True, array_like=True):
@@ -116,16 +116,16 @@ class Commit(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Root(msgspec.Struct, frozen=True, array_like=True):
-    """The note of the log. The index is these layers, oldest first, and then the log's records."""
+    """The log's note. The index consists of these layers, oldest first, followed by the log's records."""
 
     store: bytes = b""  # random, chosen by the first writer
     turn: int = 0  # how many writers there have been
-    layers: list[Layer] = []  # each holds sealed commits, each of them behind its length
+    layers: list[Layer] = []  # each holds length-prefixed encrypted commits
     is_narrow: bool = False  # as in Pack, of any layer
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
-    """Kept in a home, not on the network: how far its last writer came."""
+    """How far a home's last writer got. Kept in the home, not on the network."""
 
     store: bytes = b""
     turn: int = 0
@@ -140,7 +140,7 @@ with building_lock:
 
 
 def text_bytes(text: str) -> bytes:
-    """Total, so that any text can be looked up; `check_key` keeps invalid ones out of the index."""
+    """Encode any text, so that it can be looked up; `check_key` keeps invalid keys out of the index."""
     return text.encode(errors="surrogatepass")
 
 
@@ -173,10 +173,10 @@ def decode(kind: type[T], raw: bytes) -> T:
 
 
 def seal(secret: bytes, salt: bytes, value: Commit | Root) -> bytes:
-    """`salt`: SALT_BYTES random bytes.
+    """Compress and encrypt. `salt`: SALT_BYTES random bytes.
 
     Raises:
-        LimitError: no reader would accept it.
+        LimitError: the value is too large for readers.
     """
     plain, header = encode(value), bytes([VERSION]) + salt
     if len(plain) > MESSAGE_BYTES_MAX:
@@ -215,7 +215,7 @@ def to_records(sealed: bytes, record_bytes_max: int) -> list[bytes]:
 
 
 def from_records(records: Iterable[bytes]) -> Iterator[bytes]:
-    """The sealed commits. One that lacks its last record, as after a crash, is left out; one without its first is empty."""
+    """Reassemble encrypted commits. One that lacks its last record (a crash) is omitted; one that lacks its first is empty."""
     parts: list[bytes] = []
     for record in records:
         flags = record[0] if record else _LAST

@@ -1,6 +1,6 @@
-"""An evidence file: one block of a ledger, with as much of the state as it takes to apply it anywhere.
+"""An evidence file: one ledger block, with enough of the state to replay it anywhere.
 
-What it must satisfy is in ledger/case.py; here is only what it looks like. Source: docs/spec/proofs.md, "Evidence files".
+This module defines only the format; ledger/case.py verifies it. Source: docs/spec/proofs.md, "Evidence files".
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from dds.wire.ledger_api import BUCKET_COUNT, Listed
 CASE_MAGIC: Final = b"dds evidence\n"
 CASE_VERSION: Final = 1
 CASE_BYTES_MAX: Final = 256 * MIB  # an epoch's end reads every node's entries
-EPOCHS_MAX: Final = 2  # that the reports of one block can be about
-VOTES_MAX: Final = EPOCHS_MAX * 64  # a committee's of each
+EPOCHS_MAX: Final = 2  # the reports in one block can cover this many
+VOTES_MAX: Final = EPOCHS_MAX * 64  # one committee per epoch
 
 
 class Bucket(Message, frozen=True):
@@ -28,7 +28,7 @@ class Bucket(Message, frozen=True):
 
 
 class Excerpt(Message, frozen=True):
-    """Some entries of the state that a head speaks of."""
+    """Some entries of the state at one head, with their proof."""
 
     head: bytes  # signed
     buckets: Annotated[tuple[Bucket, ...], Meta(min_length=1, max_length=BUCKET_COUNT)]  # ascending
@@ -39,11 +39,11 @@ class Excerpt(Message, frozen=True):
 class Case(Message, frozen=True):
     version: int
     network: Annotated[str, Meta(min_length=1, max_length=64)]
-    before: Excerpt  # whatever the block reads and writes
+    before: Excerpt  # all entries that the block reads or writes
     txs: tuple[bytes, ...]
     after: bytes  # the block's own head, signed
     votes: Annotated[tuple[bytes, ...], Meta(max_length=VOTES_MAX)]  # earlier reports on the losses that it decides
-    challenges: Annotated[tuple[Excerpt, ...], Meta(max_length=EPOCHS_MAX)]  # of the epochs in which these were found
+    challenges: Annotated[tuple[Excerpt, ...], Meta(max_length=EPOCHS_MAX)]  # of the epochs in which those losses were found
 
 
 def encode_case(case: Case) -> bytes:

@@ -1,6 +1,6 @@
-"""The catalog as the network stores it: entries, packs of changes, and the root in the note of a head. All of it is encrypted.
+"""The catalog's format on the network: entries, packs of changes, and the root in a head's note. All of it is encrypted.
 
-A *change* maps a key to its new value, or to None for a removal. Keys of an unknown kind are carried along unread.
+A *change* maps a key to its new value, or to None for a removal. Keys of an unknown kind are preserved.
 Source: docs/spec/catalog.md, "Format".
 """
 
@@ -38,8 +38,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: str
     put_ms: int
     holders: bytes = b""  # NodeIDs of a few holders of its manifest
-    needs: bytes | None = None  # the stripes that it lies in; None: to be read from the manifest
-    ends_ms: int | None = None  # only with `needs`: without them a stale date could not be checked on the ledger
+    needs: bytes | None = None  # the stripes that hold it; None: read them from the manifest
+    ends_ms: int | None = None  # only with `needs`, which are required to check the date on the ledger
     keep_term: str | None = None
     private: tuple[bytes, str, int] | None = None  # salt, and kind and size of the plaintext
     is_partial: bool = False
@@ -82,10 +82,10 @@ def decode_root(raw: bytes) -> Root:
 
 
 def seal(secret: bytes, salt: bytes, value: Root | Changes) -> bytes:
-    """`salt`: SALT_BYTES random bytes.
+    """Compress and encrypt. `salt`: SALT_BYTES random bytes.
 
     Raises:
-        LimitError: no reader would accept it.
+        LimitError: the value is too large for readers.
     """
     plain, header = encode(value), bytes([VERSION]) + salt
     if len(plain) > PACK_BYTES_MAX:

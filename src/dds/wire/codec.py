@@ -1,7 +1,7 @@
-"""msgpack by msgspec: how every DDS message and record becomes bytes.
+"""The encoding of every DDS message and record: msgpack, by msgspec.
 
 Structs are encoded as arrays (field order is the format), unknown fields are refused, and sizes are checked before parsing.
-Records that are signed carry the exact bytes, so nothing depends on re-encoding.
+Signed records carry their exact bytes, so nothing depends on re-encoding.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ MESSAGE_BYTES_MAX = 2 << 20  # the default bound of one message; routes set thei
 class Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """Base of every wire struct: immutable, positional, strict.
 
-    Immutable ones refer to nothing made after them, so no cycle goes through them and the garbage collector need not look:
-    a ledger keeps hundreds of thousands.
+    Immutable structs cannot form reference cycles, so the garbage collector does not track them. That matters because a ledger
+    keeps hundreds of thousands.
     """
 
 
@@ -32,7 +32,7 @@ _PATTERN = re.compile(r"`str` matching regex '.*'(?= - at |$)", re.DOTALL)
 
 
 class _Versioned(msgspec.Struct, frozen=True, array_like=True):
-    """The front of any record that begins with its version; what a newer one has behind it is passed over."""
+    """The prefix of any record that begins with its version; later fields are ignored."""
 
     version: int
 
@@ -42,7 +42,7 @@ _version_decoder = msgspec.msgpack.Decoder(_Versioned)
 _decoders: dict[Any, msgspec.msgpack.Decoder[Any]] = {}
 
 
-building_lock = threading.Lock()  # msgspec (0.22) crashes where two threads look into one struct type for the first time
+building_lock = threading.Lock()  # msgspec 0.22 crashes if two threads first inspect a struct type at the same time
 
 
 def encode(message: Message) -> bytes:
@@ -50,7 +50,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(raw: bytes | bytearray | memoryview, kind: type[T], *, max_bytes: int = MESSAGE_BYTES_MAX) -> T:
-    """Parse foreign bytes into `kind`.
+    """Parse untrusted bytes into `kind`.
 
     Raises:
         FormatError: larger than `max_bytes`, or not exactly such a message.
@@ -66,24 +66,25 @@ def decode(raw: bytes | bytearray | memoryview, kind: type[T], *, max_bytes: int
 
 
 def in_words(error: Exception) -> str:
-    """What msgspec says of a message, for people: where a text has a wrong form it would show a regular expression."""
+    """msgspec's error message, with any regular expression replaced by words."""
     return _PATTERN.sub("a string in the expected format", str(error))
 
 
 def decode_versioned(
     raw: bytes | bytearray | memoryview, kind: type[T], known: int, what: str, *, max_bytes: int = MESSAGE_BYTES_MAX
 ) -> T:
-    """The same for a record that begins with its version, which is looked at first: a newer one may have any fields.
+    """Like `decode`, but checks the leading version first, since a newer record may have different fields.
 
     Raises:
-        UnsupportedVersion: not of version `known`; `what` it is, in words. FormatError: as `decode`.
+        UnsupportedVersion: the version is not `known`; `what` names the record in the message.
+        FormatError: as `decode`.
     """
     check_version(version_of(raw), known, what)
     return decode(raw, kind, max_bytes=max_bytes)
 
 
 def version_of(raw: bytes | bytearray | memoryview, at: int = 0) -> int | None:
-    """The version of a record, which is its first field, or the one `at` another place; None where that is no version."""
+    """The version in a record's field number `at`; None if that field is not an integer."""
     try:
         if not at:
             return _version_decoder.decode(raw).version
@@ -93,10 +94,7 @@ def version_of(raw: bytes | bytearray | memoryview, at: int = 0) -> int | None:
 
 
 def check_version(found: int | None, known: int, what: str) -> None:
-    """
-    Raises:
-        UnsupportedVersion: `found` is another version than the one known here.
-    """
+    """Raise UnsupportedVersion unless `found` is `known` or None."""
     if found is None or found == known:
         return
     if found > known:
@@ -105,7 +103,7 @@ def check_version(found: int | None, known: int, what: str) -> None:
 
 
 def newer(what: str, found: int, known: int) -> str:
-    """`what` is that thing, in words or by its path."""
+    """The error message for a newer version; `what` is a description or a path."""
     return f"{what} has a newer version ({found}) than this dds supports ({known})"
 
 

@@ -1,11 +1,11 @@
 """dag-cbor: the encoding of manifests (IPLD dag-cbor specification; RFC 8949 section 4.2.1).
 
-Only the kinds that manifests use: null, booleans, integers of 64 bits, text, bytes, lists, and maps with text keys. Floats and
-links are refused; a CID in a manifest is plain bytes.
+Supports only the kinds that manifests use: null, booleans, 64-bit integers, text, bytes, lists, and maps with text keys. Floats
+and links are refused; a CID in a manifest is plain bytes.
 
-Decoding is libipld's, which refuses duplicate or unsorted keys, NaN and trailing bytes. Encoding is our own, because libipld's
-guesses: bytes that happen to parse as a CID, such as one random identifier in two thousand, it writes as a link. What it
-decodes is encoded again and compared, so exactly one spelling of every value is accepted.
+libipld decodes, and refuses duplicate or unsorted keys, NaN and trailing bytes. The encoder is our own, because libipld's
+writes any bytes that parse as a CID as a link, which affects one random identifier in two thousand. Decoded values are encoded
+again and compared, so only the canonical encoding is accepted.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def encode_dag_cbor(value: Any) -> bytes:
 
 
 def decode_dag_cbor(raw: bytes, *, max_bytes: int) -> Any:
-    """Parse foreign bytes.
+    """Parse untrusted bytes.
 
     Raises:
         FormatError: too large, malformed, nested too deeply, not canonical, or of a kind that manifests do not use.
@@ -51,7 +51,7 @@ def decode_dag_cbor(raw: bytes, *, max_bytes: int) -> Any:
 
 
 def peek_dag_cbor(raw: bytes) -> Any:
-    """The value of dag-cbor with whatever kinds in it; None where it is none."""
+    """Decode dag-cbor with any kinds of values; None if it is malformed."""
     try:
         return libipld.decode_dag_cbor(raw)
     except (ValueError, RecursionError, OverflowError, TypeError):
@@ -80,7 +80,7 @@ def _write(value: Any, out: list[bytes]) -> None:
 
 
 def _write_map(value: dict[str, Any], out: list[bytes]) -> None:
-    """Keys sorted by length, then bytewise, as dag-cbor wants."""
+    """dag-cbor sorts keys by length, then bytewise."""
     out.append(_head(_MAP, len(value)))
     for key, item in sorted(((key.encode(), item) for key, item in value.items()), key=lambda pair: (len(pair[0]), pair[0])):
         out += (_head(_TEXT, len(key)), key)

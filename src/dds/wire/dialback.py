@@ -1,11 +1,11 @@
 """Dial-back messages and limits: a node asks a peer to test its reachability (docs/spec/wire.md, "Dial-back").
 
-    POST /v1/dialback            DialbackRequest -> DialbackReply; the caller must be a node that proved its key
-    GET  /v1/dialback/{nonce}    the bytes that the caller agreed to send, once, to the node that it asked
-    POST /v1/selftest            SelfTestRequest -> SelfTestReply; only for who holds the node's own key
+    POST /v1/dialback            DialbackRequest -> DialbackReply; the caller must be an authenticated node
+    GET  /v1/dialback/{nonce}    the test bytes that the caller agreed to send; served once, to the node that it asked
+    POST /v1/selftest            SelfTestRequest -> SelfTestReply; requires the node's own key
 
-The nonce is in hex. Which addresses are dialled follows from the caller's signed record and from where its connection came
-from (protocol/dialback.py), never from a field of the request.
+The nonce is in hex. The addresses to dial come from the caller's signed record and its connection's source address
+(protocol/dialback.py), never from a field of the request.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ Address = Annotated[str, Meta(max_length=ADDRESS_CHARS_MAX)]
 class DialbackRequest(Message, frozen=True):
     record: Annotated[bytes, Meta(max_length=SIGNED_RECORD_BYTES_MAX)]  # the caller's own, signed
     nonce: Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
-    transfer_bytes: Annotated[int, Meta(ge=0, le=TRANSFER_BYTES_MAX)]  # the caller agrees to send so many; 0: none
+    transfer_bytes: Annotated[int, Meta(ge=0, le=TRANSFER_BYTES_MAX)]  # test bytes that the caller will send
 
 
 class AddressSeen(Message, frozen=True):
@@ -50,13 +50,13 @@ class AddressSeen(Message, frozen=True):
 
 
 class DialbackReply(Message, frozen=True):
-    """What the asked node saw, and how its peer table rates the caller."""
+    """The results of the test, and how the observer's peer table rates the caller."""
 
     seen: Annotated[tuple[AddressSeen, ...], Meta(max_length=ADDRESSES_MAX)]
     time_ms: Count  # its clock
-    health: Annotated[str, Meta(max_length=16)]  # of protocol/peers.py; empty: it did not know the caller
+    health: Annotated[str, Meta(max_length=16)]  # as in protocol/peers.py; empty if the caller was unknown
     latency_us: Count  # its moving average; 0: none
-    successes: Count  # of requests in a row
+    successes: Count  # consecutive requests
     failures: Count
 
 
@@ -66,13 +66,13 @@ class SelfTestRequest(Message, frozen=True):
 
 
 class Observation(Message, frozen=True):
-    """What one observer said, or why it said nothing."""
+    """One observer's reply, or the reason why there is none."""
 
     node_id: ID
     region: Annotated[str, Meta(max_length=64)]
     operator: Annotated[str, Meta(max_length=64)]
     problem: Text
-    clock_skew_ms: Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]  # its clock less ours; 0 where it said nothing
+    clock_skew_ms: Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]  # its clock minus ours; 0 without a reply
     reply: DialbackReply | None
 
 

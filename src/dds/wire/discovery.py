@@ -1,18 +1,18 @@
-"""Discovery records: who is there, who holds what, and how they are sealed in the DHT.
+"""Discovery records: which nodes exist, what they hold, and how the records are encrypted in the DHT.
 
-Decides: the five records and their bounds, the DHT key and the sealing key of each, the lifetimes. Does not decide which
-records to believe first (protocol/discovery.py), nor when to publish (protocol/announce.py). Source: docs/spec/discovery.md.
+Defines the five records with their bounds, DHT keys, encryption keys and lifetimes. protocol/discovery.py ranks them, and
+protocol/announce.py schedules their publication. Source: docs/spec/discovery.md.
 
     record           signed by   found under          says
-    NodeRecord       the node    a bucket of NodeIDs  where it is, what it does, what it has free
-    ContentProvider  the node    a ContentID          it serves this content's manifest or blocks
+    NodeRecord       the node    a bucket of NodeIDs  its addresses, roles and free space
+    ContentProvider  the node    a ContentID          it serves this object's manifest or blocks
     ContentAnnounce  publisher   a ContentID          which nodes hold the manifest
     SegmentProvider  the node    a segment id         it holds this fragment index of the segment
-    SegmentHook      publisher   a block's CID        the segment in which this block lies, and who holds it
+    SegmentHook      publisher   a block's CID        the segment that contains this block, and its holders
 
-A DHT's nodes and observers see only a hash as the key and a sealed value: both come from the ContentID (or segment id, block,
-or network and bucket) by tagged hashes, so that whoever does not know the ContentID can neither read nor recognise a record.
-Sealing hides; it authenticates nobody. Only the signature does.
+DHT nodes and observers see only a hashed key and an encrypted value. Both keys are tagged hashes of the ContentID (or segment
+id, block, or network and bucket), so nobody can read or recognise a record without knowing it. Encryption only hides a record;
+the signature authenticates it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from dds.wire.codec import Message, check_version, decode, decode_versioned, enc
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed, record_name, sign
 
 NODE_PATH: Final = "/v1/node"  # GET: the node's record; PUT: the caller's, in exchange for it
-READY_PATH: Final = "/healthz?check=ready"  # 200 whenever the node serves, also while it reports problems
+READY_PATH: Final = "/healthz?check=ready"  # 200 whenever the node serves, even while it reports problems
 RECORD_VERSION: Final = 2
 PAYLOAD_BYTES_MAX: Final = 1024
 SIGNED_RECORD_BYTES_MAX: Final = PAYLOAD_BYTES_MAX + ENVELOPE_BYTES_MAX
@@ -56,8 +56,8 @@ INTEGER_MAX: Final = (1 << 63) - 1
 
 NODE_LIFETIME_MS: Final = 15 * 60_000
 PROVIDER_LIFETIME_MS: Final = 24 * 3_600_000
-PROVIDER_LIFETIME_MS_MAX: Final = 7 * 24 * 3_600_000  # of a node with so much to announce that it says it less often
-HOOK_LIFETIME_MS: Final = 7 * 24 * 3_600_000  # a stale one costs its reader a question, an expired one a whole transfer
+PROVIDER_LIFETIME_MS_MAX: Final = 7 * 24 * 3_600_000  # for a node with so many announcements that it repeats them less often
+HOOK_LIFETIME_MS: Final = 7 * 24 * 3_600_000  # a stale fingerprint costs one request, an expired one a whole upload
 CLOCK_SKEW_MS_MAX: Final = 5 * 60_000  # how far ahead of ours another node's clock may be
 
 ROLES: Final = frozenset({"origin", "ssn", "asn", "ecn", "witness", "gateway"})
@@ -90,7 +90,7 @@ class NodeRecord(Message, frozen=True):
     price: int  # the ledger's smallest unit per GiB and epoch
     software: str
     dht: str  # `host:port` of its DHT node (UDP), or empty
-    iroh: list[str]  # its iroh endpoint: `https://` relays it is reached through, `host:port` of its UDP socket; or none
+    iroh: list[str]  # its iroh endpoint: `https://` relays and the `host:port` of its UDP socket; may be empty
     seq: int  # the signer's clock in ms: the newest record of a node replaces the others
     expires_ms: int
 
@@ -133,7 +133,7 @@ class SegmentHook(Message, frozen=True):
     block: bytes  # CID, 36 bytes
     segment_id: bytes
     publisher: bytes
-    holders: list[bytes]  # NodeIDs by fragment index, as far as they fit: where they were last known
+    holders: list[bytes]  # last known NodeIDs by fragment index, as many as fit
     seq: int
     expires_ms: int
 
@@ -144,7 +144,7 @@ R = TypeVar("R", bound=Record)
 
 @dataclass(frozen=True)
 class Kind(Generic[R]):
-    """One kind of record: its signature tag, its code inside a sealed value, and how its parts are found."""
+    """One kind of record: its signature tag, its code inside an encrypted value, and accessors for its fields."""
 
     code: int
     tag: bytes
@@ -152,7 +152,7 @@ class Kind(Generic[R]):
     lifetime_ms: int
     signer: Callable[[R], bytes]
     subject: Callable[[R], bytes]  # what it is about; a node record is about its node
-    is_sound: Callable[[R], bool]  # the fields that only this kind has
+    is_sound: Callable[[R], bool]  # validates the fields specific to this kind
 
 
 class Claim(NamedTuple, Generic[R]):
@@ -165,7 +165,7 @@ class Claim(NamedTuple, Generic[R]):
     raw: bytes  # the signed envelope, for passing on
 
 
-@lru_cache(PARSED_ADDRESSES_MAX)  # every exchange of peers repeats the same ones
+@lru_cache(PARSED_ADDRESSES_MAX)  # every peer exchange repeats the same addresses
 def parse_address(text: str) -> tuple[str, int]:
     """Split `host:port` or `[v6]:port`; hosts are IP addresses or lower-case names.
 
@@ -210,7 +210,7 @@ def _are_iroh_addresses(addresses: list[str]) -> bool:
 
 
 def is_relay(address: str) -> bool:
-    """Whether it is the address of an iroh relay, and not of a socket."""
+    """Whether this is the URL of an iroh relay, not a socket address."""
     return len(address) <= RELAY_CHARS_MAX and _RELAY.fullmatch(address) is not None
 
 
@@ -300,14 +300,14 @@ SEGMENT_HOOK: Final = Kind(
 
 
 def sign_record(key: SigningKey, kind: Kind[R], record: R) -> bytes:
-    """The signed envelope's bytes; `key` is the one that the record names."""
+    """Return the signed envelope; `key` must be the record's signer."""
     assert key.public == kind.signer(record)
     _check(kind, record, key.public, record.network)
     return sign(key, kind.tag, record.network, encode(record))
 
 
 def parse_record(raw: bytes, kind: Kind[R], network: str) -> Claim[R]:
-    """Everything but the signature, which costs four times as much: sizes, version, network, signer's id, every field.
+    """Check sizes, version, network, signer and every field, but not the signature, which costs four times as much.
 
     Raises:
         FormatError, IntegrityError (another network or signer), UnsupportedVersion.
@@ -326,7 +326,7 @@ def is_signed(claim: Claim[R], kind: Kind[R], network: str) -> bool:
 
 
 def open_record(raw: bytes, kind: Kind[R], network: str) -> R:
-    """Parse and verify; expiry is the caller's to check (`is_current`).
+    """Parse and verify a record. The caller checks expiry with `is_current`.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion.
@@ -338,12 +338,12 @@ def open_record(raw: bytes, kind: Kind[R], network: str) -> R:
 
 
 def is_current(record: Record, kind: Kind[R], now_ms: int) -> bool:
-    """Not expired, not from the future, and not good for longer than its kind may be."""
+    """Whether the record is neither expired nor from the future, and within its kind's maximum lifetime."""
     return now_ms < record.expires_ms <= record.seq + kind.lifetime_ms and record.seq <= now_ms + CLOCK_SKEW_MS_MAX
 
 
 def is_withdrawal(record: Record, now_ms: int) -> bool:
-    """Whether the signer says that it does not hold any more what its earlier records said: a record that was never good."""
+    """Whether the record withdraws the signer's earlier ones, which it does by expiring when it is signed."""
     return record.expires_ms <= record.seq <= now_ms + CLOCK_SKEW_MS_MAX
 
 
@@ -356,7 +356,7 @@ def _check(kind: Kind[R], record: R, signer: bytes, network: str) -> None:
 
 
 class DhtPlace(NamedTuple):
-    """Where records about one subject lie in the DHT, and what seals them."""
+    """The DHT key of a subject's records, and the secret that encrypts them."""
 
     key: bytes  # DHT_KEY_BYTES
     secret: bytes  # 32 bytes
@@ -375,7 +375,7 @@ def hook_place(network: str, block: CID) -> DhtPlace:
 
 
 def node_place(network: str, bucket: int) -> DhtPlace:
-    """One of NODE_BUCKETS. Its secret follows from the network's name alone: node records are public to its members."""
+    """The place of one of NODE_BUCKETS. Its secret depends only on the network's name: node records are public to members."""
     assert 0 <= bucket < NODE_BUCKETS
     return _place(b"nodes", network, bytes((bucket,)))
 
@@ -393,8 +393,8 @@ def _place(what: bytes, network: str, subject: bytes) -> DhtPlace:
 def seal(place: DhtPlace, kind: Kind[R], signed: bytes) -> bytes:
     """version | nonce | XChaCha20-Poly1305(kind code | signed record), with the DHT key as associated data.
 
-    The nonce is a hash of secret and plaintext, so the same record always seals to the same bytes and no two records
-    share a nonce (the synthetic-IV construction; draft-irtf-cfrg-xchacha for the cipher).
+    The nonce is a hash of secret and plaintext, so the same record always encrypts to the same bytes and no two records share a
+    nonce (the synthetic-IV construction; draft-irtf-cfrg-xchacha for the cipher).
     """
     plain = bytes((kind.code,)) + signed
     nonce = tagged_hash(b"dds/dht-nonce/v1", place.secret, plain)[:_NONCE_BYTES]
@@ -402,7 +402,7 @@ def seal(place: DhtPlace, kind: Kind[R], signed: bytes) -> bytes:
 
 
 def unseal(place: DhtPlace, value: bytes) -> tuple[int, bytes] | None:
-    """Kind code and signed bytes, or None: a stranger's bytes under our key are nothing unusual."""
+    """Return the kind code and signed bytes; None for foreign values, which are common under any key."""
     least = len(_SEAL_VERSION) + _NONCE_BYTES + _AEAD_TAG_BYTES + 1
     if not least <= len(value) <= SEALED_BYTES_MAX or value[:1] != _SEAL_VERSION:
         return None

@@ -24,7 +24,7 @@ RawTx = Annotated[bytes, Meta(max_length=EVIDENCE_BYTES_MAX)]
 
 
 class Proof(Message, frozen=True):
-    """Base of the kinds, which are told apart by `tag`."""
+    """Base of all kinds of evidence, which `tag` distinguishes."""
 
 
 class InvalidAnswer(Proof, frozen=True, tag=1):
@@ -35,7 +35,7 @@ class InvalidAnswer(Proof, frozen=True, tag=1):
 
 
 class ConflictingStatements(Proof, frozen=True, tag=2):
-    """Two statements of one node and epoch about the same leaf that differ in what it is."""
+    """Two different statements about the same leaf, from one node in one epoch."""
 
     first_answer: RawAnswer
     first: RawStatement

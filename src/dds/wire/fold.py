@@ -30,5 +30,5 @@ class FoldReply(Message, frozen=True):
 
 
 def fold_seed(asker: bytes, nonce: bytes) -> bytes:
-    """It depends on who asks: a holder that passes the question on gets answers to another one."""
+    """The seed depends on the requester, so a holder that forwards the request gets the answer to a different one."""
     return tagged_hash(b"dds/fold/v1", asker, nonce)

@@ -1,6 +1,6 @@
-"""Heads on the wire: their anchors, the promises of writers, and the one request that reads and writes a replica.
+"""Head messages: anchors, writers' promises, and the one request that reads and writes a replica.
 
-    POST /v1/heads     HeadRequest -> HeadReply: the holder merges what is offered, and answers with what it then has
+    POST /v1/heads     HeadRequest -> HeadReply: the holder merges the offer and returns its resulting state
 
 Source: docs/spec/heads.md.
 """
@@ -49,7 +49,7 @@ NOTHING: Final = Numbered(0, b"")
 
 
 class Anchor(NamedTuple):
-    """The paid segment whose holders keep a head. It has one block, which follows from the head's key."""
+    """The paid segment whose holders keep a head. Its only block is derived from the head's key."""
 
     content: CID
     segment: SegmentID
@@ -57,11 +57,11 @@ class Anchor(NamedTuple):
 
 class Promise(Message, frozen=True):
     sequence: int
-    nonce: bytes  # tells two writers of one sequence apart
+    nonce: bytes  # distinguishes two writers of one sequence
 
 
 class HeadRequest(Message, frozen=True):
-    """Empty fields offer nothing. `key` is needed with an offer; a new holder does not know it yet."""
+    """Empty fields offer nothing. An offer needs `key`, which a new holder does not know yet."""
 
     anchor: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
     key: Public = b""
@@ -79,13 +79,13 @@ class HeadReply(Message, frozen=True):
 
 
 class FullHeadReply(HeadReply, frozen=True):
-    """If the query asks for the standing. A HeadReply decodes as one without it."""
+    """The reply if the query asks for the standing. A HeadReply decodes as one without it."""
 
     standing: Standing | None = None
 
 
 def anchor_block(public: bytes) -> bytes:
-    """Incompressible, so that every release stores it as it is and arrives at the same segment."""
+    """The block is incompressible, so that every release stores it unchanged and derives the same segment."""
     return hashlib.shake_256(b"dds/head-anchor/v1" + public).digest(ANCHOR_BYTES)
 
 
@@ -100,7 +100,7 @@ def sign_promise(key: SigningKey, network: str, sequence: int, nonce: bytes) -> 
 
 
 def verify_promise(public: bytes, network: str, raw: bytes) -> Numbered:
-    """NOTHING for empty bytes.
+    """Verify a promise; empty bytes give NOTHING.
 
     Raises:
         FormatError, IntegrityError: not a promise of this key.
@@ -114,7 +114,7 @@ def verify_promise(public: bytes, network: str, raw: bytes) -> Numbered:
 
 
 def verify_record(public: bytes, raw: bytes) -> Numbered:
-    """NOTHING for empty bytes.
+    """Verify a record; empty bytes give NOTHING.
 
     Raises:
         FormatError, IntegrityError: not an IPNS record of this key.

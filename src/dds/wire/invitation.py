@@ -56,10 +56,10 @@ def invitation_text(invitation: Invitation) -> str:
 
 
 def parse_invitation(text: str) -> Invitation:
-    """Errors never quote the text, which may contain a gift.
+    """Parse an invitation. Errors never quote the text, which may contain a gift's secret.
 
     Raises:
-        InputError: it is no invitation, is damaged, or comes from a newer release.
+        InputError: it is not an invitation, is damaged, or comes from a newer release.
     """
     word = _DECORATION.sub("", text[:TEXT_CHARS_MAX]).lower()
     if not word.startswith(PREFIX):

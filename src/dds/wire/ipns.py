@@ -34,13 +34,13 @@ class Record:
     raw: bytes
     path: str
     ends_ms: int
-    ttl_s: int  # how long it may be kept; 0: it does not say
+    ttl_s: int  # how long it may be cached; 0: not stated
     sequence: int = 0
     note: bytes = b""  # signed with the rest; other IPNS software ignores it
 
 
 def sign_record(key: SigningKey, path: str, sequence: int, *, ends_ms: int, ttl_s: int, note: bytes = b"") -> bytes:
-    """A record without the fields of version 1."""
+    """Sign a record, omitting the fields of version 1."""
     validity = datetime.fromtimestamp(ends_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.000000000Z").encode()
     said = {"Value": path.encode(), "Validity": validity, "ValidityType": 0, "Sequence": sequence, "TTL": ttl_s * 10**9}
     data = encode_dag_cbor(said | ({_NOTE: note} if note else {}))
@@ -49,10 +49,11 @@ def sign_record(key: SigningKey, path: str, sequence: int, *, ends_ms: int, ttl_
 
 
 def open_record(key: bytes, raw: bytes) -> Record:
-    """`key`: the multihash of the name.
+    """Parse and verify a record. `key` is the multihash of the name.
 
     Raises:
-        FormatError: no record, or of a kind of key that is not known. IntegrityError: not what this key has signed.
+        FormatError: not a record, or an unknown kind of key.
+        IntegrityError: not signed by this key.
     """
     if len(raw) > RECORD_BYTES_MAX:
         raise FormatError(f"it has more than {RECORD_BYTES_MAX} bytes")
@@ -96,7 +97,7 @@ def _signed(public: bytes, signature: bytes, message: bytes) -> bool:
 
 
 def _signed_by_rsa(der: bytes, signature: bytes, message: bytes) -> bool:
-    """Only old names have such keys: the library is loaded for them alone."""
+    """Only old names have RSA keys, so the library is imported lazily."""
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import padding, rsa
@@ -112,7 +113,7 @@ def _signed_by_rsa(der: bytes, signature: bytes, message: bytes) -> bool:
 
 
 def _fields(raw: bytes) -> dict[int, int | bytes]:
-    """Of a protobuf message, by their numbers."""
+    """The fields of a protobuf message, by number."""
     found: dict[int, int | bytes] = {}
     at = 0
     while at < len(raw):

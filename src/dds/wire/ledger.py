@@ -4,9 +4,8 @@
     payload       [version, nonce, body] or [version, nonce, body, salt]       bodies: ledger_bodies.py
     id            SHA-256 of the signed bytes
 
-The signer's key is the sender's account. A nonce is the number of transactions that the sender made before: each counts once,
-in order. Only the one canonical spelling is accepted: what does not re-encode to the same bytes is refused, so a transaction
-has one id.
+The signer's key is the sender's account. The nonce is the number of the sender's earlier transactions, so each applies once and
+in order. A transaction that does not re-encode to the same bytes is refused, so it has only one id.
 """
 
 from __future__ import annotations
@@ -38,8 +37,10 @@ class TxPayload(Message, frozen=True):
 
 
 class SaltedTxPayload(Message, frozen=True):
-    """`salt`: no rule looks at it. It makes equal transactions of two programs that use one key two transactions. An empty one
-    is spelled as a TxPayload."""
+    """A payload whose `salt` distinguishes equal transactions from two programs that share a key.
+
+    The rules ignore the salt. With an empty salt, the payload is encoded as a TxPayload.
+    """
 
     version: int
     nonce: Annotated[int, Meta(ge=0, le=AMOUNT_MAX)]
@@ -48,7 +49,7 @@ class SaltedTxPayload(Message, frozen=True):
 
 
 class Tx(Message, frozen=True):
-    """An opened transaction: what the rules see."""
+    """A parsed and verified transaction, as the rules see it."""
 
     tx_id: bytes  # SHA-256 of the signed bytes
     sender: bytes  # the account
@@ -58,24 +59,24 @@ class Tx(Message, frozen=True):
 
 
 def sign_tx(key: SigningKey, network: str, nonce: int, body: AnyBody, salt: bytes = b"") -> bytes:
-    """The signed transaction's bytes. `salt`: at most TX_SALT_BYTES_MAX random bytes, where others sign with the same key."""
+    """Sign a transaction. If other programs share the key, pass up to TX_SALT_BYTES_MAX random bytes as `salt`."""
     return sign(key, TX_TAG, network, _spelled(SaltedTxPayload(TX_VERSION, nonce, body, salt)))
 
 
 def _spelled(payload: SaltedTxPayload) -> bytes:
-    """The one canonical spelling."""
+    """The canonical encoding."""
     return encode(payload if payload.salt else TxPayload(payload.version, payload.nonce, payload.body))
 
 
 def open_tx(raw: bytes, network: Networks) -> Tx:
-    """Parse, check the one canonical spelling and the signature.
+    """Parse a transaction, and check its canonical encoding and signature.
 
-    Which of the errors it is stays in the ledger for ever, and whoever applies its blocks anew must come to the same: so the
-    order of these checks is a rule, and the version is not looked at first as it is elsewhere.
+    The ledger records which error occurred, and a replay must reach the same one. So the order of these checks is a consensus
+    rule, and the version is not checked first as it is elsewhere.
 
     Raises:
         FormatError: malformed, too large, not canonical.
-        IntegrityError: the signature does not hold on this network.
+        IntegrityError: the signature is not valid on this network.
         UnsupportedVersion
     """
     if len(raw) > TX_BYTES_MAX:
@@ -90,6 +91,6 @@ def open_tx(raw: bytes, network: Networks) -> Tx:
 
 
 def tx_name(body: AnyBody) -> str:
-    """`RegisterNode` -> `register-node`: how people and metrics see it."""
+    """The name in messages and metrics: `RegisterNode` -> `register-node`."""
     name = type(body).__name__
     return "".join(("-" if at and char.isupper() else "") + char.lower() for at, char in enumerate(name))

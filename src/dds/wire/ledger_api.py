@@ -43,7 +43,7 @@ OTHER_RULES: Final = "other-rules"  # the code of a transaction that is signed f
 
 BUCKET_COUNT: Final = 1 << 16
 PROOF_DEPTH: Final = 16
-DEEPER_MAX: Final = 8  # levels that a large bucket has of its own
+DEEPER_MAX: Final = 8  # extra tree levels inside a large bucket
 KEY_BYTES_MAX: Final = 128  # of an entry
 BUCKET_ENTRIES_MAX: Final = 16_384  # in one proof
 ENTRIES_PER_QUERY_MAX: Final = 64
@@ -53,18 +53,18 @@ ENTRIES_REPLY_BYTES_MAX: Final = 8 * MIB
 EVENTS_PER_QUERY_MAX: Final = 1000
 EVENTS_REQUEST_BYTES_MAX: Final = 1 * KIB
 EVENTS_REPLY_BYTES_MAX: Final = 2 * MIB
-BLOCK_TXS_MAX: Final = 500  # that a sequencer of ours puts into one block
-BLOCK_BYTES_MAX: Final = 4 * MIB  # their bytes together
+BLOCK_TXS_MAX: Final = 500  # the most that our sequencer puts into one block
+BLOCK_BYTES_MAX: Final = 4 * MIB  # their total size
 BLOCK_REPLY_BYTES_MAX: Final = 16 * MIB
 
-OUTCOME_PRUNED: Final = "outcome-pruned"  # the code of a transaction whose block may be one that is no longer kept
+OUTCOME_PRUNED: Final = "outcome-pruned"  # the code of a transaction whose block may have been pruned
 
 EntryKey = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 Number = Annotated[int, Meta(ge=0, le=AMOUNT_MAX)]
 Text = Annotated[str, Meta(max_length=MESSAGE_CHARS_MAX)]
 Name = Annotated[str, Meta(max_length=64)]
 
-IN_SYNC_QUERY: Final = "in_sync"  # ?in_sync: the client has other hosts, and prefers a refusal to old state
+IN_SYNC_QUERY: Final = "in_sync"  # ?in_sync: the client has other hosts, and prefers a refusal to stale state
 
 
 class StaleHost(UnavailableError):
@@ -74,14 +74,14 @@ class StaleHost(UnavailableError):
 
 
 class Head(Message, frozen=True):
-    """The ledger as of one height. `epoch` is the one that `time_ms` lies in."""
+    """The ledger at one height. `epoch` is the one that contains `time_ms`."""
 
     version: int
     network: Annotated[str, Meta(min_length=1, max_length=64)]
     genesis_hash: ID
     engine: Name
     height: Number
-    time_ms: Number  # of the last block: never runs back
+    time_ms: Number  # of the last block; never decreases
     epoch: Number
     epoch_ms: Number
     genesis_ms: Number  # epoch e begins at genesis_ms + e * epoch_ms
@@ -89,30 +89,34 @@ class Head(Message, frozen=True):
 
 
 class Listed(Message, frozen=True):
-    """One entry of a bucket, as its hash sees it."""
+    """One entry of a bucket, as it is hashed."""
 
     key: EntryKey
     value_hash: ID
 
 
 class Proof(Message, frozen=True):
-    """All entries of the key's bucket, ascending by key, and the siblings from the bucket's leaf up to the root. Where the
-    bucket has levels of its own, only the entries where the key's way ends, and then the 15 others of each level."""
+    """All entries of the key's bucket, ascending by key, and the siblings from the bucket's leaf up to the root.
+
+    If the bucket has levels of its own: only the entries at the end of the key's path, then 15 siblings for each level.
+    """
 
     entries: Annotated[tuple[Listed, ...], Meta(max_length=BUCKET_ENTRIES_MAX)]
     siblings: Annotated[tuple[ID, ...], Meta(min_length=PROOF_DEPTH, max_length=PROOF_DEPTH + 15 * DEEPER_MAX)]
 
 
 class SubmitRequest(Message, frozen=True):
-    """`again`: the sender lost an answer and may have sent these before; those that were done are answered as they were."""
+    """`again` marks a retry after a lost reply: transactions that were already applied return their original outcome."""
 
     txs: Annotated[list[bytes], Meta(min_length=1, max_length=SUBMIT_TXS_MAX)]
     again: bool = False
 
 
 class TxOutcome(Message, frozen=True):
-    """`code` is empty where the transaction did what it says. `height` 0: it is in no block. `whole`: no event was left out
-    for want of room; all of them are to be had by the transaction's id."""
+    """A transaction's result. `code` is empty on success, and `height` is 0 if it is in no block.
+
+    `whole` is False if events were omitted to save space; they can all be queried by the transaction's id.
+    """
 
     height: Number
     code: Name
@@ -135,25 +139,21 @@ class ProvenEntry(Message, frozen=True):
 
 
 class EntriesReply(Message, frozen=True):
-    """May answer fewer keys than were asked, the first ones, where all would be too large; at least one."""
+    """Covers only the first keys, at least one, if all entries together would be too large."""
 
     head: bytes  # signed
     entries: list[ProvenEntry]
 
 
 class SubmitAnswer(Message, frozen=True):
-    """Sent only for PROVE_QUERY. An older host ignores the query and sends a SubmitReply, which reads as one of these."""
+    """Sent only for PROVE_QUERY. An older host ignores the query and sends a SubmitReply, which decodes as this type."""
 
     outcomes: list[TxOutcome]
     proven: EntriesReply | None = None
 
 
 def keys_to_prove(text: str) -> list[bytes]:
-    """The value of PROVE_QUERY.
-
-    Raises:
-        InputError: it is malformed.
-    """
+    """Parse the value of PROVE_QUERY; raises InputError if it is malformed."""
     keys = text.split(",") if text else []
     if len(keys) > ENTRIES_PER_QUERY_MAX or not all(re.fullmatch(f"([0-9a-f]{{2}}){{1,{KEY_BYTES_MAX}}}", key) for key in keys):
         raise InputError(f"{PROVE_QUERY} takes up to {ENTRIES_PER_QUERY_MAX} hexadecimal keys, separated by commas")
@@ -161,7 +161,7 @@ def keys_to_prove(text: str) -> list[bytes]:
 
 
 class EventsRequest(Message, frozen=True):
-    """What is None does not filter; the rest must all hold. Events behind `after`, oldest first."""
+    """Requests the events after the cursor `after`, oldest first, that match every filter that is not None."""
 
     account: ID | None = None
     node: NodeNumber | None = None
@@ -173,15 +173,15 @@ class EventsRequest(Message, frozen=True):
 
 
 class EventRow(Message, frozen=True):
-    seq: Number  # counts all events of this ledger from 1: the cursor
+    seq: Number  # the cursor: numbers all events of this ledger from 1
     height: Number
-    tx_id: Annotated[bytes, Meta(max_length=32)]  # empty: an epoch's change
+    tx_id: Annotated[bytes, Meta(max_length=32)]  # empty for an event of an epoch change
     tx_name: Name
     event: bytes
 
 
 class EventsReply(Message, frozen=True):
-    """`more`: there are, or may be, events behind the last of these."""
+    """`more`: further events may follow these."""
 
     events: list[EventRow]
     more: bool
@@ -190,13 +190,13 @@ class EventsReply(Message, frozen=True):
 class BlockReply(Message, frozen=True):
     height: Number
     time_ms: Number
-    root: ID  # after it
+    root: ID  # after the block
     txs: tuple[bytes, ...]
-    codes: tuple[str, ...]  # of each transaction; empty: done
+    codes: tuple[str, ...]  # per transaction; empty on success
 
 
 def genesis_hash(raw: bytes) -> bytes:
-    """Names a chain; `raw` is its genesis' canonical bytes."""
+    """The identifier of a chain; `raw` is the canonical bytes of its genesis."""
     return tagged_hash(b"dds/genesis/v1", raw)
 
 
@@ -205,7 +205,7 @@ def sign_head(key: SigningKey, head: Head) -> bytes:
 
 
 def open_head(raw: bytes, network: str) -> tuple[Head, bytes]:
-    """A signed head and the key that vouches for it.
+    """Verify a signed head; return it with its signer's key.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion

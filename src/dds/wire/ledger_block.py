@@ -1,10 +1,10 @@
-"""A block as one ledger host proposes it to a shared log (docs/manual/engines.md).
+"""A block as a ledger host proposes it to a shared log (docs/manual/engines.md).
 
     block      Signed[payload, key, signature] under b"dds/block/v1" and the network's name; the key is the sequencer's
     payload    [version, height, time_ms, parent, [raw transaction, ...]]
 
-`parent` is the application hash that the proposer had before the block: whoever has another one has another state, and must
-stop instead of going on beside it. Only the one canonical spelling is accepted.
+`parent` is the proposer's application hash before the block. A host with a different hash has diverged and must stop. Only the
+canonical encoding is accepted.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from dds.wire.signed import ENVELOPE_BYTES_MAX, open_signed, sign
 BLOCK_VERSION: Final = 1
 BLOCK_TAG: Final = b"dds/block/v1"
 ENTRY_TX_BYTES_MAX: Final = 960 * KIB  # of all raw transactions together
-ENTRY_BYTES_MAX: Final = 1_000 * KIB  # as it is sent: below the 1 MiB that a NATS server takes by default, headers and all
-_TX_HEADER_BYTES: Final = 5  # msgpack's longest for a byte string
+ENTRY_BYTES_MAX: Final = 1_000 * KIB  # as sent; below a NATS server's default limit of 1 MiB, including headers
+_TX_HEADER_BYTES: Final = 5  # msgpack's longest header for a byte string
 _HEAD_BYTES_MAX: Final = 128  # array headers, version, height, time, parent
 
 assert ENTRY_TX_BYTES_MAX + BLOCK_TXS_MAX * _TX_HEADER_BYTES + _HEAD_BYTES_MAX + ENVELOPE_BYTES_MAX <= ENTRY_BYTES_MAX
@@ -42,16 +42,16 @@ class Block(Message, frozen=True):
 
 
 def sign_block(key: SigningKey, network: str, height: int, time_ms: int, parent: bytes, txs: list[bytes]) -> bytes:
-    """The signed block's bytes; the caller keeps the limits."""
+    """Sign a block; the caller must respect the size limits."""
     return sign(key, BLOCK_TAG, network, encode(Block(BLOCK_VERSION, height, time_ms, parent, txs)))
 
 
 def open_block(raw: bytes, network: str) -> tuple[bytes, Block]:
-    """The key that signed it, and the block.
+    """Verify a block; return its signer's key and the block.
 
     Raises:
         FormatError: malformed, too large, not canonical.
-        IntegrityError: the signature does not hold on this network.
+        IntegrityError: the signature is not valid on this network.
         UnsupportedVersion
     """
     envelope = open_signed(raw, BLOCK_TAG, network, max_bytes=ENTRY_BYTES_MAX, known=BLOCK_VERSION)
@@ -62,7 +62,7 @@ def open_block(raw: bytes, network: str) -> tuple[bytes, Block]:
 
 
 def block_room(txs: list[bytes]) -> int:
-    """How many of these, from the first on, fit into one block; at least one of any that is no larger than allowed."""
+    """How many of the first transactions fit into one block; at least one if they are of legal size."""
     size = 0
     for count, raw in enumerate(txs[:BLOCK_TXS_MAX]):
         size += len(raw)

@@ -21,16 +21,16 @@ from dds.wire.segment import StripeShape
 
 CONSENT_TAG: Final = b"dds/node-consent/v1"
 EPOCH_MAX: Final = 1 << 40
-NODES_MAX: Final = 1 << 20  # node numbers stay below
+NODES_MAX: Final = 1 << 20  # the exclusive bound on node numbers
 WIDENING_STEPS_MAX: Final = 4  # encodings in one consent
 BATCH_MAX: Final = 64  # segments, vouchers or losses in one transaction
 RECEIPT_BYTES_MAX: Final = 1 * KIB
 LABEL_CHARS_MAX: Final = 64
 REGIONS_MAX: Final = 16
 ROLES_MAX: Final = 8
-CONTENT_SEGMENTS_MAX: Final = 256  # of a content that is endowed, or whose reads are sponsored
-READ_EDGES_MAX: Final = 32  # that a sponsor of reads names
-RELEASE_EPOCHS_MAX: Final = 8766  # a year, over which a sponsor's money is released
+CONTENT_SEGMENTS_MAX: Final = 256  # of an object that is endowed, or whose reads are sponsored
+READ_EDGES_MAX: Final = 32  # named by one sponsor of reads
+RELEASE_EPOCHS_MAX: Final = 8766  # a year: the longest period for releasing a sponsor's money
 REFUSING_MAX: Final = 256  # nodes in one report of refusals
 
 _RUN: Final = struct.Struct(">HHHI")
@@ -60,7 +60,7 @@ RawReceipt = Annotated[bytes, Meta(max_length=RECEIPT_BYTES_MAX)]
 
 
 class Body(Message, frozen=True):
-    """Base of every transaction's body; its subclasses are told apart by `tag`."""
+    """Base of all transaction bodies, which `tag` distinguishes."""
 
 
 # -- accounts ---------------------------------------------------------------------------------------------------------------
@@ -75,20 +75,20 @@ class Transfer(Body, frozen=True, tag=1):
 
 
 class Bond(Body, frozen=True, tag=10):
-    """Become an operator, add to its bond (0 is allowed then), or declare its regions anew."""
+    """Become an operator, add to its bond, or change its regions; an existing operator may add 0."""
 
     amount: Amount
     regions: Annotated[list[Label], Meta(max_length=REGIONS_MAX)]
 
 
 class Unbond(Body, frozen=True, tag=11):
-    """Begin to take bond out: it stays slashable until the evidence window is over."""
+    """Start withdrawing bond. It stays slashable until the evidence window ends."""
 
     amount: Amount
 
 
 class ReleaseBond(Body, frozen=True, tag=12):
-    """Take out what has waited long enough."""
+    """Withdraw bond whose waiting period has ended."""
 
 
 class FundPool(Body, frozen=True, tag=13):
@@ -99,7 +99,7 @@ class FundPool(Body, frozen=True, tag=13):
 
 
 class DrainPool(Body, frozen=True, tag=14):
-    """Take back what no assignment holds."""
+    """Withdraw collateral that no assignment has locked."""
 
     node: NodeNumber
     amount: Amount
@@ -109,7 +109,7 @@ class DrainPool(Body, frozen=True, tag=14):
 
 
 class RegisterNode(Body, frozen=True, tag=20):
-    """`consent`: the node's signature over the operator's account under CONSENT_TAG, so that nobody claims another's node."""
+    """`consent` is the node's signature over the operator's account under CONSENT_TAG, so nobody can claim another's node."""
 
     node_id: ID
     consent: Signature
@@ -117,35 +117,35 @@ class RegisterNode(Body, frozen=True, tag=20):
     region: Label
     subnet: Label
     capacity_bytes: Bytes
-    payout: ID  # the account that its pay goes to
+    payout: ID  # the account that receives its earnings
     ask_price: Amount  # per MiB-epoch
     term_epochs_max: Epoch
     pool: Amount  # into its collateral pool
 
 
 class SetAsk(Body, frozen=True, tag=21):
-    """What a node asks and offers from now on; by its operator or the node itself."""
+    """Change a node's price, capacity and longest term. Sent by its operator or the node."""
 
     node: NodeNumber
     ask_price: Amount
-    capacity_bytes: Bytes  # not below what it has promised already
+    capacity_bytes: Bytes  # not less than it has already committed
     term_epochs_max: Epoch
 
 
 class RetireNode(Body, frozen=True, tag=22):
-    """No new assignments; when the last has ended its pool can be drained."""
+    """Stop new assignments; the pool can be drained when the last one has ended."""
 
     node: NodeNumber
 
 
 class CollectPay(Body, frozen=True, tag=24):
-    """Pay a node what it has earned, to its payout account; by its operator or the node itself."""
+    """Transfer a node's earnings to its payout account. Sent by its operator or the node."""
 
     node: NodeNumber
 
 
 class SetRoles(Body, frozen=True, tag=23):
-    """What a node does from now on; by its operator or the node itself. What it holds stays."""
+    """Change a node's roles; it keeps its shares. Sent by its operator or the node."""
 
     node: NodeNumber
     roles: Annotated[list[Label], Meta(min_length=1, max_length=ROLES_MAX)]  # strictly ascending
@@ -155,13 +155,13 @@ class SetRoles(Body, frozen=True, tag=23):
 
 
 class OpenContract(Body, frozen=True, tag=30):
-    """One standing contract per publisher and class; its id follows from both."""
+    """Open a contract. A publisher has one per class, and its id is derived from both."""
 
     class_name: Label
     k: Annotated[int, Meta(ge=1, le=64)]
     m: Annotated[int, Meta(ge=1, lt=N_MAX)]
     term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]
-    price_max: Amount  # the creator's own limit, per MiB-epoch
+    price_max: Amount  # the publisher's limit, per MiB-epoch
     deposit: Amount
 
 
@@ -172,27 +172,27 @@ class SetContract(Body, frozen=True, tag=31):
 
 
 class TopUp(Body, frozen=True, tag=32):
-    """Anyone may."""
+    """Add to a contract's escrow. Anyone may send it."""
 
     contract: ID
     amount: Amount
 
 
 class WithdrawEscrow(Body, frozen=True, tag=33):
-    """Take back what pays for nothing yet."""
+    """Withdraw unspent escrow."""
 
     contract: ID
     amount: Amount
 
 
 class CancelContract(Body, frozen=True, tag=34):
-    """Its sponsorships end with the present epoch; what was paid beyond that comes back as the segments are settled."""
+    """End its sponsorships with the present epoch. Rent paid beyond that is refunded as the segments are settled."""
 
     contract: ID
 
 
 class SetRenewing(Body, frozen=True, tag=35):
-    """Whether what it sponsors goes on by itself, as long as its escrow pays."""
+    """Turn automatic renewal from the contract's escrow on or off."""
 
     contract: ID
     renews: bool
@@ -208,7 +208,7 @@ class SetRenewalBudget(Body, frozen=True, tag=36):
 
 
 class Reserve(Body, frozen=True, tag=40):
-    """Draw nodes for `count` segments: their shares are held for them until the reservation expires."""
+    """Select nodes for `count` segments, and hold their space until the reservations expire."""
 
     contract: ID
     count: Count
@@ -222,7 +222,7 @@ class CancelReservations(Body, frozen=True, tag=41):
 
 
 class StripeRun(Message, frozen=True):
-    """`count` stripes of one shape, one after another."""
+    """`count` consecutive stripes of one shape."""
 
     count: Annotated[int, Meta(ge=1, le=STRIPES_PER_SEGMENT_MAX)]
     k: Annotated[int, Meta(ge=1, le=64)]
@@ -231,7 +231,7 @@ class StripeRun(Message, frozen=True):
 
 
 def stripe_runs(stripes: Sequence[StripeShape]) -> list[StripeRun]:
-    """Neighbours of one shape, counted: the one spelling that receipts are made for."""
+    """Run-length encode stripe shapes, in the canonical form that receipts refer to."""
     runs: list[StripeRun] = []
     for shape in stripes:
         last = runs[-1] if runs else None
@@ -243,7 +243,7 @@ def stripe_runs(stripes: Sequence[StripeShape]) -> list[StripeRun]:
 
 
 def stripes_hash(stripes: Iterable[StripeRun]) -> bytes:
-    """Binds a receipt to the stripes in their order: audits find a leaf by them, so nobody may register others later."""
+    """Binds a receipt to the stripes and their order. Audits locate leaves by them, so they must not change later."""
     return tagged_hash(b"dds/stripes/v1", *(_RUN.pack(run.count, run.k, run.m, run.slot_bytes) for run in stripes))
 
 
@@ -261,14 +261,14 @@ class RegisterSegments(Body, frozen=True, tag=42):
 
 
 class AddReceipts(Body, frozen=True, tag=43):
-    """Activate assignments that were pending; by anyone."""
+    """Activate pending assignments. Anyone may send it."""
 
     segment_id: ID
     receipts: Annotated[list[RawReceipt], Meta(min_length=1, max_length=N_MAX)]
 
 
 class Sponsor(Body, frozen=True, tag=44):
-    """Pay for stripes that are stored already: their rent is split among their sponsors."""
+    """Pay for stripes that are already stored; their rent is split among their sponsors."""
 
     contract: ID
     segment_id: ID
@@ -283,7 +283,7 @@ class Unsponsor(Body, frozen=True, tag=45):
 
 
 class ExtendSegments(Body, frozen=True, tag=46):
-    """Pay for `epochs` more from the contract's escrow; by its publisher, or by anyone where an endowment stands behind it."""
+    """Pay for `epochs` more from the contract's escrow. Sent by its publisher, or by anyone if it has an endowment."""
 
     contract: ID
     segments: SegmentList
@@ -291,20 +291,20 @@ class ExtendSegments(Body, frozen=True, tag=46):
 
 
 class Settle(Body, frozen=True, tag=47):
-    """Pay what is due for these segments and end what has ended; by anyone, as often as they like."""
+    """Pay the rent that is due for these segments and close what has ended. Anyone may send it, at any time."""
 
     segments: SegmentList
 
 
 class Redraw(Body, frozen=True, tag=48):
-    """Draw new nodes for indices that nobody holds."""
+    """Select new nodes for indices without a holder."""
 
     segment_id: ID
     indices: Annotated[list[Index], Meta(min_length=1, max_length=N_MAX)]
 
 
 class ReportLoss(Body, frozen=True, tag=49):
-    """A node's own word that it lost shares; the sender is the node."""
+    """A node reports that it has lost shares."""
 
     losses: Annotated[list[Loss], Meta(min_length=1, max_length=BATCH_MAX)]
 
@@ -315,28 +315,32 @@ class Loss(Message, frozen=True):
 
 
 class Reencode(Body, frozen=True, tag=50):
-    """Give a segment that is stored another encoding, under another contract of its publisher: new geometry, new nodes, the
-    same segment id. Every index needs its receipt; then the old assignments end and their unused rent goes back."""
+    """Re-encode a stored segment under another contract of its publisher: new geometry and nodes, the same segment id.
+
+    Every index needs a receipt. The old assignments then end, and their unused rent is refunded.
+    """
 
     segment: SegmentEntry
 
 
 class HandOver(Body, frozen=True, tag=51):
-    """Draw successors for indices of the sender's own nodes, which have them until the successors do. A sponsor of the segment
-    may ask it for a holder that missed its last audit."""
+    """Select successors for indices of the sender's nodes, which hold them until the successors do.
+
+    A sponsor of the segment may also send it for a holder that missed its last audit.
+    """
 
     segment_id: ID
     indices: Annotated[list[Index], Meta(min_length=1, max_length=N_MAX)]  # strictly ascending
 
 
 class TakeUp(Body, frozen=True, tag=52):
-    """Have again what was lost, found again, and not taken by another; the sender is the node."""
+    """A node reclaims shares that it lost and has found again, unless another node has taken them."""
 
     losses: Annotated[list[Loss], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
 class SealStripes(Body, frozen=True, tag=53):
-    """Have every holder keep a copy of its own of stripes that the contract sponsors, for as long as it does."""
+    """Require every holder to keep a sealed copy of these stripes while the contract sponsors them."""
 
     contract: ID
     segment_id: ID
@@ -344,15 +348,15 @@ class SealStripes(Body, frozen=True, tag=53):
 
 
 class ReportRollback(Body, frozen=True, tag=54):
-    """The ledger has lost blocks that the sender saw, or replaces another one; by an operator or one of its nodes."""
+    """Report that the ledger has lost blocks, or has replaced another ledger. Sent by an operator or one of its nodes."""
 
 
 class RegisterHeld(Body, frozen=True, tag=55):
     """After a rollback: register a segment with the nodes that still hold it, under the sender's contract."""
 
     contract: ID
-    epoch: Epoch  # that the receipts were signed for
-    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # paid now; renewals go by the contract's term
+    epoch: Epoch  # for which the receipts were signed
+    term_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # paid now; renewals use the contract's term
     segment: SegmentEntry  # its `reservation` is records.recovery_id
 
 
@@ -367,7 +371,7 @@ class ReviveSegment(Body, frozen=True, tag=110):
 
 
 class ConvertAnchor(Body, frozen=True, tag=56):
-    """Rules 8: the segment is the filler of this head or log, and is to be its room; by one of its holders."""
+    """Rules 8: turn the filler segment of this head or log into a room. Sent by one of its holders."""
 
     segment_id: ID
     room: Room
@@ -377,7 +381,7 @@ class ConvertAnchor(Body, frozen=True, tag=56):
 
 
 class Deposit(Body, frozen=True, tag=60):
-    """Money that vouchers are paid from."""
+    """Deposit the money that backs vouchers."""
 
     amount: Amount
 
@@ -387,18 +391,18 @@ class RequestWithdrawal(Body, frozen=True, tag=61):
 
 
 class Withdraw(Body, frozen=True, tag=62):
-    """Take out what has waited long enough."""
+    """Withdraw deposit whose waiting period has ended."""
 
 
 class RedeemVouchers(Body, frozen=True, tag=63):
-    """By anyone; the nodes named in the vouchers are paid. Grants stand beside their vouchers (wire/vouchers.py)."""
+    """Pay the nodes named in the vouchers. Anyone may send it, with the vouchers' grants (wire/vouchers.py)."""
 
     vouchers: Annotated[list[Annotated[bytes, Meta(max_length=KIB)]], Meta(min_length=1, max_length=BATCH_MAX)]
     grants: Annotated[list[Annotated[bytes, Meta(max_length=KIB)]], Meta(max_length=BATCH_MAX)]
 
 
 class ContentPart(Message, frozen=True):
-    """The stripes of one segment that a content lies in."""
+    """The stripes of one segment that hold part of an object."""
 
     segment_id: ID
     stripes: StripeMap
@@ -409,7 +413,7 @@ class ContentPart(Message, frozen=True):
 
 
 class SponsorReads(Body, frozen=True, tag=64):
-    """Pay for everybody's reads of one content, up to `amount`; by anyone."""
+    """Pay for everybody's reads of one object, up to `amount`. Anyone may send it."""
 
     content: ContentID
     parts: Annotated[list[ContentPart], Meta(min_length=1, max_length=CONTENT_SEGMENTS_MAX)]  # strictly ascending
@@ -417,30 +421,30 @@ class SponsorReads(Body, frozen=True, tag=64):
     price_max: Amount  # per KiB
     release_epochs: Annotated[int, Meta(ge=1, le=RELEASE_EPOCHS_MAX)]
     edges: Annotated[list[NodeNumber], Meta(max_length=READ_EDGES_MAX)]  # strictly ascending
-    edges_ppm: Annotated[int, Meta(ge=0, le=MILLION)]  # of the amount, for them together
+    edges_ppm: Annotated[int, Meta(ge=0, le=MILLION)]  # their combined share of the amount
 
 
 class ReadClaim(Message, frozen=True):
     subject: ID
     offer_id: ID
     slot: Index
-    cumulative: Amount  # of the slot, with what was claimed before
+    cumulative: Amount  # for the slot, including earlier claims
 
 
 class ClaimReads(Body, frozen=True, tag=65):
-    """A node's word on the sponsored reads that it served; the sender is the node."""
+    """A node claims payment for the sponsored reads that it says it served."""
 
     claims: Annotated[list[ReadClaim], Meta(min_length=1, max_length=BATCH_MAX)]
 
 
 class StopReads(Body, frozen=True, tag=66):
-    """Release no more of what the sender gave for reads of this content."""
+    """Stop releasing the sender's money for reads of this object."""
 
     content: ContentID
 
 
 class RefundReads(Body, frozen=True, tag=67):
-    """Take back what a stopped sponsorship has left, once nodes have had time to claim."""
+    """Refund the rest of a stopped sponsorship, once nodes have had time to claim."""
 
     content: ContentID
 
@@ -449,25 +453,25 @@ class RefundReads(Body, frozen=True, tag=67):
 
 
 class Endow(Body, frozen=True, tag=70):
-    """Money that pays the rent of a contract's segments for as long as it lasts; it never comes back. By anyone."""
+    """Give non-refundable money for the rent of a contract's segments. Anyone may send it."""
 
     contract: ID
     amount: Amount
 
 
 class SpendEndowment(Body, frozen=True, tag=71):
-    """Move what the elapsed epochs allow from the pool into the contract's escrow; by anyone."""
+    """Move the amount that the elapsed epochs allow from the endowment into the contract's escrow. Anyone may send it."""
 
     contract: ID
 
 
 class EndowContent(Body, frozen=True, tag=72):
-    """Money that pays the rent of these stripes and of nothing else; it never comes back. By anyone."""
+    """Give non-refundable money for the rent of these stripes only. Anyone may send it."""
 
     content: ContentID
     parts: Annotated[list[ContentPart], Meta(min_length=1, max_length=CONTENT_SEGMENTS_MAX)]  # strictly ascending
     amount: Amount
-    manifest_key: ID  # whose manifest of the content nodes are to keep
+    manifest_key: ID  # the signer of the manifest that nodes must keep
 
 
 # -- witnesses --------------------------------------------------------------------------------------------------------------
@@ -480,11 +484,11 @@ class LossFound(Message, frozen=True):
 
 
 class WitnessReport(Body, frozen=True, tag=80):
-    """One a witness and epoch: what it saw of the audits of `epoch`, and its part of the beacon. The sender is the witness."""
+    """A witness's one report per epoch: the results of the audits of `epoch`, and its contribution to the beacon."""
 
-    epoch: Epoch  # the one that the audits belong to
-    passed: Bitmap  # node numbers whose every challenged leaf held
-    losses: Annotated[list[LossFound], Meta(max_length=BATCH_MAX)]  # strictly ascending; re-checked before it is said
+    epoch: Epoch  # the audited epoch
+    passed: Bitmap  # the nodes that proved every challenged leaf
+    losses: Annotated[list[LossFound], Meta(max_length=BATCH_MAX)]  # strictly ascending; each was rechecked
     commit: Annotated[bytes, Meta(max_length=32)]  # SHA-256 commitment of the secret for the present epoch's round; or empty
     reveal: Annotated[bytes, Meta(max_length=32)]  # the secret of the last round; or empty
 
@@ -495,7 +499,7 @@ class WitnessReport(Body, frozen=True, tag=80):
 
 
 class SubmitEvidence(Body, frozen=True, tag=81):
-    """Evidence that proves itself (wire/evidence.py); the reporter is paid if it holds."""
+    """Submit self-contained evidence (wire/evidence.py); the reporter is paid if it is valid."""
 
     evidence: Annotated[bytes, Meta(max_length=64 * KIB)]
 
@@ -515,34 +519,34 @@ class ReportRefusals(Body, frozen=True, tag=83):
 
 
 class SetMoveBudget(Body, frozen=True, tag=100):
-    """What moves of the sender's segments may cost from now on, all together. 0 stops them."""
+    """Set the total budget for moves of the sender's segments. 0 stops them."""
 
     amount: Amount
-    archive_rent_ppm: Annotated[int, Meta(ge=0, le=1 << 40)]  # of a segment's rent: the most that it may cost in the archive
+    archive_rent_ppm: Annotated[int, Meta(ge=0, le=1 << 40)]  # the most that archive rent may be, relative to current rent
 
 
 class Encoding(Message, frozen=True):
-    """One way to store a segment, fixed to the byte by its hashes."""
+    """One encoding of a segment, fixed exactly by its hashes."""
 
     class_name: Label
     segment_root: ID
     encoding_hash: ID
     stripes: Annotated[list[StripeRun], Meta(min_length=1, max_length=STRIPES_PER_SEGMENT_MAX)]
-    signature: Signature  # the publisher's, of the encoding record: holders and readers see no trace of the mover
+    signature: Signature  # the publisher's, over the encoding record, so that holders and readers never see the mover
 
 
 class AllowMoves(Body, frozen=True, tag=101):
-    """The publisher's consent that the holders move a segment between these two encodings."""
+    """The publisher allows the holders to move a segment between these two encodings."""
 
     contract: ID
     segment_id: ID
     present: Encoding
     other: Encoding
-    after_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # without reads, until it goes to the archive
+    after_epochs: Annotated[int, Meta(ge=1, le=EPOCH_MAX)]  # without reads, before it is archived
 
 
 class AllowWidening(Body, frozen=True, tag=106):
-    """The publisher's consent that the holders re-encode a segment to each of these in turn, out of its renewal budget."""
+    """The publisher allows the holders to re-encode a segment to each of these in turn, paid from its renewal budget."""
 
     contract: ID
     segment_id: ID
@@ -555,13 +559,13 @@ class ForbidMoves(Body, frozen=True, tag=102):
 
 
 class VoteMoves(Body, frozen=True, tag=103):
-    """The sender holds these segments, and its read counts call for their other encodings."""
+    """A holder votes to move these segments to their other encodings, based on its read counts."""
 
     segments: SegmentList
 
 
 class BeginMove(Body, frozen=True, tag=104):
-    """Select nodes for the other encoding; by the holder whose turn it is."""
+    """Select nodes for the other encoding. Sent by the holder whose turn it is."""
 
     segment_id: ID
 
@@ -575,7 +579,7 @@ class FinishMove(Body, frozen=True, tag=105):
 
 
 class AcceptRules(Body, frozen=True, tag=90):
-    """An operator's programs know the rules up to `version`; by it or one of its nodes. Enough of them make the rules hold."""
+    """An operator or one of its nodes declares support for the rules up to `version`. Enough support activates them."""
 
     version: Annotated[int, Meta(ge=1, le=1 << 16)]
 

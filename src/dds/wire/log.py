@@ -1,4 +1,4 @@
-"""The append log on the wire: what a writer signs, and the one request that reads and writes a holder's replica.
+"""Append log messages: what a writer signs, and the one request that reads and writes a holder's replica.
 
     POST /v1/log     LogRequest -> LogReply
 
@@ -32,7 +32,7 @@ BATCH_OVERHEAD_BYTES: Final = 256  # charged for the header, the signature and a
 NOTE_BYTES_MAX: Final = 4 * KIB
 PAYLOAD_BYTES_MAX: Final = NOTE_BYTES_MAX + 128
 LISTED_MAX: Final = 65_536  # batches; the largest log has 49,152
-VARIANT_BYTES: Final = 4  # the end of a header's signature; it tells apart two batches with one id
+VARIANT_BYTES: Final = 4  # the end of a header's signature, which distinguishes two batches with one id
 FETCHED_MAX: Final = 1024  # batches in one request
 MESSAGE_BYTES_MAX: Final = 2 * MIB
 POST_BYTES_MAX: Final = 60 * KIB  # of its blocks; with its index it fits a node's reply about a ContentID
@@ -51,20 +51,20 @@ class BatchID(NamedTuple):
 
 
 class Point(Message, frozen=True):
-    """A place between two records."""
+    """A position between two records."""
 
     position: Number = 0  # of the record after it
     offset: Number = 0  # bytes charged for the batches before it
 
 
 class Fence(Message, frozen=True):
-    """Holders take nothing from writers with a lower epoch."""
+    """Holders refuse writers with a lower epoch."""
 
     epoch: Number
 
 
 class Header(Message, frozen=True):
-    """Of a batch. It follows the batch of epoch `parent` that ends at `begin`."""
+    """A batch's header. The batch follows the one of epoch `parent` that ends at `begin`."""
 
     epoch: Number
     parent: Number
@@ -78,7 +78,7 @@ class Header(Message, frozen=True):
 
 
 class Mark(Message, frozen=True):
-    """A writer's statement that the log reaches from `start` to `end`. It takes no room."""
+    """A writer's statement that the log extends from `start` to `end`. It is not charged against the log's room."""
 
     epoch: Number
     serial: Number  # among the marks of its epoch
@@ -89,7 +89,7 @@ class Mark(Message, frozen=True):
 
 
 class Post(Message, frozen=True):
-    """Content that holders serve under its ContentID, as an unregistered segment of one fragment."""
+    """A small object that holders serve under its ContentID, as an unregistered segment of one fragment."""
 
     content: Annotated[bytes, Meta(max_length=64)]
     manifest: Annotated[bytes, Meta(max_length=POST_RECORDS_BYTES_MAX)]
@@ -113,7 +113,7 @@ class Batch(Message, frozen=True):
 
 
 class Report(IntEnum):
-    """What a reply is to contain. Each includes the ones before it."""
+    """How much a reply contains. Each level includes the previous ones."""
 
     FENCE = 0
     TAIL = 1  # the marks, and the header of the last batch
@@ -140,14 +140,14 @@ class LogReply(Message, frozen=True):
     marks: Annotated[tuple[Envelope, ...], Meta(max_length=2)] = ()
     tail: Envelope = b""
     listing: Annotated[bytes, Meta(max_length=LISTED_MAX * _ID.size)] = b""
-    batches: Annotated[tuple[Batch, ...], Meta(max_length=FETCHED_MAX)] = ()  # the first of those fetched that fit
+    batches: Annotated[tuple[Batch, ...], Meta(max_length=FETCHED_MAX)] = ()  # as many of the requested as fit
 
 
 class FullLogReply(LogReply, frozen=True):
-    """If the query asks for the standing. A LogReply decodes as one without it."""
+    """The reply if the query asks for the standing. A LogReply decodes as one without it."""
 
     standing: Standing | None = None
-    sealed: Number = 0  # it takes no write of this epoch or a lower one
+    sealed: Number = 0  # the holder refuses writes of this epoch or a lower one
     is_behind: bool = False  # the write was refused; `marks` and `tail` prove why
     variants: Annotated[bytes, Meta(max_length=LISTED_MAX * VARIANT_BYTES)] = b""  # for each batch of `listing`
 
@@ -172,12 +172,12 @@ class VerifiedBatch(NamedTuple):
         return not any(isinstance(each.post, bytes) for each in self.records)
 
     def withholding(self, is_withheld: Callable[[Post], bool]) -> VerifiedBatch:
-        """The header's signature still holds for the result."""
+        """Replace the matching posts by their digests; the header's signature stays valid."""
         records = _withheld(self.records, is_withheld)
         return self if records == self.records else self._with(records)
 
     def completed_by(self, other: VerifiedBatch) -> VerifiedBatch:
-        """With the posts of another copy of this batch."""
+        """Fill in withheld posts from another copy of this batch."""
         if other.header != self.header:
             return self
         pairs = zip(self.records, other.records, strict=True)
@@ -188,7 +188,7 @@ class VerifiedBatch(NamedTuple):
 
 
 def posts_of(records: Iterable[Record]) -> list[Post]:
-    """Those that are not withheld."""
+    """The posts that are not withheld."""
     return [each.post for each in records if isinstance(each.post, Post)]
 
 
@@ -208,10 +208,7 @@ def signed(key: SigningKey, network: str, value: S) -> Verified[S]:
 
 
 def verified(public: bytes, network: str, raw: bytes, kind: type[S]) -> Verified[S]:
-    """
-    Raises:
-        FormatError, IntegrityError: not signed by this key as a `kind`.
-    """
+    """Verify and parse; raises FormatError or IntegrityError unless this key signed it as a `kind`."""
     envelope = open_signed(raw, _TAGS[kind], network, max_bytes=PAYLOAD_BYTES_MAX)
     if envelope.key != public:
         raise IntegrityError("this is not signed by the key of the log")
@@ -223,7 +220,7 @@ def charged_bytes(body: bytes) -> int:
 
 
 def record_bytes(record: Record) -> int:
-    """What it adds to a body, at most."""
+    """An upper bound on the bytes that the record adds to a body."""
     post = record.post
     size = 128 + len(post.manifest) + len(post.encoding) + len(post.fragment) if isinstance(post, Post) else len(post or b"")
     return 8 + len(record.data) + size
@@ -237,10 +234,7 @@ def sign_batch(key: SigningKey, network: str, epoch: int, parent: int, begin: Po
 
 
 def verify_batch(public: bytes, network: str, batch: Batch) -> VerifiedBatch:
-    """
-    Raises:
-        FormatError, IntegrityError: not a batch of this key.
-    """
+    """Verify and parse; raises FormatError or IntegrityError unless this key signed the batch."""
     header = verified(public, network, batch.header, Header).value
     records = records_in(batch.body)
     if _digest(records) != header.digest or encode(Body(records)) != batch.body:

@@ -1,14 +1,14 @@
-"""Manifests: what a ContentID is rebuilt from (docs/spec/manifest.md).
+"""Manifests: the segments from which an object is rebuilt (docs/spec/manifest.md).
 
-The root section is dag-cbor in a signed envelope (tag "dds/manifest/v1", signed by the publisher). It names the content, its
-sizes and class, and either holds the *body* itself or lists sections (dag-cbor blocks of at most 256 KiB with CIDs of their
-own) that hold parts of it; those sections are stored like any data, in the segments of `meta`.
+The root section is dag-cbor in an envelope that the publisher signs (tag "dds/manifest/v1"). It gives the ContentID, sizes and
+class, and either holds the *body* or lists sections that hold parts of it. Sections are dag-cbor blocks of at most 256 KiB with
+their own CIDs, stored like any data in the segments of `meta`.
 
-A body is a table of segments (id and last-known holders: hints, never authority) and of *runs*: (segment number, first entry,
-entry count, position). `position` is the place of the run's first block in the post-order walk of the DAG, in bytes
-(docs/spec/content-id.md), so a reader of a range loads only the indexes that it needs.
+A body is a table of segments (id, and last known holders as hints) and of *runs*: (segment number, first entry, entry count,
+position). `position` is the byte offset of the run's first block in the post-order walk of the DAG (docs/spec/content-id.md),
+so a reader of a range loads only the indexes that it needs.
 
-A manifest is not bound by the ContentID: anyone may publish one, and a wrong one is found out by the blocks' CIDs.
+The ContentID does not commit to a manifest: anyone may publish one, and the blocks' CIDs expose a wrong one.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ MANIFEST_VERSION = 1
 MANIFEST_TAG = b"dds/manifest/v1"
 MANIFEST_BYTES_MAX = SECTION_BYTES_MAX
 SIGNED_MANIFEST_BYTES_MAX = MANIFEST_BYTES_MAX + ENVELOPE_BYTES_MAX
-INLINE_BODY_BYTES_MAX = 64 << 10  # a larger body goes into sections: the root section is kept in m+1 whole copies
+INLINE_BODY_BYTES_MAX = 64 << 10  # a larger body goes into sections, since the root section is stored m+1 times
 SECTIONS_MAX = 4096
 TEXT_CHARS_MAX = 64
 _SIZE_MAX = (1 << 63) - 1
@@ -167,11 +167,7 @@ def decode_manifest(payload: bytes) -> Manifest:
 
 
 def _check_not_newer(payload: bytes) -> None:
-    """Look at nothing but the version: all else may have changed with it.
-
-    Raises:
-        UnsupportedVersion
-    """
+    """Raise UnsupportedVersion for a newer manifest. Only the version is read, since all other fields may have changed."""
     plain = peek_dag_cbor(payload)
     version = plain.get("version") if isinstance(plain, dict) else None
     if type(version) is int and version > MANIFEST_VERSION:
@@ -179,7 +175,7 @@ def _check_not_newer(payload: bytes) -> None:
 
 
 def encode_body(body: Body) -> bytes:
-    """A body's bytes. Those of a section are its block (`section_cid`), and then have at most SECTION_BYTES_MAX."""
+    """Encode a body. For a section, the result is its block (`section_cid`) and must fit SECTION_BYTES_MAX."""
     return encode_dag_cbor(body.to_plain())
 
 

@@ -1,4 +1,7 @@
-"""Holders of a segment compare its manifests, and a publisher asks who has its own (docs/spec/manifest.md, "Reconciling")."""
+"""Messages with which holders compare a segment's manifests, and a publisher checks which nodes have its own.
+
+Source: docs/spec/manifest.md, "Reconciling".
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX
 
 COMPARE_PATH: Final = "/v1/manifests/compare"
 HELD_PATH: Final = "/v1/manifests/held"
-ITEMS_MAX: Final = 256  # segments or contents in a request, manifests in a reply
+ITEMS_MAX: Final = 256  # segments or objects in a request, manifests in a reply
 DIGEST_BYTES: Final = 16
 REQUEST_BYTES_MAX: Final = 16 * KIB
 PAGE_BYTES: Final = MIB  # a reply ends with the manifest that reaches this
@@ -26,7 +29,7 @@ Cursor = Annotated[bytes, Meta(max_length=128)]
 class CompareRequest(Message, frozen=True):
     segments: Annotated[
         list[tuple[ID, Digest]], Meta(max_length=ITEMS_MAX)
-    ]  # ascending, with the digest of the asker's manifests
+    ]  # ascending, each with the digest of the caller's manifests
     after: Cursor  # empty, or from the previous reply
 
 
@@ -41,4 +44,4 @@ class HeldRequest(Message, frozen=True):
 
 
 class HeldReply(Message, frozen=True):
-    held: Annotated[list[bool], Meta(max_length=ITEMS_MAX)]  # for each content: whether the node holds the asker's manifest
+    held: Annotated[list[bool], Meta(max_length=ITEMS_MAX)]  # per object: whether the node holds the caller's manifest

@@ -1,14 +1,14 @@
 """Messages between a home's command line and its origin daemon (docs/spec/origin.md).
 
-    POST /v1/origin/jobs         OriginPut -> OriginJob     take a put over
+    POST /v1/origin/jobs         OriginPut -> OriginJob     take over a put
     GET  /v1/origin/jobs         OriginJobs
     GET  /v1/origin/jobs/{job}   OriginJob
-    POST /v1/origin/kept         OriginPut -> KeptJob       take a put over that its owner does not wait for
+    POST /v1/origin/kept         OriginPut -> KeptJob       take over a put that its owner does not wait for
     GET  /v1/origin/kept/{job}   KeptJob
-    POST /v1/origin/send         OriginJobs                 send what waits now; all that is not on the network yet
-    POST /v1/origin/forget       Forget -> Forgotten        send a content no more
+    POST /v1/origin/send         OriginJobs                 send waiting puts now; lists all that are not stored yet
+    POST /v1/origin/forget       Forget -> Forgotten        stop sending an object
 
-Only the home's own identity key may ask, and only from the same machine.
+Requests must come from the same machine, under the home's identity key.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from dds.wire.codec import Message
 PATH_BYTES_MAX: Final = 4096
 ORIGIN_PUT_BYTES_MAX: Final = 64 * KIB
 ORIGIN_JOB_BYTES_MAX: Final = 64 * KIB
-ORIGIN_JOBS_MAX: Final = 256  # of one daemon
-KEPT_JOBS_MAX: Final = 2048  # the same, of those whose owner does not wait
+ORIGIN_JOBS_MAX: Final = 256  # per daemon
+KEPT_JOBS_MAX: Final = 2048  # per daemon, for puts that the owner does not wait for
 ORIGIN_JOBS_BYTES_MAX: Final = 4 * MIB
 NOTES_MAX: Final = 32
 TEXT_CHARS_MAX: Final = 512
 
 READING: Final = "reading"  # the source is being copied
-GATHERING: Final = "gathering"  # it waits for other small ones, to be sent with them
+GATHERING: Final = "gathering"  # waiting to be sent together with other small puts
 SENDING: Final = "sending"
-WAITING: Final = "waiting"  # a try has failed, the next one comes
-DONE: Final = "done"  # all receipts are there; the copy is kept for a while
-FAILED: Final = "failed"  # for good: the source, or what was asked
+WAITING: Final = "waiting"  # an attempt failed; it will be retried
+DONE: Final = "done"  # all receipts have arrived; the copy is kept for a while
+FAILED: Final = "failed"  # permanently, because of the source or the request
 
 
 class OriginPut(Message, frozen=True):
@@ -51,28 +51,28 @@ class OriginPut(Message, frozen=True):
     archive_after_days: int | None = None
     exclude: tuple[str, ...] = ()
     sealed: bool = False
-    cost_max: int | None = None  # the quote that was accepted; in a request it is the query's field of this name
+    cost_max: int | None = None  # the accepted quote; a request passes it in the query instead
 
 
 def encode_put(put: OriginPut) -> bytes:
-    """Without the last fields where they say nothing: a daemon that was started by an older release does not know them."""
+    """Omit trailing fields that have their defaults: a daemon of an older release does not know them."""
     fields = [getattr(put, name) for name in put.__struct_fields__]
     unused = 0 if put.cost_max is not None else 1 if put.sealed else 2 if put.exclude else 3
     return msgspec.msgpack.encode(fields[: len(fields) - unused])
 
 
 class Payment(Message, frozen=True):
-    """What a put was charged, in base units."""
+    """The charges for a put, in base units."""
 
     contract: bytes
     price: int  # per MiB-epoch
     term_epochs: int
     rent: int
     fee: int
-    reserve: int  # for repairs; what is not needed comes back, as rent that nobody earned does
+    reserve: int  # for repairs; the unused part is refunded, as is unearned rent
     segments: int  # registered
     sponsored: int  # stored before, and paid for by this put too
-    until_ms: int = 0  # Unix time: all of it is paid at least so long; 0: said by an older release
+    until_ms: int = 0  # Unix time until which all of it is paid; 0 from older releases
 
     @property
     def total(self) -> int:
@@ -80,7 +80,7 @@ class Payment(Message, frozen=True):
 
 
 class OriginResult(Message, frozen=True):
-    """What a put came to, so far; the fields of the client's PutResult."""
+    """A put's result so far; the fields of the client's PutResult."""
 
     content: bytes
     kind: str
@@ -113,13 +113,13 @@ class OriginJob(Message, frozen=True):
     done_bytes: int
     content_bytes: int
     copy_bytes: int  # of the daemon's own copy
-    is_enough: bool  # k + ceil(2m/3) receipts of every segment are there
+    is_enough: bool  # every segment has k + ceil(2m/3) receipts
     created_ms: int
     kept_until_ms: int  # 0: not known yet
-    error_code: str  # of what failed last, or empty
+    error_code: str  # of the last failure, or empty
     error: str
     hint: str
-    result: OriginResult | None  # in the answer about one job, once it is enough
+    result: OriginResult | None  # only in the reply about a single job, once `is_enough`
 
 
 class OriginJobs(Message, frozen=True):
@@ -127,10 +127,10 @@ class OriginJobs(Message, frozen=True):
 
 
 class KeptJob(Message, frozen=True):
-    """Of a put that counts as done for its owner once it is durable here; `job.result` is there from then on."""
+    """A put that counts as done once it is durable on this daemon; `job.result` is set from then on."""
 
     job: OriginJob
-    send_by_ms: int  # when it is sent at the latest, with others or alone; 0: it is on its way, or there
+    send_by_ms: int  # the deadline for sending it; 0: it is being sent or has been
 
 
 class Forget(Message, frozen=True):
@@ -139,4 +139,4 @@ class Forget(Message, frozen=True):
 
 class Forgotten(Message, frozen=True):
     dropped: int  # puts that will not be sent
-    stored: int  # puts that were done already: the content is on the network
+    stored: int  # puts that had already reached the network

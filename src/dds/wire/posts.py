@@ -1,4 +1,4 @@
-"""What a record of the log of posts says to the homes of its owner. It is encrypted. Source: docs/spec/log.md, "Posts"."""
+"""The encrypted note that a record in the log of posts carries for its owner's homes. Source: docs/spec/log.md, "Posts"."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """A post's place in the catalog, and how it is to be packed."""
+    """A post's catalog entry, and the options for packing it."""
 
     name: str
     kind: str

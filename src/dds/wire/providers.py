@@ -92,17 +92,17 @@ def parse_key(text: str) -> ProviderKey:
 
 
 def bucket_of(identifier: bytes) -> int:
-    """Of a key, a segment id, a digest or a NodeID."""
+    """The bucket of a key, a segment id, a digest or a NodeID."""
     return int.from_bytes(identifier[:BUCKET_BYTES], "big")
 
 
 def entry(identifier: bytes, index: int) -> bytes:
-    """Of a key, a segment id or a digest."""
+    """The list entry for a key, a segment id or a digest."""
     return identifier[BUCKET_BYTES:KEY_BYTES] + _BYTES[index]
 
 
 def indices_in(entries: bytes, key: ProviderKey) -> bytes:
-    """What a list of the key's bucket says about the key; empty if nothing."""
+    """The indices that a bucket's list has for the key, one byte each."""
     rest, found = key[BUCKET_BYTES:], b""
     at = entries.find(rest)
     while at >= 0 and len(found) < INDICES_PER_PROVIDER_MAX:

@@ -16,11 +16,11 @@ ROOM_CONTRACT_BYTES = 100  # with them
 
 
 class Receipt(Message, frozen=True):
-    """Given only after every byte named here is durable (fsync of data and directory)."""
+    """Signed only after every byte named here is durable (fsync of data and directory)."""
 
     version: int
     network: str
-    contract: bytes  # empty where nothing is paid
+    contract: bytes  # empty on a network without payment
     segment_id: bytes
     segment_root: bytes
     index: int  # fragment index held in every stripe that has it
@@ -40,7 +40,7 @@ def sign_receipt(key: SigningKey, receipt: Receipt) -> bytes:
 
 
 def open_receipt(raw: bytes, network: Networks) -> Receipt:
-    """Parse and check a receipt, its NodeID against its signer.
+    """Parse a receipt and check that its NodeID is the signer.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion.

@@ -1,4 +1,4 @@
-"""Asking a node for receipts with which segments that it holds can be registered again (docs/spec/wire.md)."""
+"""Messages that ask a node for receipts with which its segments can be registered again (docs/spec/wire.md)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REPLY_BYTES_MAX: Final = SHARES_MAX * 2 * KIB
 
 
 class RecoveryRequest(Message, frozen=True):
-    contract: ID  # that will pay
+    contract: ID  # the contract that will pay
     epoch: Epoch
     segments: Annotated[list[ID], Meta(min_length=1, max_length=SEGMENTS_MAX)]
 

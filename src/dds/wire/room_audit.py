@@ -30,18 +30,18 @@ class Replica(Message, frozen=True):
 
 
 class RoomRequest(Message, frozen=True):
-    """The holder stores `offer`, and then shows its record or its marks, and the batches that are asked for."""
+    """The holder stores `offer`, and then shows its record or its marks, and the requested batches."""
 
     anchor: Digest
     room: Room
     wanted: tuple[Number, Number] | None = None  # the id of one batch
     point: Number | None = None  # else: batches from this number on, modulo how many it has
-    count: Annotated[int, Meta(ge=1, le=FETCHED_MAX)] = 1  # of those, as far as they fit
+    count: Annotated[int, Meta(ge=1, le=FETCHED_MAX)] = 1  # the most batches to show
     with_bodies: bool = True
-    is_written: bool = False  # the sender has seen a record or mark; a holder without any compares with the others
+    is_written: bool = False  # the sender has seen a record or mark; a holder with none must catch up
     offer: Replica | None = None  # only from the epoch's witnesses
 
 
 class RoomReply(Message, frozen=True):
     shown: Replica
-    is_full: bool = False  # it has as many bytes as it is paid for, and takes no batch from a witness
+    is_full: bool = False  # the holder stores all that it is paid for, and takes no batch from a witness

@@ -1,10 +1,10 @@
-"""Rooms on the wire: what a holder promises in place of fragments, and the encoding record of a segment without any.
+"""Room messages: what a holder promises instead of fragments, and the encoding record of a segment without any.
 
     GET /v1/rooms/{segment} the Room of a share without fragments
     a receipt's contract    reservation 32 | stripes hash 32 | public key 32 | the log's room in bytes u32, 0 for a head
     blank fragment roots    the public key for index 0, H("dds/blank/v1", public key) for the others
 
-No bytes have these roots, so a blank record cannot be mistaken for data. Source: docs/spec/rooms.md.
+No data hashes to these roots, so a blank record cannot be mistaken for data. Source: docs/spec/rooms.md.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _TERMS: Final = struct.Struct(">32sI")
 
 
 class Room(Message, frozen=True):
-    """Whose head or log the holders of a segment keep."""
+    """The head or log that a segment's holders keep."""
 
     key: Annotated[bytes, Meta(min_length=PUBLIC_KEY_BYTES, max_length=PUBLIC_KEY_BYTES)]
     log_bytes: Annotated[int, Meta(ge=0, lt=1 << 32)] = 0  # 0: a head
@@ -40,7 +40,7 @@ class Room(Message, frozen=True):
 
 
 def room_terms(room: Room | None) -> bytes:
-    """What follows the stripes' hash in the contract of a commit and its receipt."""
+    """The bytes that follow the stripes' hash in the contract field of a commit and its receipt."""
     return b"" if room is None else _TERMS.pack(room.key, room.log_bytes)
 
 
@@ -55,7 +55,7 @@ def room_from(terms: bytes) -> Room | None:
 
 
 def room_named(contract: bytes) -> Room | None:
-    """By a commit or a receipt. Raises as `room_from`."""
+    """The room named in the contract field of a commit or a receipt. Raises as `room_from`."""
     return room_from(contract[CONTRACT_BYTES_MAX:])
 
 

@@ -1,6 +1,6 @@
-"""Scans on the wire: POST /v1/scans, ScanMessage -> ScanReply, by a node to a witness (docs/spec/proofs.md, "Scans").
+"""Scan messages: POST /v1/scans, ScanMessage -> ScanReply, from a node to a witness (docs/spec/proofs.md, "Scans").
 
-The node sends its root, is told where to open it, and sends the root again with the openings. Its certificate says who it is.
+The node sends its root, learns which leaves to open, and sends the root again with the openings. Its certificate identifies it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dds.wire.ledger import ID, Epoch
 
 SCAN_VERSION: Final = 1
 OPENED_LEAVES: Final = 16
-SCAN_SHARES_MAX: Final = 1024  # whatever a genesis says
+SCAN_SHARES_MAX: Final = 1024  # a hard limit, whatever the genesis says
 TOP_PATH_MAX: Final = (SCAN_SHARES_MAX * STRIPES_PER_SEGMENT_MAX - 1).bit_length()
 SCAN_MESSAGE_BYTES_MAX: Final = OPENED_LEAVES * 6 * KIB
 
@@ -24,10 +24,10 @@ FragmentPath = Annotated[list[ID], Meta(max_length=FRAGMENT_PATH_MAX)]
 
 
 class Opening(Message, frozen=True):
-    """One sealed leaf. Which one is not said: that follows from the witness' draw."""
+    """One sealed leaf. Its position is omitted: it follows from the witness's random seed."""
 
     sealed: Annotated[bytes, Meta(min_length=LEAF_BYTES, max_length=LEAF_BYTES)]
-    fragment_root: ID  # this and the next two as in a LeafStatement, of the leaf unsealed
+    fragment_root: ID  # this and the next two as in a LeafStatement, for the unsealed leaf
     path: FragmentPath
     record_path: Annotated[list[ID], Meta(max_length=RECORD_PATH_MAX)]
     salted_root: ID  # of its fragment
@@ -43,7 +43,7 @@ class ScanMessage(Message, frozen=True):
 
 
 class ScanReply(Message, frozen=True):
-    draw: ID | None  # where the root is still to be opened; None: nothing more is wanted
+    draw: ID | None  # the seed that selects the leaves to open; None: nothing more is needed
 
 
 def open_scan(raw: bytes) -> ScanMessage:

@@ -2,7 +2,7 @@
 
     sealed name   NETWORK#GENESIS-HASH, 64 hexadecimal digits
 
-Two ledgers may be called "test". What is signed for the one must not move money on the other.
+Two ledgers may both be called "test". A signature for one must not move money on the other.
 Source: docs/spec/ledger.md, "Rules and their versions".
 """
 
@@ -16,7 +16,7 @@ NETWORK_CHARS_MAX: Final = 64
 _SEAL_CHARS: Final = 65
 _DIGITS: Final = frozenset("0123456789abcdef")
 
-# A network's name, or a sealed one.
+# A network's name, with or without the genesis hash.
 SignedNetwork = Annotated[str, Meta(min_length=1, max_length=NETWORK_CHARS_MAX + _SEAL_CHARS)]
 
 
@@ -29,5 +29,5 @@ def is_sealed(name: str) -> bool:
 
 
 def plain_name(name: str) -> str:
-    """The network's own name."""
+    """The network's name without the genesis hash."""
     return name[:-_SEAL_CHARS] if is_sealed(name) else name

@@ -51,7 +51,7 @@ ENCODING_TAG = b"dds/encoding/v1"
 
 
 class IndexEntry(NamedTuple):
-    """One block of a segment: where its stored bytes lie in the data space, and how to get the block back from them."""
+    """One block of a segment: the location of its stored bytes in the data space, and how to decode them."""
 
     cid: CID
     offset: int
@@ -66,7 +66,7 @@ def encode_index(entries: list[IndexEntry]) -> bytes:
 
 
 def decode_index(raw: bytes) -> list[IndexEntry]:
-    """Parse and check a segment index: rows lie end to end from offset 0.
+    """Parse and check a segment index, whose rows must be contiguous from offset 0.
 
     Raises:
         FormatError: malformed, too many rows, overlapping or gapped rows, impossible sizes.
@@ -98,7 +98,7 @@ def segment_id_of(index: bytes) -> SegmentID:
 
 @dataclass(frozen=True, slots=True)
 class FragmentRecord:
-    """What is needed to verify one fragment alone."""
+    """The data needed to verify one fragment on its own."""
 
     root: FragmentRoot
     size: int  # bytes
@@ -135,7 +135,7 @@ class _EncodingPayload(Message, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class EncodingRecord:
-    """How a segment is encoded now: geometry and every fragment's record. Replaced when content changes class."""
+    """A segment's current encoding: its geometry and every fragment's record. Replaced when the content changes class."""
 
     segment_id: SegmentID
     class_name: str  # "standard", "hot", "archive", "custom"
@@ -144,7 +144,7 @@ class EncodingRecord:
     stripes: tuple[StripeShape, ...]
     records: tuple[tuple[FragmentRecord, ...], ...]  # [stripe][index]
     _root: SegmentRoot | None = field(default=None, init=False, repr=False, compare=False)
-    _records_raw: bytes = field(default=b"", init=False, repr=False, compare=False)  # as they were decoded
+    _records_raw: bytes = field(default=b"", init=False, repr=False, compare=False)  # the original bytes, if decoded
 
     @property
     def data_bytes(self) -> int:
@@ -171,7 +171,7 @@ class EncodingRecord:
         return root
 
     def tree(self) -> Tree:
-        """Over all fragment records."""
+        """The Merkle tree over all fragment records."""
         return Tree(hash_rows((self._packed(),), FRAGMENT_RECORD_BYTES, b"\x00"))
 
     def _packed(self) -> bytes:

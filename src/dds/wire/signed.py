@@ -1,8 +1,7 @@
 """Signed records: the exact payload bytes, the signer's public key and its signature.
 
-Because the bytes that were signed travel as they are, no canonical form is needed to check them. The tag (one per kind of
-record and version) and the network id are part of what is signed but do not travel: a record of one kind or network is
-never valid as another.
+The signed bytes are sent unchanged, so no canonical form is needed to verify them. The signature also covers a tag (one per
+kind of record and version) and the network id, which are not sent: a record of one kind or network is never valid as another.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from dds.wire.codec import Message, check_version, decode, encode, version_of
 ENVELOPE_BYTES_MAX = 112  # array header, three byte-string headers, key and signature, rounded up
 
 
-Networks = str | Sequence[str]  # the name that something must be signed for, or several that will do
+Networks = str | Sequence[str]  # the network name that a signature must cover, or several accepted names
 
 
 class Signed(Message, frozen=True):
@@ -26,20 +25,20 @@ class Signed(Message, frozen=True):
 
 
 def sign(key: SigningKey, tag: bytes, network: str, payload: bytes) -> bytes:
-    """The envelope's bytes."""
+    """Sign `payload` and return the encoded envelope."""
     return encode(Signed(payload, key.public, key.sign_tagged(tag, network, payload)))
 
 
 def open_signed(raw: bytes, tag: bytes, network: Networks, *, max_bytes: int, known: int | None = None) -> Signed:
-    """Parse an envelope whose payload has at most `max_bytes` and check its signature, made for any of the networks named.
+    """Parse an envelope whose payload has at most `max_bytes`, and verify its signature for any of the named networks.
 
-    `known`: the payload begins with its version, and this is the one that is known. A newer one may be signed with another tag:
-    it's told apart before its signature is called wrong.
+    If the payload begins with a version, pass the supported one as `known`. It is checked before the signature, since a newer
+    version may be signed with another tag.
 
     Raises:
         FormatError: malformed or too large.
         UnsupportedVersion: the payload is of a newer version.
-        IntegrityError: the signature is not the key's for this tag and network.
+        IntegrityError: the signature is not valid for this key, tag and network.
     """
     envelope = decode(raw, Signed, max_bytes=max_bytes + ENVELOPE_BYTES_MAX)
     if len(envelope.key) != PUBLIC_KEY_BYTES or len(envelope.signature) != SIGNATURE_BYTES:
@@ -57,5 +56,5 @@ def names_of(network: Networks) -> tuple[str, ...]:
 
 
 def record_name(tag: bytes) -> str:
-    """What a tag's records are called: `dds/node-record/v1` -> `this node record`."""
+    """A record's name in error messages: `dds/node-record/v1` -> `this node record`."""
     return "this " + tag.decode().split("/")[1].replace("-", " ")

@@ -1,4 +1,4 @@
-"""The versions of a published site. They travel in the note of its head, so every home of the publisher has them.
+"""The versions of a published site. They are stored in its head's note, so every home of the publisher has them.
 
 Source: docs/spec/heads.md, "Sites".
 """
@@ -27,7 +27,7 @@ class Version(Message, frozen=True):
     content: Annotated[bytes, Meta(min_length=CID_BYTES, max_length=CID_BYTES)]
     size_bytes: Count
     published_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
-    restores: Count = 0  # of a rollback: the version that it brought back
+    restores: Count = 0  # for a rollback: the version that it restored
 
 
 class History(Message, frozen=True):
@@ -39,11 +39,11 @@ class History(Message, frozen=True):
 
     @property
     def is_revoked(self) -> bool:
-        """A build key's head that carries a salt takes no more versions. A further field would be refused by older releases."""
+        """A salt in a build key's head marks it as revoked, since older releases would refuse an extra field."""
         return bool(self.parent and self.build_salt)
 
     def with_version(self, content: bytes, size_bytes: int, now_ms: int, restores: int = 0) -> History:
-        """The newest version again adds nothing, so a publication is safe to repeat. Versions beyond `keep` are dropped."""
+        """Add a version and drop those beyond `keep`. Repeating the newest one changes nothing, so publishing is idempotent."""
         versions = self.versions
         if not versions or versions[0].content != content:
             versions = (Version(versions[0].number + 1 if versions else 1, content, size_bytes, now_ms, restores), *versions)

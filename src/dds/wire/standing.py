@@ -1,4 +1,4 @@
-"""What the requests of heads and logs have gained since the first release: a query, and a holder's standing in the reply.
+"""Backward-compatible extensions to head and log requests: a query, and the holder's standing in the reply.
 
 Messages are positional and strict, so an older node would refuse a longer request and an older client a longer reply. An older
 node ignores the query, and a holder adds its standing only if the query asks for it. Source: docs/spec/heads.md, "Who counts".
@@ -25,27 +25,27 @@ Count = Annotated[int, Meta(ge=0, le=N_MAX)]
 
 
 class Seat(Message, frozen=True):
-    """Where a node has last had a vote. It is blank if no ledger has said so, or an older release kept the replica."""
+    """The encoding in which a node last had a vote. Blank without a ledger, or if an older release wrote the replica."""
 
     root: Root = b""  # of the anchor's encoding
-    epoch: int = UNDATED  # in which the ledger registered that encoding; a first holder learns it later
+    epoch: int = UNDATED  # when the ledger registered that encoding; an original holder learns it later
     share: Count = 0
     width: Count = 0
-    quorum: Count = 0  # holders of that encoding that a reader needs
+    quorum: Count = 0  # the read quorum of that encoding
 
 
 class Standing(Message, frozen=True):
     is_sure: bool = False  # it has lost nothing since it compared with the others, or since the anchor was first stored
-    is_retired: bool = False  # it knows that others have taken its place
+    is_retired: bool = False  # it knows that it has been replaced
     seat: Seat | None = None  # None: it never had a vote, or has lost its file
-    roots: Annotated[tuple[Root, ...], Meta(max_length=ROOTS_MAX)] = ()  # of its shares, those in the trash too
+    roots: Annotated[tuple[Root, ...], Meta(max_length=ROOTS_MAX)] = ()  # of its shares, including those in the trash
 
 
 class Query(NamedTuple):
     standing: bool = True  # False: the sender runs an older release
-    compare: bool = False  # the holder is to compare with the others before it answers
+    compare: bool = False  # the holder must compare with the others before it answers
     seal: bool = False  # the sender is a new holder, and is about to copy
-    end: int | None = None  # the position at which the writer of a log believes it to end
+    end: int | None = None  # where the log's writer believes that the log ends
 
     @property
     def text(self) -> str:

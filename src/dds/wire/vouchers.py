@@ -1,11 +1,11 @@
-"""Vouchers and grants: signed promises of money for bytes that were read (docs/spec/ledger.md, "Retrieval").
+"""Vouchers and grants: signed promises to pay for reads (docs/spec/ledger.md, "Retrieval").
 
     voucher   Signed[Voucher, key, signature] under b"dds/voucher/v1"; the key is the payer's, or a grantee's
     grant     Signed[Grant, sponsor, signature] under b"dds/grant/v1"
 
-A voucher is cumulative: it says what the payer owes this node in all, ever, so only the newest counts and an older one is worth
-nothing more. A grant lets its grantee sign vouchers that its sponsor's deposit pays, up to a cap over all nodes together.
-Decides what is well-formed and who may sign; whether there is money behind it is the ledger's business.
+A voucher is cumulative: it states the payer's total debt to one node, so only the newest counts. A grant lets its grantee sign
+vouchers against the sponsor's deposit, up to a cap over all nodes. This module checks formats and signers; the ledger checks
+the funds.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ VOUCHER_VERSION: Final = 1
 GRANT_VERSION: Final = 1
 VOUCHER_TAG: Final = b"dds/voucher/v1"
 GRANT_TAG: Final = b"dds/grant/v1"
-VOUCHER_BYTES_MAX: Final = 512  # of either's payload; the envelope comes on top
+VOUCHER_BYTES_MAX: Final = 512  # of a voucher's or grant's payload, without the envelope
 ANY_NODE: Final = bytes(ID_BYTES)
 
 
@@ -38,7 +38,7 @@ class Voucher(Message, frozen=True):
     payer: ID  # whose deposit pays: the signer, or the grant's sponsor
     node_id: ID
     cumulative: Amount  # base units, of all reads from this node so far (under this grant)
-    epoch: Epoch  # when it was signed; worth nothing before
+    epoch: Epoch  # when it was signed; it cannot be redeemed earlier
     grant: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""  # the grant's name; empty: the payer signs for itself
 
 
@@ -48,13 +48,13 @@ class Grant(Message, frozen=True):
     sponsor: ID
     grantee: ID  # the key that signs its vouchers
     amount: Amount  # base units: the cap, over all nodes
-    node_id: ID  # the one that it holds for; ANY_NODE: every node
-    expires_epoch: Epoch  # the last that its vouchers can be redeemed in
-    grant_id: ID  # chosen by the sponsor; sets grants apart that are otherwise alike
+    node_id: ID  # the node for which it is valid, or ANY_NODE
+    expires_epoch: Epoch  # the last epoch in which its vouchers can be redeemed
+    grant_id: ID  # chosen by the sponsor, to distinguish otherwise equal grants
 
 
 def grant_name(grant: Grant) -> bytes:
-    """What vouchers call their grant: it commits to every field, so no other grant can be put in its place."""
+    """The name by which vouchers refer to a grant. It commits to every field, so no other grant can be substituted."""
     return tagged_hash(b"dds/grant-name/v1", encode(grant))
 
 
@@ -74,8 +74,9 @@ class _Front(Message, frozen=True, forbid_unknown_fields=False):
 
 
 def stated_networks(raw: bytes, network: str) -> tuple[str, ...]:
-    """What a voucher or a grant of this network may be signed for where no ledger is at hand to say: whichever ledger of that
-    name it says itself.
+    """The names for which a voucher or grant may be signed when no ledger is available.
+
+    These are the network's name, and the ledger of that name that the voucher or grant states itself.
 
     Raises:
         FormatError
@@ -86,7 +87,7 @@ def stated_networks(raw: bytes, network: str) -> tuple[str, ...]:
 
 
 def open_grant(raw: bytes, network: Networks) -> Grant:
-    """Parse and check a grant, its sponsor against its signer.
+    """Parse a grant and check that its sponsor is the signer.
 
     Raises:
         FormatError, IntegrityError, UnsupportedVersion.
@@ -99,11 +100,11 @@ def open_grant(raw: bytes, network: Networks) -> Grant:
 
 
 def open_voucher(raw: bytes, network: Networks, grants: Mapping[bytes, Grant]) -> tuple[Voucher, Grant | None]:
-    """Parse and check a voucher and, where it was signed under one, find its grant among `grants` (by name).
+    """Parse and verify a voucher, and look up its grant, if it has one, by name in `grants`.
 
     Raises:
-        FormatError: malformed, or its grant is not there.
-        IntegrityError: signed by somebody who may not, or for what the grant does not cover.
+        FormatError: malformed, or its grant is missing.
+        IntegrityError: the signer is not authorized, or the grant does not cover the voucher.
         UnsupportedVersion
     """
     envelope = open_signed(raw, VOUCHER_TAG, network, max_bytes=VOUCHER_BYTES_MAX, known=VOUCHER_VERSION)
