@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from dds.devnet.devnet import Devnet, Shape
+from dds.devnet.devnet import Shape
+from dds.devnet.layout import DevnetLayout
 from dds.primitives.units import GIB
 from dds.storage.homes.home import Home
 from dds.storage.node_state.repair_notes import RepairNotes, load_repair_notes
@@ -24,7 +25,7 @@ def dds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
     """Its ledger lets others take a node's place after the fewest epochs, and not only after 20 s."""
     monkeypatch.setattr("dds.ledger.params.DEVNET_AWAY_MS", 0)
     wait_for_slow_nodes(monkeypatch)
-    Devnet(Home.open(tmp_path / "home"))._lay_out(SHAPE, GIB)
+    DevnetLayout(Home.open(tmp_path / "home")).create(SHAPE, GIB)
     with running_devnet(tmp_path / "home", laid_out=True) as program:
         yield program
 
