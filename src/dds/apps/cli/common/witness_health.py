@@ -18,16 +18,16 @@ if TYPE_CHECKING:
     from dds.ledger.records import Standing
     from dds.ledger_client.client import LedgerClient
 
-STALLED_EPOCHS: Final = 3  # closed without a quorum, in a row: a restart of all witnesses costs fewer
+STALLED_EPOCHS: Final = 3  # consecutive epochs closed without a quorum; a restart of all witnesses costs fewer
 
 
 @dataclass(frozen=True, slots=True)
 class WitnessHealth:
     seats: int  # in the present epoch
     quorum: int
-    reports: int  # the most that one of the last epochs got
+    reports: int  # the most in any of the last epochs
     is_stalled: bool
-    reseats_after_epochs: int = 0  # of silence at this turnout; 0: the committee does not recover by itself
+    reseats_after_epochs: int = 0  # missed epochs until seats are reassigned at this turnout; 0: never
     last_reports: int | None = None  # in the last closed epoch; None: it had no committee
 
     def text(self) -> str:
@@ -37,7 +37,7 @@ class WitnessHealth:
         return seats if self.last_reports is None else f"{seats}; {self.last_reports} reported in the last closed epoch"
 
     def alarm(self, params: Params, roles: Collection[str] | None = None) -> Check | None:
-        """`roles`: of the node whose operator is asking."""
+        """`roles` are those of the asking operator's node."""
         if not self.is_stalled:
             return None
         found = (
@@ -62,7 +62,7 @@ def roles_words(roles: Iterable[str]) -> str:
 async def dispute_alarm(
     ledger: LedgerClient, number: int, standing: Standing | None, params: Params, epoch: int
 ) -> Check | None:
-    """Of a node that was audited in the last closed epochs, all of them judged, and neither passed nor missed one.
+    """Report a node that was audited in the last closed epochs, all of them judged, but neither passed nor missed an audit.
 
     Raises:
         DDSError: the ledger cannot be asked.
@@ -92,7 +92,7 @@ def _last_closed(epoch: int) -> range:
 
 
 async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) -> WitnessHealth:
-    """As of `epoch`, the present one.
+    """Read the witnesses' health as of the current `epoch`.
 
     Raises:
         DDSError: the ledger cannot be asked.

@@ -264,7 +264,7 @@ def withdraw(session: Session, contract: ContractArgument, amount: AmountArgumen
 
     async def work(desk: Desk) -> None:
         identifier, record = await desk.contract(contract)
-        if record.reserved:  # what interrupted puts left is free once it has expired, if somebody says so
+        if record.reserved:  # expired reservations of interrupted puts are freed only on request
             left = await left_reservations(desk.client, identifier, record, (await desk.chain()).epoch, ())
             for expired in left.expired:
                 await desk.send(CancelReservations([expired]))
@@ -303,7 +303,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
         done = await desk.send(CancelContract(identifier))
         back = sum(event.delta for event in done.events if event.account == record.publisher)
         names = sorted({item.segment for item in standing.paying}) if desk.client.upgrade.version >= Rules.V2 else []
-        for at in range(0, len(names), BATCH_MAX):  # or what was paid ahead came back at the end of each term only
+        for at in range(0, len(names), BATCH_MAX):  # otherwise prepaid rent is refunded only when each term ends
             settled = await desk.send(Settle(names[at : at + BATCH_MAX]))
             back += sum(event.delta for event in settled.events if event.account == record.publisher)
         text = f"cancelled: {record.segments:,} segments are no longer paid for; {short_tokens(back)} refunded"
@@ -313,7 +313,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
 
 
 def _pays_for_buckets(desk: Desk, standing: ContractStanding) -> bool:
-    """As far as this home knows them."""
+    """Return whether the contract pays for buckets that this home knows."""
     from dds.client.objects.home_terms import all_contents
     from dds.client.sites.site_parts import is_of_buckets
     from dds.storage.client_state.catalog import Catalog
@@ -330,7 +330,7 @@ def _pays_for_buckets(desk: Desk, standing: ContractStanding) -> bool:
 
 
 def document(found: ContractStanding, params: Params) -> dict[str, object]:
-    """A contract for machines; money in base units, times in epochs, and until when all of it is paid for as a date too."""
+    """Build a contract's JSON: money in base units, times in epochs, and the end of its paid time also as a date."""
     from dds.protocol.terms import paid_until_ms
     from dds.runtime.dates import iso_text
 
@@ -352,7 +352,7 @@ def document(found: ContractStanding, params: Params) -> dict[str, object]:
 
 
 def describe(found: ContractStanding, params: Params, name: str) -> str:
-    """The contract, one fact per line. `name`: as commands take it."""
+    """Format the contract, one fact per line. `name` is how commands refer to it."""
     record = found.record
     size = record.rent_bytes if found.unnamed else sum(item.fragment_bytes for item in found.paying)
     pairs = [
@@ -393,7 +393,7 @@ def _reserved(record: Contract) -> str:
 
 
 def _renews(found: ContractStanding, name: str) -> str:
-    """What happens when terms are over, and what helps where that is not enough."""
+    """Describe what happens when the terms end, and what to do if that is not enough."""
     record = found.record
     if not record.renews:
         return f"no: content expires at the end of its term. To change that, run: dds contract set {name} --renew"
@@ -427,7 +427,7 @@ def _lasts_text(found: ContractStanding, params: Params) -> str:
 
 
 def lasting_text(record: Contract, price: int, money: int, params: Params) -> str:
-    """What so much money means for everything that a contract pays for now."""
+    """Describe how long an amount pays for everything that the contract stores now."""
     from dds.protocol.outlook import epochs_renewed
 
     epochs = epochs_renewed(params, record, price, money)

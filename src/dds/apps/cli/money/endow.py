@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from dds.ledger_client.client import TxDone
     from dds.wire.ledger import AnyBody
 
-LASTS_YEARS_MAX: Final = 1_000  # that are counted
+LASTS_YEARS_MAX: Final = 1_000  # estimates stop counting here
 PERCENT: Final = 10_000  # ppm
 
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """How far an endowment goes; base units."""
+    """How long an endowment lasts. Money is in base units."""
 
     contract: bytes
     class_name: str
@@ -46,14 +46,14 @@ class Coverage:
     given: int
     spent: int
     stored: int  # bytes of fragments that the contract pays for now
-    cost: int  # of all of it, an epoch, fee and reserve included
-    years_tenths: int | None  # the pool at this cost, in tenths of a year, floored; None: it pays for nothing now
-    coverage_ppm: int | None  # of the pool that would last for ever; None: as above
+    cost: int  # total per epoch, including fee and reserve
+    years_tenths: int | None  # how long the pool lasts at this cost, rounded down; None if it pays for nothing
+    coverage_ppm: int | None  # its share of a pool that would last forever; None as above
     lasts_epochs: int | None = None  # at this cost; None: it pays for nothing now
-    lasts_cheaper_epochs: int | None = None  # if storage gets cheaper as the network says; at most LASTS_YEARS_MAX are counted
+    lasts_cheaper_epochs: int | None = None  # if prices fall as the network assumes; capped at LASTS_YEARS_MAX
     lasts_dearer_epochs: int | None = None  # if the price always rises as fast as an endowment follows it
-    term_epochs: int = 0  # that it buys at a time, for one segment after the other
-    content: str | None = None  # the ContentID that it is for; None: all that the contract stores
+    term_epochs: int = 0  # the term that it buys at a time, segment by segment
+    content: str | None = None  # the endowed ContentID; None for the entire contract
 
 
 def register(app: typer.Typer) -> None:
@@ -135,7 +135,7 @@ def _site_named(session: Session, name: str) -> list[CID]:
 
 
 def _for_content(session: Session, contents: Sequence[CID], units: int | None, wallet: str | None, *, yes: bool) -> None:
-    """Give `units`, or show the object's endowments."""
+    """Endow the object with `units`, or show its endowments."""
     from dds.client.endowing import gift_for_object, prepay_replaceable
     from dds.client.objects import sponsoring as patronage
     from dds.ledger.rules.content_endowments import endowed_contract_id
@@ -263,7 +263,7 @@ async def coverage_of(desk: Desk, contract: bytes, record: Contract) -> Coverage
 
 
 def lasts(pool: int, cost: int, change_ppm: int) -> int:
-    """How many epochs a pool pays for, each year `change_ppm` dearer than the one before; at most LASTS_YEARS_MAX years."""
+    """Return how many epochs a pool lasts if the price changes by `change_ppm` a year, up to LASTS_YEARS_MAX years."""
     from dds.ledger.params import EPOCHS_PER_YEAR
 
     year = cost * EPOCHS_PER_YEAR
@@ -276,7 +276,7 @@ def lasts(pool: int, cost: int, change_ppm: int) -> int:
 
 
 def rise_ppm(params: Params) -> int:
-    """The most that the price rises in a year that an endowment pays."""
+    """Return the largest yearly rise in the price that an endowment pays."""
     from dds.ledger.params import EPOCHS_PER_YEAR
 
     price = MILLION**2
@@ -286,7 +286,7 @@ def rise_ppm(params: Params) -> int:
 
 
 def coverage(contract: bytes, record: Contract, endowment: Endowment, reference: int, params: Params) -> Coverage:
-    """What the ledger's formulas say of the pool and of what the contract stores now."""
+    """Apply the ledger's formulas to the pool and to what the contract stores now."""
     from dds.ledger.params import EPOCHS_PER_YEAR
     from dds.ledger.rules.endowments import coverage_ppm, epoch_cost
 
@@ -328,7 +328,7 @@ def describe(found: Coverage, params: Params) -> str:
 
 
 def _covers(found: Coverage, params: Params) -> list[tuple[str, str]]:
-    """With what each estimate takes for granted."""
+    """Format the estimates, each with its assumption."""
     if found.lasts_epochs is None or found.lasts_cheaper_epochs is None or found.lasts_dearer_epochs is None:
         return [("covers", "nothing is stored under this contract now")]
     decline, rise = ppm_text(params.cost_decline_ppm), -(-rise_ppm(params) // PERCENT)

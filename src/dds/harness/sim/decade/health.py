@@ -40,12 +40,12 @@ class Sample:
     """One point of the plot. Money in base units."""
 
     epoch: int
-    spare_min: int  # shares beyond k on living nodes, of the worst funded segment since the last sample
+    spare_min: int  # shares beyond k on living nodes, for the worst funded segment since the last sample
     spare_mean: float
     price: int
-    gain_min: int  # of the operators
+    gain_min: int  # the lowest gain of any operator
     gain_median: int
-    budgeted: int  # what the owners who are gone have left
+    budgeted: int  # the remaining funds of the absent owners
     endowment: int
 
 
@@ -54,7 +54,7 @@ class Health:
         self.network = network
         self.unfindable_epochs_max = self.due_epochs_max = 0
         self.spare_mean = 0.0
-        self.fewest: dict[Shape, int] = {}  # shares that any funded segment ever had
+        self.fewest: dict[Shape, int] = {}  # the fewest shares that any funded segment ever had
         self._spare_min: int | None = None
         self._unfindable: dict[SegmentID, int] = {}  # since when
         self._due: dict[SegmentID, int] = {}  # since when

@@ -1,8 +1,10 @@
-"""Who stores: publishers who fund their segments for good and then vanish, and a customer who keeps putting for one term.
+"""The simulated publishers: owners who fund their segments for the entire run and then vanish, and a customer who keeps putting
+for one term.
 
 The owners of a site, a catalog and a bucket set a renewal budget, and a fourth publisher endows. All use the default geometry
 and price limit. The customer is the market's demand, without which prices do not fall, and shows whether puts still work.
-Before rules 8 there are no budgets and no rooms: the owners fill escrows and raise their price limits, and all is 10+6.
+Before rules 8 there are no budgets and no rooms: the owners fill escrows and raise their price limits, and every segment is
+10+6.
 """
 
 from __future__ import annotations
@@ -49,12 +51,12 @@ OWNERS: Final = (SITE, CATALOG, BUCKET)
 KEYS: Final = {name: key_of(f"publisher {name}") for name in (*OWNERS, ENDOWMENT, CUSTOMER)}
 BALANCE: Final = 10_000 * TOKEN
 DEFAULT_LIMIT: Final = 2  # times the price of the day, as `dds put` sets it
-OPEN_EPOCHS: Final = 2  # that the rent's clock is behind the epoch
+OPEN_EPOCHS: Final = 2  # how far the rent's clock lags behind the epoch
 ESCROW_LIMIT: Final = 5  # times the first price: before rules 8, the owners agree to pay through the peak
 BUDGET_LEVEL: Final = 10  # times the first month's cost: the limit of an owner's budget
 FUNDS_LEVEL: Final = 2  # times the first price: what an owner leaves behind, for the whole run
-INDEX_BYTES: Final = 256 * KIB  # of a part of a catalog, or of a bucket's index
-PAGE_BYTES: Final = 8 * KIB  # of a site's last change
+INDEX_BYTES: Final = 256 * KIB  # size of a catalog part or a bucket's index
+PAGE_BYTES: Final = 8 * KIB  # size of a site's last change
 
 
 class Part(NamedTuple):

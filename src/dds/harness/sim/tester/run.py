@@ -45,10 +45,10 @@ FAULTS: Final = (
     "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
     "ledger-restore", "expiry",
 )  # fmt: skip
-NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # at the start, and how often
+NODES: Final = {3: 30, 4: 30, 5: 12, 6: 8, 8: 12, 11: 4, 17: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
 STEPS: Final = (8, 16)
-FAULT_CHANCE: Final = 0.35  # of a step
+FAULT_CHANCE: Final = 0.35  # per step
 OVERLAP_CHANCE: Final = 0.4  # that the next step begins before this one has ended
 PAUSE_CHANCE: Final = 0.25  # before a step, so that background work happens in between
 PAUSE_S: Final = (3.0, 40.0)
@@ -97,7 +97,7 @@ def play(seed: int, root: Path, options: Options) -> Report:
 
 
 def _raise_bugs() -> None:
-    """A command that fails must do so with an error of ours."""
+    """Raise unexpected exceptions: a command may fail only with a DDS error."""
     tell_error = exits.tell_error
 
     def tell(error: BaseException, *, as_json: bool) -> int:
@@ -173,7 +173,7 @@ class Run:
             users.terms = users.terms[-1:]
 
     def _choose(self, buckets: Buckets) -> tuple[list[Step], list[Step]]:
-        """Operations and events, each as often as its weight."""
+        """Return the operations and events, each repeated by its weight."""
         random, faults, changes = self._random, self._faults, self._changes
         objects, sites = Objects(self._users), Sites(self._users)
         upkeep: dict[Step, int] = {objects.renew: 1, objects.list: 1, objects.synchronize: 1, objects.compact: 1}
@@ -257,11 +257,11 @@ class Run:
         await self._reading.check(self._users.pick()[0], must_succeed=self._faults.is_survivable)
 
     async def _repair_buckets(self, buckets: Buckets) -> None:
-        if self._faults.is_survivable:  # else it would give up data on nodes that are only offline, as it says
+        if self._faults.is_survivable:  # otherwise it would, as documented, drop data on offline nodes
             await buckets.repair()
 
     async def _growth(self, objects: Objects, buckets: Buckets | None) -> None:
-        """In the next epoch content is re-encoded, as the daemon would have it, while clients go on writing."""
+        """In the next epoch, re-encode content as the daemon would, while clients keep writing."""
 
         async def upgrade() -> None:
             await self._world.next_epoch()
