@@ -52,7 +52,7 @@ async def hosting(client: ClientSession, home: Home, settings: Settings) -> Asyn
     denylist, proxies = RefusedList.of_home(home), Proxies(settings.trusted_proxies)
     refused, served = refused_by(denylist), ServedContents(client, denylist, partial(is_indexed, client.network))
     names = _names(client, home, settings.dns)
-    doors: dict[str, Door] = {
+    routes: dict[str, Door] = {
         "routing": Routing(served, refused, names, _peer(client.network.key)),
         "api": KuboRpc(client, home),
     }
@@ -62,7 +62,7 @@ async def hosting(client: ClientSession, home: Home, settings: Settings) -> Asyn
             domains=domains,
             refused=refused,
             revision=denylist.revision,
-            doors=doors | pages,
+            doors=routes | pages,
             names=names,
             proxies=proxies,
         )

@@ -92,7 +92,7 @@ class Gateway:
     ) -> None:
         self._contents, self._refused, self._revision, self._kept = contents, refused, revision, KeptAnswers()
         self._domains, self._times, self._requests_max = tuple(domains), times or Times(), requests_max
-        self._streams_max, self._doors = streams_max, doors or {}
+        self._streams_max, self._routes = streams_max, doors or {}
         self._names, self._files, self._proxies = names or Names(), FileStreams(), proxies or Proxies()
         self._under_way = self._streams = self._held = 0
 
@@ -109,9 +109,9 @@ class Gateway:
         try:
             origin = await self._origin(request)
             site = await self._site(origin.host)
-            door = self._doors.get(request.path[1:].partition("/")[0])
-            if door is not None and not site and not is_of_content(origin.host, self._domains):
-                return await door(request, origin)
+            route = self._routes.get(request.path[1:].partition("/")[0])
+            if route is not None and not site and not is_of_content(origin.host, self._domains):
+                return await route(request, origin)
             if request.method == "OPTIONS":
                 return web.Response(status=204, headers={**headers.CORS, "Allow": "GET, HEAD, OPTIONS"})
             if request.method not in ("GET", "HEAD"):
@@ -186,7 +186,7 @@ class Gateway:
                     async with contextlib.aclosing(found.body) as pieces:
                         found.body = b"".join([piece async for piece in pieces])
                 else:
-                    found.body = await _begun(found.body if found.span is None else self._files.pieces(found.span))
+                    found.body = await _prefetched(found.body if found.span is None else self._files.pieces(found.span))
         return found
 
     async def _send(self, request: web.BaseRequest, found: Answer) -> web.StreamResponse:
@@ -211,10 +211,10 @@ class Gateway:
                 if found.size is None:
                     _reset_on_close(request.transport, is_on=True)
                 await response.prepare(request)
-                with _Patience(request.transport, self._times.stalled_s) as patience:
+                with _StallTimer(request.transport, self._times.stalled_s) as timer:
                     async for piece in pieces:
                         await response.write(piece)
-                        patience.sent += 1
+                        timer.sent += 1
                     if found.size is None:
                         await response.write_eof()
                         _reset_on_close(request.transport, is_on=False)
@@ -228,7 +228,7 @@ class Gateway:
         return response
 
 
-class _Patience:
+class _StallTimer:
     """Aborts a connection whose client has stopped reading."""
 
     def __init__(self, transport: asyncio.Transport | None, seconds: float) -> None:
@@ -238,10 +238,10 @@ class _Patience:
         self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
-        self._look()
+        self._check()
         return self
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         if self._transport is None or self._transport.is_closing():
             return
         waiting = self._transport.get_write_buffer_size()
@@ -250,14 +250,14 @@ class _Patience:
             self._transport.abort()
             return
         self._seen = self.sent, waiting
-        self._timer = asyncio.get_running_loop().call_later(self._seconds, self._look)
+        self._timer = asyncio.get_running_loop().call_later(self._seconds, self._check)
 
     def __exit__(self, *_: object) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
 
-async def _begun(pieces: Pieces) -> Pieces:
+async def _prefetched(pieces: Pieces) -> Pieces:
     """Return the same stream with its first piece already fetched."""
 
     async def all_() -> Pieces:

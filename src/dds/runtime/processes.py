@@ -100,7 +100,7 @@ def terminate(processes: Iterable[psutil.Process], *, grace_s: float) -> None:
     for process in processes:
         send(process, signal.SIGTERM)
         send(process, signal.SIGCONT)
-    kill(_left_after(processes, grace_s))
+    kill(_wait_for_exit(processes, grace_s))
 
 
 def kill(processes: Iterable[psutil.Process]) -> None:
@@ -108,12 +108,12 @@ def kill(processes: Iterable[psutil.Process]) -> None:
     processes = list(processes)
     for process in processes:
         send(process, signal.SIGKILL)
-    _left_after(processes, math.inf)
+    _wait_for_exit(processes, math.inf)
 
 
-def _left_after(processes: Iterable[psutil.Process], patience_s: float) -> list[psutil.Process]:
-    """Wait up to `patience_s` for the processes to exit, and return those still running. Zombies count as exited."""
-    deadline = time.monotonic() + patience_s
+def _wait_for_exit(processes: Iterable[psutil.Process], timeout_s: float) -> list[psutil.Process]:
+    """Wait up to `timeout_s` for the processes to exit, and return those still running. Zombies count as exited."""
+    deadline = time.monotonic() + timeout_s
     left = list(processes)
     while left := [process for process in left if not _has_ended(process)]:
         if time.monotonic() > deadline:

@@ -101,7 +101,7 @@ async def test_a_stream_survives_lost_nodes_and_blocks_thrown_away(tmp_path: Pat
             assert await anext(beside) is got[1]  # what somebody has in hand is there for all
             await beside.aclose()
             got += [piece async for piece in pieces]
-            assert not contents.under_way and not contents.shelf.streams and not contents.shelf._in_hand
+            assert not contents.under_way and not contents.shelf.streams and not contents.shelf._pinned
             assert b"".join(got) == data and others == (data[8 * MIB :], data[4 * MIB : 8 * MIB])
         with pytest.raises(InputError, match="closed"):
             await film.read(5 * MIB, 6 * MIB)

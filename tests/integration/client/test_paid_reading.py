@@ -127,11 +127,11 @@ def test_a_node_that_hangs_is_not_paid_for_what_was_given_up(desk: LedgerDesk, t
                 with pytest.raises(TimeoutError):
                     async with asyncio.timeout(0.05):
                         await client.get(node, PATH, max_bytes=BLOCK_BYTES, timeout_s=HANG_S, range=(0, BLOCK_BYTES))
-            purse._note()
+            purse._save_usage()
             assert purse._book.tab(node).bytes == 0
             purse.gave_up(site.node_id, PATH, 2 * BLOCK_BYTES)  # an honest one is slow now and then
             await site.read(client)
-            purse._note()
+            purse._save_usage()
             assert purse._book.tab(site.node_id).bytes == 2 * BLOCK_BYTES
         silent.close()
 

@@ -200,8 +200,8 @@ async def test_batches_reach_every_holder_and_the_spare_of_one_that_lies_late(
             if stripe.number == 5:
                 async with asyncio.timeout(HANG_S):
                     while 0 not in sender._machine._settled:  # the spare will have to get the first batch from the spool
-                        sender._news.clear()
-                        await sender._news.wait()
+                        sender._changed.clear()
+                        await sender._changed.wait()
                 liar.lies[STAGE_MANY] = other_roots
             await sender.add(stripe)
             assert len(sender._stripes) < 4

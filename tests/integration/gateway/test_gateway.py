@@ -287,8 +287,8 @@ async def test_why_content_is_not_to_be_had_is_told(site: tuple[Store, Ref], err
 
 
 async def test_many_slow_readers_share_what_they_hold_and_are_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    untimed: list[server._Patience] = []  # their clocks start when the test says so: until then no reader is let go
-    monkeypatch.setattr(server._Patience, "__enter__", lambda patience: untimed.append(patience) or patience)
+    untimed: list[server._StallTimer] = []  # their clocks start when the test says so: until then no reader is let go
+    monkeypatch.setattr(server._StallTimer, "__enter__", lambda timer: untimed.append(timer) or timer)
     data = random.Random(2).randbytes(24 * MIB)
     store, root = stored(data, chunk_bytes=MIB)
     contents = ContentsHere(store.blocks, MemoryCache(8 * MIB))
@@ -299,8 +299,8 @@ async def test_many_slow_readers_share_what_they_hold_and_are_let_go(monkeypatch
         assert (busy.status, busy.headers["Retry-After"]) == (503, "10")
         assert (await browser.get(address, Range="bytes=0-9")).body == data[:10], "what is short is still answered"
         assert sum(map(len, contents.shelf._blocks.values())) <= 8 * MIB
-        for patience in untimed:
-            patience._look()
+        for timer in untimed:
+            timer._check()
         await _ended(contents)  # none has got all of it: they took nothing for too long
         for reader, writer in slow:
             assert await _rest(reader) < len(data)
@@ -327,7 +327,7 @@ async def _rest(reader: asyncio.StreamReader) -> int:
 async def _ended(contents: ContentsHere) -> None:
     """No stream has anything in hand any more."""
     async with asyncio.timeout(HANG_S):
-        while contents.shelf._in_hand:
+        while contents.shelf._pinned:
             await asyncio.sleep(0.05)
 
 

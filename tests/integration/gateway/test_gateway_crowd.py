@@ -70,4 +70,4 @@ async def test_a_reader_who_is_turned_away_holds_nothing() -> None:
     contents = ContentsHere(store.blocks)
     async with browsing(contents, streams_max=0) as browser:
         assert (await browser.get(f"/ipfs/{cid_text(root.cid)}")).status == 503
-        assert not contents.shelf._in_hand
+        assert not contents.shelf._pinned

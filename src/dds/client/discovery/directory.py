@@ -77,7 +77,7 @@ class Directory:
 
     async def exchange(self) -> bool:
         """Fetch current records. Returns whether any node answered."""
-        contacts = _by_turns(self._best(), list(self.bootstrap))
+        contacts = _interleave(self._best(), list(self.bootstrap))
         contacts.sort(key=lambda node: node in self._latest and is_private_daemon(self._latest[node][0]))  # their records lag
         exchange = Exchange(self._client, contacts, self._ledger_hosts(), self.learn)
         await exchange.run(one_is_enough=bool(self.records))
@@ -117,14 +117,14 @@ class Directory:
         random.SystemRandom().shuffle(records)
         records.sort(key=lambda record: record.node_id not in self.answered)
         recorded = [address for record in records[:NODES_KEPT_MAX] for address in dht_addresses(record)]
-        return _by_turns(recorded, [parse_host_port(text) for text in self._config.dht_bootstrap])
+        return _interleave(recorded, [parse_host_port(text) for text in self._config.dht_bootstrap])
 
     def is_on_loopback(self) -> bool:
         """Whether the whole network is on this machine."""
         return all_loopback([*self.dht_addresses(), *chain.from_iterable(self.bootstrap.values())])
 
 
-def _by_turns(first: Sequence[T], second: Sequence[T]) -> list[T]:
+def _interleave(first: Sequence[T], second: Sequence[T]) -> list[T]:
     return list(dict.fromkeys(each for pair in zip_longest(first, second) for each in pair if each is not None))
 
 

@@ -53,7 +53,7 @@ class LanPeers:
 
     def start(self) -> None:
         """Start in the background. An unusable LAN is logged and is not an error."""
-        self._tasks = [asyncio.create_task(self._speak()), asyncio.create_task(self._ask_loop())]
+        self._tasks = [asyncio.create_task(self._start_multicast()), asyncio.create_task(self._ask_loop())]
 
     async def stop(self) -> None:
         for task in self._tasks:
@@ -72,7 +72,7 @@ class LanPeers:
         if not self._finds.full():
             self._finds.put_nowait(find)
 
-    async def _speak(self) -> None:
+    async def _start_multicast(self) -> None:
         try:
             await self._lan.start()
         except DDSError as error:

@@ -133,7 +133,7 @@ class Network:
         self._lan: LanPeers | None = None
         self._guest = DhtGuest(self.name, self._directory.dht_addresses)
         self._locator: Locator | None = None
-        self._silent = 0
+        self._transient_failures = 0
         self._refreshed_ms = self.now_ms()
         self._announcing: set[asyncio.Task[None]] = set()
         self._link: IrohLink | None = None
@@ -344,13 +344,13 @@ class Network:
         try:
             raw = await self.client.get(node, path, max_bytes=max_bytes, timeout_s=timeout_s)
         except DDSError as error:
-            self._silent += is_transient(error)
+            self._transient_failures += is_transient(error)
             raise
         return decode(raw, kind, max_bytes=max_bytes)
 
     def count_silent(self) -> int:
         """Return how many `fetch` calls have failed with a transient error."""
-        return self._silent
+        return self._transient_failures
 
     def received_bytes(self) -> int:
         return self.client.received_bytes()

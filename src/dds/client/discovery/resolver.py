@@ -108,9 +108,9 @@ class Resolver:
         for _, found in sorted(rest, key=lambda each: each[0]):
             yield found
         if nothing and content in self._unknown:
-            raise _only_newer(f"{cid_text(content)} cannot be read", self._unknown[content])
+            raise _unsupported_error(f"{cid_text(content)} cannot be read", self._unknown[content])
         if nothing:
-            raise _nobody_has(content, hints, search.asked, search.answered)
+            raise _not_found_error(content, hints, search.asked, search.answered)
 
     def _manifests_in(self, reply: ContentReply, content: CID, seen: set[bytes]) -> list[tuple[bytes, Manifest]]:
         """Return the reply's valid manifests of `content` that are not in `seen`, and add them to it."""
@@ -154,7 +154,7 @@ class Resolver:
                 _learn_named(segment, row)
                 return segment
         if row.segment_id in self._unknown:
-            raise _only_newer(f"segment {id_text(row.segment_id)} cannot be read", self._unknown[row.segment_id])
+            raise _unsupported_error(f"segment {id_text(row.segment_id)} cannot be read", self._unknown[row.segment_id])
         raise NotFoundError(
             f"none of the {len(tried)} nodes queried has the encoding record of segment {id_text(row.segment_id)}",
             hint="its holders may be offline; try again later",
@@ -266,12 +266,12 @@ def _learn_named(segment: Segment, row: SegmentRow) -> None:
         segment.learn_holders(row.holders)
 
 
-def _only_newer(what: str, error: UnsupportedVersion) -> NotFoundError:
+def _unsupported_error(what: str, error: UnsupportedVersion) -> NotFoundError:
     """Build the error for data that exists only in a format that this release cannot read."""
     return NotFoundError(f"{what}: {error.message}", hint=error.hint)
 
 
-def _nobody_has(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]) -> UnavailableError:
+def _not_found_error(content: CID, hints: Sequence[NodeID], asked: set[NodeID], answered: set[NodeID]) -> UnavailableError:
     """Build the error for a search in which none of `asked` returned a manifest."""
     silent = len(asked - answered)
     if 2 * silent > len(asked) or (hints and answered.isdisjoint(hints)):

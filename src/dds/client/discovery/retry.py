@@ -79,8 +79,8 @@ class Retry:
 class _Wait:
     """The retry deadline of one operation."""
 
-    def __init__(self, patience: Retry, silence: Silence) -> None:
-        self._patience, self._silence = patience, silence
+    def __init__(self, retry: Retry, silence: Silence) -> None:
+        self._retry, self._silence = retry, silence
         self._until: float | None = None  # counted from the first failure: on a slow link one attempt outlasts the limit
         self._told = False
 
@@ -89,18 +89,18 @@ class _Wait:
         who = self._silence(error)
         if who is None:
             raise error
-        link = self._patience.link
-        if (link is not None and await link.wait_online(self._patience.tell)) or self._until is None:
-            self._until = _now() + self._patience.limit_s
+        link = self._retry.link
+        if (link is not None and await link.wait_online(self._retry.tell)) or self._until is None:
+            self._until = _now() + self._retry.limit_s
         if _now() >= self._until:
             raise error
         log.warning("waiting for %s: %s", who, error.message)
-        self._patience.tell(f"waiting for {who}, up to {self._patience.limit_s:.0f} s")
+        self._retry.tell(f"waiting for {who}, up to {self._retry.limit_s:.0f} s")
         self._told = True
 
     def end(self) -> None:
         if self._told:
-            self._patience.tell("")
+            self._retry.tell("")
         self._told = False
 
 

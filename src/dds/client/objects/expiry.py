@@ -1,7 +1,7 @@
 """Messages about content whose term has ended. Nodes keep it a little longer, which matters to a user with no other copy.
 
 Estimates how long the content remains available and gives advice, most urgent first. It never advises forgetting content that
-may still exist. While nodes hold it, a payment revives it (reviving.py); under older rules it can only be stored again.
+may still exist. While nodes hold it, a payment revives it (revival.py); under older rules it can only be stored again.
 protocol/garbage_collection.py decides when a node deletes it.
 """
 

@@ -87,7 +87,7 @@ class _Survey:
             usage = await Reading(self.network, note.cid, note.holders).usage()
             return Usage() if await self._is_room(note, usage) else usage
         except DDSError as error:
-            self._find(f"{cid_text(note.cid)} is not counted: {error.message}")
+            self._add_finding(f"{cid_text(note.cid)} is not counted: {error.message}")
             return None
 
     async def _is_room(self, note: ContentNote, usage: Usage) -> bool:
@@ -119,7 +119,7 @@ class _Survey:
             noted = None if cached is None else open_segment(cached.encoding_raw, row.segment_id, self.network.name)
             if cached is not None and noted is not None and noted.accepts_index(cached.index_raw):
                 return noted
-            self._find(f"segment {id_text(row.segment_id)} is not counted: {error.message}")
+            self._add_finding(f"segment {id_text(row.segment_id)} is not counted: {error.message}")
             return None
         return segment
 
@@ -127,12 +127,12 @@ class _Survey:
         try:
             used = used_entries(segment, self.usage.bits[segment.segment_id])
         except DDSError as error:
-            self._find(error.message)
+            self._add_finding(error.message)
             return
         await self.tally.add(used)
         self.attributed_bytes += sum(stripe_shares(segment.record, used))
 
-    def _find(self, text: str) -> None:
+    def _add_finding(self, text: str) -> None:
         if len(self.findings) < FINDINGS_MAX:
             self.findings.append(text)
         else:

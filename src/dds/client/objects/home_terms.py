@@ -89,7 +89,7 @@ async def needs_of_home(
     return {cid: needs for cid, needs in known.items() if cid in asked}
 
 
-async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[ContentNote], patience_s: float) -> None:
+async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[ContentNote], timeout_s: float) -> None:
     room = asyncio.Semaphore(MANIFESTS_AT_ONCE)
 
     async def read(note: ContentNote) -> None:
@@ -102,7 +102,7 @@ async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[Conten
 
     tasks = [asyncio.create_task(read(note)) for note in notes]
     try:
-        await asyncio.wait(tasks, timeout=patience_s)
+        await asyncio.wait(tasks, timeout=timeout_s)
     finally:
         await cancel_all(tasks)
 

@@ -134,7 +134,7 @@ class Renewal:
                 await self.begin()
             await asyncio.to_thread(self.catalog.terms.begin, ends, epochs, self.clock_ms())
             await self._fund(books, steps)
-            await self._do(books, asked, steps)
+            await self._execute(books, asked, steps)
         rows = [self._row(note, books, ends, refused) for note in self.found.notes]
         done = {row.content: row.after_ms for row in rows if row.after_ms is not None}
         await asyncio.to_thread(self.catalog.terms.note_ends, done, self.clock_ms())
@@ -251,7 +251,7 @@ class Renewal:
             deposit = TopUp(contract, amount) if new is None else replace_fields(new, deposit=amount)
             await self.ledger.submit(self.key, deposit)
 
-    async def _do(self, books: Books, asked: Mapping[SegmentID, Wish], steps: Sequence[Step]) -> None:
+    async def _execute(self, books: Books, asked: Mapping[SegmentID, Wish], steps: Sequence[Step]) -> None:
         joins = [step for step in steps if step.join]
         for step in joins:
             body = Sponsor(step.contract, step.segment_id, step.join.to_bytes(8, "little"))

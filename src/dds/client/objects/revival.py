@@ -1,6 +1,6 @@
 """Revives content whose payment has ended while nodes still hold it. Nothing is uploaded.
 
-Decides which objects that applies to, and what may come back without being asked for; recovering.py collects the holders'
+Decides which objects that applies to, and what may come back without being asked for; recovery.py collects the holders'
 receipts and pays. Source: docs/spec/ledger.md, "Reviving".
 """
 

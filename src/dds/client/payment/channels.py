@@ -93,15 +93,15 @@ class Purse:
         self._book = PurseBook(catalog, network, self._payer + name)
         self._limit: ReadLimit | None = None
         self._client: PeerClient | None = None
-        self._asked_ledger: Callable[[], LedgerPort] | LedgerPort | None = None
+        self._ledger_source: Callable[[], LedgerPort] | LedgerPort | None = None
         self._read: dict[bytes, int] = {}  # bytes read but not saved yet
-        self._came: dict[NodeID, int] = {}  # bytes received in this session, minus the abandoned bytes counted against them
-        self._given_up: dict[NodeID, int] = {}  # bytes of requests that we abandoned, not counted as read yet
+        self._received: dict[NodeID, int] = {}  # bytes received in this session, minus the abandoned bytes counted against them
+        self._abandoned: dict[NodeID, int] = {}  # bytes of requests that we abandoned, not counted as read yet
         self._to_settle: dict[NodeID, int] = {}  # bytes read since the node was last asked for its balance
         self._paying: dict[NodeID, asyncio.Task[bool]] = {}
         self._topping_up = asyncio.Lock()
-        self._poor_until = 0.0  # event loop time
-        self._liars: set[NodeID] = set()
+        self._top_up_paused_until = 0.0  # event loop time
+        self._corrupt: set[NodeID] = set()
         self._hung: set[NodeID] = set()  # nodes that have sent nothing since we abandoned a read
         self._unsettled_until: dict[NodeID, float] = {}  # event loop time
         self.paid = 0  # base units promised in this session
@@ -109,7 +109,7 @@ class Purse:
 
     def start(self, client: PeerClient, ledger: Callable[[], LedgerPort] | LedgerPort | None = None) -> None:
         """`ledger` is a client, or a factory for one, that already signs with this key: a key has only one nonce counter."""
-        self._client, self._asked_ledger = client, ledger
+        self._client, self._ledger_source = client, ledger
 
     def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
         """Pay even if `reading_deposit` is not set, but at most `amount` base units in any 30 days. Payments that earlier
@@ -129,9 +129,9 @@ class Purse:
         if self._is_counted(path):
             self._hung.discard(node)
             self._unsettled_until.pop(node, None)
-            self._came[node] = self._came.get(node, 0) + byte_count
+            self._received[node] = self._received.get(node, 0) + byte_count
             self._count(node, byte_count)
-            self._count_given_up(node)
+            self._count_abandoned(node)
 
     def gave_up(self, node: NodeID, path: str, byte_count: int) -> None:
         """Count an abandoned read, but only up to the bytes received from that node in this session. An honest node did the
@@ -139,25 +139,25 @@ class Purse:
         """
         if self._is_counted(path):
             self._hung.add(node)
-            self._given_up[node] = self._given_up.get(node, 0) + byte_count
-            self._count_given_up(node)
+            self._abandoned[node] = self._abandoned.get(node, 0) + byte_count
+            self._count_abandoned(node)
 
     def _is_counted(self, path: str) -> bool:
         """Usage is tracked only if payment is possible."""
         return (bool(self._ledger) or self._grant is not None) and path.startswith(PAID_PATHS)
 
-    def _count_given_up(self, node: NodeID) -> None:
-        counted = min(self._came.get(node, 0), self._given_up.get(node, 0))
+    def _count_abandoned(self, node: NodeID) -> None:
+        counted = min(self._received.get(node, 0), self._abandoned.get(node, 0))
         if counted:
-            self._came[node] -= counted
-            self._given_up[node] -= counted
+            self._received[node] -= counted
+            self._abandoned[node] -= counted
             self._count(node, counted)
 
     def _count(self, node: NodeID, byte_count: int) -> None:
         self._to_settle[node] = self._to_settle.get(node, 0) + byte_count
         noted = self._read[node] = self._read.get(node, 0) + byte_count
         if noted >= NOTED_BYTES:
-            self._note()
+            self._save_usage()
 
     async def pay(self, node: NodeID, path: str) -> bool:
         """Pay the node; return whether the request can be retried. Concurrent callers share one payment per node."""
@@ -165,20 +165,20 @@ class Purse:
             return False
         task = self._paying.get(node)
         if task is None:
-            task = self._paying[node] = asyncio.create_task(self._pay_or_say_why(node))
+            task = self._paying[node] = asyncio.create_task(self._try_pay(node))
             task.add_done_callback(lambda _: self._paying.pop(node, None))
         return await asyncio.shield(task)  # a voucher is sent even if the reader is cancelled
 
     def lied(self, node: NodeID) -> None:
         """Stop paying a node for the rest of the session, because it sent corrupt data."""
-        self._liars.add(node)
+        self._corrupt.add(node)
 
     # ---- settling
 
     async def settle(self) -> int:
         """Pay all but negligible debts. Returns the base units promised in this session."""
         if self.is_willing:
-            self._note()
+            self._save_usage()
             tabs = await asyncio.to_thread(self._book.tabs)
             asked = [node for node, count in self._to_settle.items() if count and _is_due(tabs.get(node, Tab()), count)]
             now = asyncio.get_running_loop().time()
@@ -188,7 +188,7 @@ class Purse:
     async def close(self) -> None:
         """Finish the payments in progress and save the usage."""
         await asyncio.gather(*self._paying.values(), return_exceptions=True)
-        self._note()
+        self._save_usage()
         self._book.close()
 
     def hint(self) -> str | None:
@@ -222,7 +222,7 @@ class Purse:
             log.info("settling with some nodes timed out; the next session will settle with them")
 
     async def _settle(self, node: NodeID, answered: Callable[[], None]) -> None:
-        if node in self._liars:
+        if node in self._corrupt:
             return
         try:
             terms = await self._ask_terms(node)
@@ -234,20 +234,20 @@ class Purse:
         except DDSError as error:
             log.info("cannot settle with node %s: %s", id_text(node), error.message)
 
-    def _note(self) -> None:
+    def _save_usage(self) -> None:
         read, self._read = self._read, {}
         if read:
             self._book.add_bytes(read)
 
     # ---- one payment
 
-    async def _pay_or_say_why(self, node: NodeID) -> bool:
+    async def _try_pay(self, node: NodeID) -> bool:
         try:
             if not self.is_willing:
                 raise PaymentRequired("this home is not configured to pay for reads", hint=self._how_to_pay())
-            if node in self._liars:
+            if node in self._corrupt:
                 raise PaymentRequired("the node sent corrupt data and will not be paid")
-            self._note()
+            self._save_usage()
             await self._pay(node, await self._ask_terms(node))
         except DDSError as error:
             self.unpaid[node] = error.message + (f" ({error.hint})" if error.hint else "")
@@ -339,7 +339,7 @@ class Purse:
             if self._grant is not None:
                 raise PaymentRequired("the sponsor's grant or deposit is used up", hint="ask for another one")
             loop = asyncio.get_running_loop()
-            if loop.time() < self._poor_until:
+            if loop.time() < self._top_up_paused_until:
                 raise PaymentRequired("a recent attempt to top up the deposit failed", hint="see: dds wallet show")
             try:
                 with paying_for_reads():
@@ -348,7 +348,7 @@ class Purse:
                 message = f"a deposit for reads was not made: {error.message}"
                 raise PaymentRequired(message, hint="make it first: dds wallet deposit AMOUNT") from None
             except LedgerRefused as refusal:
-                self._poor_until = loop.time() + POOR_S
+                self._top_up_paused_until = loop.time() + POOR_S
                 raise PaymentRequired(
                     f"the deposit could not be topped up: {refusal.message}", hint="see: dds wallet show"
                 ) from None
@@ -362,9 +362,9 @@ class Purse:
         from dds.ledger_client.client import ledger_at
 
         assert self._client is not None, "started"
-        if self._asked_ledger is None:
-            self._asked_ledger = ledger_at(self._ledger, self._client, self._network)
-        return self._asked_ledger() if callable(self._asked_ledger) else self._asked_ledger
+        if self._ledger_source is None:
+            self._ledger_source = ledger_at(self._ledger, self._client, self._network)
+        return self._ledger_source() if callable(self._ledger_source) else self._ledger_source
 
     async def _count_cover(self, ledger: LedgerPort, node: NodeID) -> int:
         """Read the deposit from the ledger and return the part that backs no voucher yet."""

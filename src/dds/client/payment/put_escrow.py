@@ -49,9 +49,9 @@ class PutEscrow:
     spent: Spent
     terms: PutTerms = NO_TERMS
     claim: Claim = field(default_factory=Claim)
-    _agreed: list[AnyBody] = field(default_factory=list)  # not sent yet
+    _queued: list[AnyBody] = field(default_factory=list)  # not sent yet
     _taken: int = 0  # the part of this put's deposits that other programs spent
-    _one: asyncio.Lock = field(default_factory=asyncio.Lock)  # one segment at a time checks and tops up the escrow
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # one segment at a time checks and tops up the escrow
 
     def agree(self, contract: Contract | None, offer: Offer, claimed: int) -> None:
         """Queue the contract changes and the deposit. They go with the first payment, so a put that stores nothing moves no
@@ -59,12 +59,12 @@ class PutEscrow:
         """
         k, m = self.geometry
         if contract is None:
-            self._agreed = [OpenContract(self.class_name, k, m, self.terms.drawn_epochs, offer.price_max, offer.deposit)]
+            self._queued = [OpenContract(self.class_name, k, m, self.terms.drawn_epochs, offer.price_max, offer.deposit)]
         else:
             if (contract.term_epochs, contract.price_max) != (self.terms.drawn_epochs, offer.price_max):
-                self._agreed.append(SetContract(self.terms.contract, self.terms.drawn_epochs, offer.price_max))
+                self._queued.append(SetContract(self.terms.contract, self.terms.drawn_epochs, offer.price_max))
             if offer.deposit:
-                self._agreed.append(TopUp(self.terms.contract, offer.deposit))
+                self._queued.append(TopUp(self.terms.contract, offer.deposit))
         self.claim.amount, self.claim.unsent = max(0, claimed), offer.deposit
         self.claims.enter(self.terms.contract, self.claim)
 
@@ -89,7 +89,7 @@ class PutEscrow:
         Raises:
             LedgerRefused: `body` was refused. If an earlier transaction was refused too, that refusal is raised.
         """
-        agreed, self._agreed = self._agreed, []
+        agreed, self._queued = self._queued, []
         for terms in [each for each in agreed if isinstance(each, SetContract)]:
             await self.ledger.submit(self.key, terms)  # sent first, so nothing is reserved on the old terms
         first = [*(each for each in agreed if not isinstance(each, SetContract)), *before]
@@ -104,7 +104,7 @@ class PutEscrow:
             top_up: list[AnyBody] = [TopUp(self.terms.contract, owed)] if owed else []
             if isinstance(done, LedgerRefused):
                 return await self._send(body, top_up, needed)
-            self._agreed, self.claim.unsent = top_up, owed
+            self._queued, self.claim.unsent = top_up, owed
             return done
         if isinstance(done, LedgerRefused):
             raise refusals[0] if refusals else done
@@ -115,7 +115,7 @@ class PutEscrow:
 
         If another program's put keeps spending the escrow first, the top-up covers the full amount.
         """
-        async with self._one:
+        async with self._lock:
             for attempt in range(COVER_ATTEMPTS_MAX):
                 try:
                     done = await self._send(body, await self._cover(needed, whole=attempt > 1), needed)

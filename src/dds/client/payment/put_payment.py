@@ -108,7 +108,7 @@ class PutPayment:
     _reservations: int = 0  # the contract's last known reservation count, which determines the next ID
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
     _left: UnusedReservations = field(default_factory=UnusedReservations)  # left by earlier puts
-    _under_way: set[asyncio.Task[Any]] = field(default_factory=set)  # ledger requests in flight
+    _in_flight: set[asyncio.Task[Any]] = field(default_factory=set)  # ledger requests in flight
 
     def __post_init__(self) -> None:
         self._escrow = PutEscrow(self.ledger, self.key, self.class_name, self.geometry, self.claims, self.spent)
@@ -124,7 +124,7 @@ class PutPayment:
         Raises:
             InputError: the price is above the limit, or the account has too little.
         """
-        return (await self._look(data_bytes))[0]
+        return (await self._quote(data_bytes))[0]
 
     async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> None:
         """Compute the quote, have it confirmed, and claim the escrow.
@@ -136,7 +136,7 @@ class PutPayment:
         Raises:
             InputError: the quote was declined, or cannot be paid.
         """
-        offer, contract = await self._look(data_bytes, uploads, segment)
+        offer, contract = await self._quote(data_bytes, uploads, segment)
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
         self.cost_max = amount_left(offer.total)
@@ -170,7 +170,7 @@ class PutPayment:
         await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in ids])
         self._open.difference_update(ids)
 
-    async def _look(
+    async def _quote(
         self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
     ) -> tuple[Offer, Contract | None]:
         identifier = contract_id(self.key.public, self.class_name)
@@ -215,11 +215,11 @@ class PutPayment:
             offer = replace(offer, per_gib=rate.total)
         return offer, contract
 
-    async def _to_the_end(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _shielded(self, work: Coroutine[Any, Any, T]) -> T:
         """Let a ledger request finish even if the put is cancelled, so that `fail` knows its outcome."""
         task = asyncio.create_task(work)
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
+        self._in_flight.add(task)
+        task.add_done_callback(self._in_flight.discard)
         return await asyncio.shield(task)
 
     # -- new segments -----------------------------------------------------------------------------------------------------
@@ -235,11 +235,11 @@ class PutPayment:
             [*self._ticket_entries(reservation_id(self.terms.contract, self._reservations)), *self.ledger.numbers.ahead()]
         )
         try:
-            identifier = self._take_up(m, fragment_bytes_max, begun)
+            identifier = self._resume_reservation(m, fragment_bytes_max, begun)
             if identifier is None:
                 self._reservations += 1
                 with ahead.riding(self.ledger.prefetches):
-                    identifier = await self._to_the_end(self._reserve(width, m, fragment_bytes_max))
+                    identifier = await self._shielded(self._reserve(width, m, fragment_bytes_max))
         except LedgerRefused as refusal:
             hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
             raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
@@ -252,7 +252,7 @@ class PutPayment:
         draw = Draw(tuple(ids[:width]), tuple(ids[width:]), ())
         return Reserved(identifier, ticket, _now_s(), reservation.price, draw, tuple(reservation.bends))
 
-    def _take_up(self, m: int, fragment_bytes_max: int, begun: Holders) -> bytes | None:
+    def _resume_reservation(self, m: int, fragment_bytes_max: int, begun: Holders) -> bytes | None:
         """Return an interrupted put's reservation, if it still suits the segment."""
         identifier, made = self._left.begun.get(begun, (b"", None))
         if (
@@ -275,7 +275,7 @@ class PutPayment:
 
     async def release(self, reserved: Reserved) -> None:
         """Cancel a reservation that will not be used."""
-        await self._to_the_end(self._cancel([reserved.id]))
+        await self._shielded(self._cancel([reserved.id]))
 
     async def ticket(self, reserved: Reserved) -> bytes:
         """Return a ticket that is recent enough for the nodes, however long the upload took."""
@@ -303,7 +303,7 @@ class PutPayment:
         """
         entry, everything = _entry(reserved, record, payload, receipts), set(range(len(record.stripes)))
         try:
-            done = await self._to_the_end(self._close(reserved, record, RegisterSegments([entry])))
+            done = await self._shielded(self._close(reserved, record, RegisterSegments([entry])))
         except LedgerRefused as refusal:
             if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # NO_RESERVATION: a twin of this put has used it
                 raise
@@ -324,7 +324,7 @@ class PutPayment:
         Raises:
             LedgerRefused: the old encoding remains in place.
         """
-        await self._to_the_end(self._close(reserved, record, Reencode(_entry(reserved, record, payload, receipts))))
+        await self._shielded(self._close(reserved, record, Reencode(_entry(reserved, record, payload, receipts))))
         await self._seal(record.segment_id, set(range(len(record.stripes))))
 
     async def _close(self, reserved: Reserved, record: EncodingRecord, body: AnyBody) -> TxDone:
@@ -381,7 +381,7 @@ class PutPayment:
     async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
         if self.sealed and (share := await seals_owed(self.ledger, self.terms, segment_id, stripes)):
             try:
-                await self._to_the_end(self._take_part(share))
+                await self._shielded(self._pay_share(share))
             except LedgerRefused as refusal:
                 if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
                     raise
@@ -398,13 +398,13 @@ class PutPayment:
             owing = owing or len(reused)
             try:
                 for share in merged([each for each in owed if isinstance(each, Share)]):
-                    await self._to_the_end(self._take_part(share))
+                    await self._shielded(self._pay_share(share))
             except LedgerRefused as refusal:
                 raise unpaid(refusal) from None
         self._ends.add(self.terms.end_epoch)
         return owing
 
-    async def _take_part(self, share: Share) -> None:
+    async def _pay_share(self, share: Share) -> None:
         self._charge(await self._escrow.pay(share.needed, share.body), share.price)
 
     # -- finishing --------------------------------------------------------------------------------------------------------
@@ -417,7 +417,7 @@ class PutPayment:
         """
         try:
             async with asyncio.timeout(GIVE_BACK_S):
-                await self._give_back(keep)
+                await self._refund(keep)
         except (DDSError, TimeoutError) as error:
             told.warning(
                 "the put's unused funds remain in the contract's escrow (%s): the next put will use them, or withdraw them "
@@ -431,9 +431,9 @@ class PutPayment:
         """Release the claim on the escrow. Must be called however the put ends; `fail` calls it."""
         self.claims.leave(self.terms.contract, self._escrow.claim)
 
-    async def _give_back(self, keep: Collection[bytes]) -> None:
+    async def _refund(self, keep: Collection[bytes]) -> None:
         """Funds that the session's other puts rely on stay in the escrow, whoever deposited them."""
-        await asyncio.gather(*self._under_way, return_exceptions=True)
+        await asyncio.gather(*self._in_flight, return_exceptions=True)
         await self._cancel(self._open.difference(keep))
         for _ in range(GIVE_BACK_ATTEMPTS_MAX):
             contract = await self.ledger.find(CONTRACTS, self.terms.contract)
@@ -486,9 +486,9 @@ def open_desk(
     """Create the payment for one put. All puts of a session share `ledger` and `claims`."""
     geometry = class_geometry(options.class_name, options.k, options.m)
     name = contract_class(options.class_name, *geometry)
-    desk = PutPayment(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
-    desk.sealed, desk.until_ms_min = options.sealed, options.until_ms_min
-    return desk
+    payment = PutPayment(ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing)
+    payment.sealed, payment.until_ms_min = options.sealed, options.until_ms_min
+    return payment
 
 
 def _now_s() -> float:

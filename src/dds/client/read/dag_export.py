@@ -85,18 +85,18 @@ async def walk_dag(
 class _Export:
     def __init__(self, fetch: Fetch, below: Below, *, repeats: bool, window_bytes: int) -> None:
         self._fetch, self._below, self._repeats, self._window_bytes = fetch, below, repeats, window_bytes
-        self._line: deque[Wanted] = deque()
+        self._queue: deque[Wanted] = deque()
         self._written: set[bytes] = set()
-        self._coming: dict[CID, tuple[asyncio.Task[list[bytes]], int, int]] = {}  # (batch, position in it, estimated size)
-        self._coming_bytes = 0
+        self._in_flight: dict[CID, tuple[asyncio.Task[list[bytes]], int, int]] = {}  # (batch, position in it, estimated size)
+        self._in_flight_bytes = 0
 
     def under_way(self) -> list[asyncio.Task[list[bytes]]]:
-        return [task for task, _, _ in self._coming.values()]
+        return [task for task, _, _ in self._in_flight.values()]
 
     async def blocks(self, root: Wanted, skip: Skip | None) -> AsyncGenerator[tuple[bytes, bytes], None]:
-        self._line.append(root)
-        while self._line:
-            wanted = self._line.popleft()
+        self._queue.append(root)
+        while self._queue:
+            wanted = self._queue.popleft()
             if wanted.cid in self._written:
                 continue
             if not self._repeats:
@@ -104,32 +104,32 @@ class _Export:
             block = await self._block(wanted)
             yield wanted.cid, block
             below = [link for link in self._below(wanted, block) if skip is None or not await skip(link)]
-            self._line.extendleft(reversed(below))
+            self._queue.extendleft(reversed(below))
 
     async def _block(self, wanted: Wanted) -> bytes:
         held = _at_hand(wanted)
         if held is not None:
             return held
-        if wanted.ref.cid not in self._coming or self._coming_bytes < self._window_bytes // 2:
+        if wanted.ref.cid not in self._in_flight or self._in_flight_bytes < self._window_bytes // 2:
             self._fetch_ahead(wanted)
-        task, at, size = self._coming[wanted.ref.cid]
+        task, at, size = self._in_flight[wanted.ref.cid]
         block = (await task)[at]
-        del self._coming[wanted.ref.cid]
-        self._coming_bytes -= size
+        del self._in_flight[wanted.ref.cid]
+        self._in_flight_bytes -= size
         return block
 
     def _fetch_ahead(self, first: Wanted) -> None:
         """Request the next blocks in batches, as far as the window allows. `first` is always requested."""
         batch: dict[CID, Ref] = {}
         sizes: list[int] = []
-        for wanted in (first, *islice(self._line, AHEAD_BLOCKS_MAX)):
+        for wanted in (first, *islice(self._queue, AHEAD_BLOCKS_MAX)):
             cid = wanted.ref.cid
-            if cid in self._coming or cid in batch or (wanted.cid in self._written and wanted is not first):
+            if cid in self._in_flight or cid in batch or (wanted.cid in self._written and wanted is not first):
                 continue
             if _at_hand(wanted) is not None:
                 continue
             size = _size_of(wanted.ref)
-            if wanted is not first and self._coming_bytes + sum(sizes) + size > self._window_bytes:
+            if wanted is not first and self._in_flight_bytes + sum(sizes) + size > self._window_bytes:
                 break
             batch[cid] = wanted.ref
             sizes.append(size)
@@ -142,8 +142,8 @@ class _Export:
     def _start(self, batch: dict[CID, Ref], sizes: list[int]) -> None:
         task = asyncio.ensure_future(self._fetch(list(batch.values())))
         for at, (cid, size) in enumerate(zip(batch, sizes, strict=True)):
-            self._coming[cid] = task, at, size
-        self._coming_bytes += sum(sizes)
+            self._in_flight[cid] = task, at, size
+        self._in_flight_bytes += sum(sizes)
 
 
 def _at_hand(wanted: Wanted) -> bytes | None:

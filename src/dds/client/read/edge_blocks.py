@@ -201,15 +201,15 @@ class EdgeFirst:
         node = self._edges.current()
         if node is None:
             return await self._upcoming.fetch(refs)
-        patience_s = self._edges.patience_s(node)
+        timeout_s = self._edges.patience_s(node)
         asking = asyncio.create_task(self._edges.ask(node, refs))
         ordinary: asyncio.Task[list[bytes]] | None = None
         try:
-            if not await self._in_time(node, asking, patience_s):
+            if not await self._in_time(node, asking, timeout_s):
                 ordinary = asyncio.create_task(self._upcoming.fetch(refs))
                 await asyncio.wait((asking, ordinary), return_when=asyncio.FIRST_COMPLETED)
                 if not asking.done() and ordinary.exception() is None:
-                    if patience_s:  # the wait was wasted, so the next batch skips it
+                    if timeout_s:  # the wait was wasted, so the next batch skips it
                         self._edges.too_late(node)
                     return ordinary.result()
             return await self._merged(refs, await asking, ordinary)
@@ -227,12 +227,12 @@ class EdgeFirst:
         self._edges.used_bytes += sum(map(len, got.values()))
         return [got[ref.cid] if ref.cid in got else rest[ref.cid] for ref in refs]
 
-    async def _in_time(self, node: NodeID, asking: asyncio.Task[dict[CID, bytes]], patience_s: float) -> bool:
+    async def _in_time(self, node: NodeID, asking: asyncio.Task[dict[CID, bytes]], timeout_s: float) -> bool:
         """Wait while the edge makes progress on any request of this read. Returns whether this request has finished."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         while not asking.done():
-            left = max(began, self._edges.heard_at) + patience_s - loop.time()
+            left = max(began, self._edges.heard_at) + timeout_s - loop.time()
             if left <= 0:
                 return False
             progress = self._edges.progress(node)

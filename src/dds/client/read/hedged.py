@@ -38,9 +38,9 @@ class HedgedSource:
     ) -> None:
         self.root, self.kind, self.content_bytes = first.root, first.kind, first.content_bytes
         self._first, self._find_second, self._received = first, find_second, received
-        self._patience_s = STALL_S if patience_s is None else patience_s
+        self._stall_s = STALL_S if patience_s is None else patience_s
         self._second: BlockSource | None = None
-        self._looking = asyncio.Lock()
+        self._lookup_lock = asyncio.Lock()
         self._second_leads = False  # the first failed where the second succeeded
         self._both = False  # the leader stalled and lost, so both are asked until it wins again
 
@@ -51,10 +51,10 @@ class HedgedSource:
         leader = asyncio.create_task(order[0](refs))
         tasks = [leader]
         try:
-            await self._while_it_comes(leader)
+            await self._wait_while_progressing(leader)
             if not leader.done() or _may_be_elsewhere(leader):
                 tasks.append(asyncio.create_task(order[1](refs)))
-            winner = await _sooner(tasks)
+            winner = await _first_success(tasks)
             self._both = winner is not leader and not leader.done()
             if winner is not leader and leader.done():
                 self._second_leads = not second_leads
@@ -62,18 +62,18 @@ class HedgedSource:
         finally:
             await cancel_all([task for task in tasks if not task.done()])
 
-    async def _while_it_comes(self, leader: asyncio.Task[list[bytes]]) -> None:
+    async def _wait_while_progressing(self, leader: asyncio.Task[list[bytes]]) -> None:
         """Wait until the leader finishes or stalls."""
         before = -1
         while not leader.done() and not self._both and before != (received := self._received()):
             before = received
-            await asyncio.wait((leader,), timeout=self._patience_s)
+            await asyncio.wait((leader,), timeout=self._stall_s)
 
     async def _from_first(self, refs: Sequence[Ref]) -> list[bytes]:
         return await self._first.fetch(as_named_by(self._first, refs))
 
     async def _from_second(self, refs: Sequence[Ref]) -> list[bytes]:
-        async with self._looking:  # one lookup for all batches
+        async with self._lookup_lock:  # one lookup for all batches
             if self._second is None:
                 self._second = await self._find_second()
         if self._second is None:
@@ -81,7 +81,7 @@ class HedgedSource:
         return await self._second.fetch(as_named_by(self._second, refs))
 
 
-async def _sooner(tasks: Sequence[asyncio.Task[list[bytes]]]) -> asyncio.Task[list[bytes]]:
+async def _first_success(tasks: Sequence[asyncio.Task[list[bytes]]]) -> asyncio.Task[list[bytes]]:
     """Return the first task to succeed, preferring earlier ones in a tie.
 
     Raises:

@@ -74,7 +74,7 @@ async def _fetch_together(refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]
     small = [
         ref._replace(bytes_max=SMALL_BYTES)
         for ref in refs
-        if not _is_told(ref) and is_kept(ref.cid) and 0 < (ref.tsize or 0) <= SMALL_BYTES
+        if not _is_single_block(ref) and is_kept(ref.cid) and 0 < (ref.tsize or 0) <= SMALL_BYTES
     ]
     try:
         return dict(zip((ref.cid for ref in small), await fetch(small), strict=True)) if len(small) > 1 else {}
@@ -82,7 +82,7 @@ async def _fetch_together(refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]
         return {}
 
 
-def _is_told(ref: Ref) -> bool:
+def _is_single_block(ref: Ref) -> bool:
     """Whether the link fully describes the entry, as it does for a single-block file."""
     return is_kept(ref.cid) and codec_of(ref.cid) == RAW and bool(ref.tsize or ref.cid == EMPTY_BLOCK)
 
@@ -104,7 +104,7 @@ def _entry(name: str, ref: Ref, event: OpenFile | Symlink | Unreadable) -> Entry
 
 async def _describe(name: str, ref: Ref, fetch: Fetch) -> Entry:
     """Read an entry's kind and size from its root block, or from the link for a single-block file."""
-    if _is_told(ref):
+    if _is_single_block(ref):
         return Entry(name, "file", ref.tsize or 0, ref.cid)
     try:
         async with contextlib.aclosing(drive(list_directory(ref, READ_WINDOW), fetch)) as events:

@@ -23,8 +23,8 @@ class MemoryCache:
         self.streams = 0  # streams that are reading ahead now
         self._bytes_max, self._bytes = bytes_max, 0
         self._blocks: dict[CID, bytes] = {}  # most recently used last
-        self._in_hand: dict[CID, tuple[int, bytes]] = {}  # pinned blocks, with their stream counts
-        self._coming: dict[CID, asyncio.Future[Mapping[CID, bytes]]] = {}
+        self._pinned: dict[CID, tuple[int, bytes]] = {}  # pinned blocks, with their stream counts
+        self._in_flight: dict[CID, asyncio.Future[Mapping[CID, bytes]]] = {}
 
     def share_bytes(self) -> int:
         """Return one more stream's read-ahead allowance. Half of the cache is left for blocks that are read again."""
@@ -32,16 +32,16 @@ class MemoryCache:
 
     def has(self, cid: CID) -> bool:
         """Whether the block is cached or being fetched."""
-        return cid in self._blocks or cid in self._coming or cid in self._in_hand
+        return cid in self._blocks or cid in self._in_flight or cid in self._pinned
 
     def take_in_hand(self, cid: CID, block: bytes) -> None:
         """Pin the block that a stream is at while its reader is busy, so that other streams can share it."""
-        self._in_hand[cid] = self._in_hand.get(cid, (0, block))[0] + 1, block
+        self._pinned[cid] = self._pinned.get(cid, (0, block))[0] + 1, block
 
     def let_go(self, cid: CID) -> None:
-        count, block = self._in_hand.pop(cid)
+        count, block = self._pinned.pop(cid)
         if count > 1:
-            self._in_hand[cid] = count - 1, block
+            self._pinned[cid] = count - 1, block
 
     async def fetch(self, refs: Sequence[Ref], fetch: Fetch) -> list[bytes]:
         """Return the blocks in order, using `fetch` for cache misses. Raises whatever `fetch` raises."""
@@ -51,16 +51,16 @@ class MemoryCache:
             missing = {ref.cid: ref for ref in refs if ref.cid not in got}
             if not missing:
                 return [got[ref.cid] for ref in refs]
-            if own := [ref for ref in missing.values() if ref.cid not in self._coming]:
-                got |= await self._bring(own, fetch)
+            if own := [ref for ref in missing.values() if ref.cid not in self._in_flight]:
+                got |= await self._fetch_missing(own, fetch)
                 continue
-            done, _ = await asyncio.wait({self._coming[cid] for cid in missing}, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait({self._in_flight[cid] for cid in missing}, return_when=asyncio.FIRST_COMPLETED)
             for arrival in done:  # empty if that fetch failed or was cancelled; then we fetch them
                 got |= {cid: block for cid, block in arrival.result().items() if cid in missing}
 
-    async def _bring(self, refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]:
+    async def _fetch_missing(self, refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]:
         arrival: asyncio.Future[Mapping[CID, bytes]] = asyncio.get_running_loop().create_future()
-        self._coming |= {ref.cid: arrival for ref in refs}
+        self._in_flight |= {ref.cid: arrival for ref in refs}
         blocks: dict[CID, bytes] = {}
         try:
             blocks = dict(zip((ref.cid for ref in refs), await fetch(refs), strict=True))
@@ -69,15 +69,15 @@ class MemoryCache:
             return blocks
         finally:
             for ref in refs:
-                del self._coming[ref.cid]
+                del self._in_flight[ref.cid]
             arrival.set_result(blocks)
 
     def _take(self, cid: CID) -> bytes | None:
         block = self._blocks.pop(cid, None)
         if block is not None:
             self._blocks[cid] = block
-        elif cid in self._in_hand:
-            block = self._in_hand[cid][1]
+        elif cid in self._pinned:
+            block = self._pinned[cid][1]
             self._keep(cid, block)
         return block
 

@@ -126,8 +126,8 @@ class _Ahead:
         self._until = self._at  # the end of the fetched or requested bytes
         self._room = max(AHEAD_BYTES_FIRST, min(sure, AHEAD_BYTES_MAX))
         self._under_way: set[asyncio.Task[None]] = set()
-        self._in_hand: list[CID] = []
-        self._modest = 0  # blocks left to fetch without read-ahead
+        self._pinned: list[CID] = []
+        self._paused_blocks = 0  # blocks left to fetch without read-ahead
         self._start = self._at  # no read-ahead competes with the first block
         self._is_needed = False  # False until the first cache miss
 
@@ -135,28 +135,32 @@ class _Ahead:
         """Fetch the block that the stream needs now, in its own request, so that it does not wait for the read-ahead."""
         if refs[0].cid != self._ref.cid:  # below the root, the next blocks are known
             if self._at < self._until and not all(self._held.shelf.has(ref.cid) for ref in refs):
-                self._until, self._room, self._modest = self._at, AHEAD_BYTES_FIRST, MODEST_BLOCKS  # read-ahead was evicted
-            self._modest -= 1
+                self._until, self._room, self._paused_blocks = (
+                    self._at,
+                    AHEAD_BYTES_FIRST,
+                    MODEST_BLOCKS,
+                )  # read-ahead was evicted
+            self._paused_blocks -= 1
             self._is_needed = self._is_needed or not all(self._held.shelf.has(ref.cid) for ref in refs)
-            self._go_on()
+            self._extend()
         blocks = await self._held.fetch(refs)
-        self._let_go()
+        self._unpin()
         for ref, block in zip(refs, blocks, strict=True):
             self._held.shelf.take_in_hand(ref.cid, block)
-            self._in_hand.append(ref.cid)
+            self._pinned.append(ref.cid)
         return blocks
 
-    def _let_go(self) -> None:
-        while self._in_hand:
-            self._held.shelf.let_go(self._in_hand.pop())
+    def _unpin(self) -> None:
+        while self._pinned:
+            self._held.shelf.let_go(self._pinned.pop())
 
     def took(self, size: int) -> None:
         """Advance the stream by `size` bytes."""
         self._at += size
         if self._at < self._sure_until:
-            self._go_on()
+            self._extend()
 
-    def _go_on(self) -> None:
+    def _extend(self) -> None:
         """Start more read-ahead if too little is left."""
         if not self._is_needed or self._at == self._start:
             return
@@ -164,7 +168,7 @@ class _Ahead:
         start, stop = max(self._at, self._until), self._stop
         if self._at < self._sure_until:
             stop = min(stop, self._sure_until)
-        if self._modest > 0 or room < AHEAD_BYTES_FIRST or start >= stop or start - self._at > room // 2:
+        if self._paused_blocks > 0 or room < AHEAD_BYTES_FIRST or start >= stop or start - self._at > room // 2:
             return
         self._until = min(self._at + room, stop)
         self._room = min(2 * self._room, AHEAD_BYTES_MAX)
@@ -184,7 +188,7 @@ class _Ahead:
             self._held.shelf.streams -= 1
 
     async def close(self) -> None:
-        self._let_go()
+        self._unpin()
         await cancel_all(self._under_way)
 
 

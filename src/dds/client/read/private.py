@@ -122,17 +122,17 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     envelope = envelope_of(source.root.cid, block)
     if envelope is None:
         return _WithRoot(source, block)
-    shelf = MemoryCache(GET_SHELF_BYTES)
+    cache = MemoryCache(GET_SHELF_BYTES)
 
     async def fetch(refs: Sequence[Ref]) -> list[bytes]:
-        return await shelf.fetch(refs, source.fetch)
+        return await cache.fetch(refs, source.fetch)
 
     return PlainBlocks(await _read_table(envelope, fetch, _key_for(envelope, key)), envelope.file, fetch)
 
 
-class _PlainHeld:
-    def __init__(self, held: ReadableContent, blocks: PlainBlocks, shelf: MemoryCache) -> None:
-        self.root, self.shelf = blocks.root, shelf
+class _PlainContent:
+    def __init__(self, held: ReadableContent, blocks: PlainBlocks, cache: MemoryCache) -> None:
+        self.root, self.shelf = blocks.root, cache
         self._held, self._blocks = held, blocks
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
@@ -157,10 +157,10 @@ class PlainContents:
             return held
         name = held.root.cid, _key_for(envelope, key)
         known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), MemoryCache(PLAIN_SHELF_BYTES))
-        table, shelf = self._open[name] = known
+        table, cache = self._open[name] = known
         while len(self._open) > OPEN_MAX:
             del self._open[next(iter(self._open))]
-        return _PlainHeld(held, PlainBlocks(table, envelope.file, held.fetch), shelf)
+        return _PlainContent(held, PlainBlocks(table, envelope.file, held.fetch), cache)
 
     async def name_of(self, held: ReadableContent, key: bytes) -> str:
         if await self.of(held, key) is held:

@@ -32,7 +32,7 @@ class ReadAhead:
     """One client's segment read-ahead. The blocks go to its cache."""
 
     def __init__(self, shelf: MemoryCache) -> None:
-        self._shelf = shelf
+        self._cache = shelf
         self._paused_until_s = -math.inf
 
     async def block(self, fetcher: Fetcher, segment: Segment, entry: IndexEntry) -> bytes | None:
@@ -43,7 +43,7 @@ class ReadAhead:
         segment.files_read += 1
         if segment.files_read != TRIGGER_FILES or not connections.is_distant or now() < self._paused_until_s:
             return None
-        rest = {each.cid: each for each in segment.entries or () if not self._shelf.has(each.cid)}
+        rest = {each.cid: each for each in segment.entries or () if not self._cache.has(each.cid)}
         if sum(each.raw_bytes for each in rest.values()) > RAW_BYTES_MAX:
             return None
         block: bytes | None = None
@@ -55,7 +55,7 @@ class ReadAhead:
 
         try:
             async with asyncio.timeout(connections.wait_s(TIMEOUT_S)):
-                await self._shelf.fetch([Ref(cid, None) for cid in rest], fetch)
+                await self._cache.fetch([Ref(cid, None) for cid in rest], fetch)
         except TimeoutError:
             self._paused_until_s = now() + PAUSE_S
         except (FormatError, UnavailableError):

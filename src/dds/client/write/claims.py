@@ -20,13 +20,13 @@ async def claim_if_borrowed(
     segments: StoredSegments, catalog: Catalog, segment_id: SegmentID, holders: Sequence[NodeID]
 ) -> bool:
     """Claim a healthy segment if another home stored it. Returns True if no claim is needed, or every holder accepted it."""
-    if (desk := segments.desk) is None:
+    if (payment := segments.desk) is None:
         return True
     if await asyncio.to_thread(lambda: bool(catalog.holders([segment_id])) or segment_id in catalog.compaction.retiring()):
         return True
-    entry = await desk.ledger.find(SEGMENTS, segment_id)
+    entry = await payment.ledger.find(SEGMENTS, segment_id)
     if entry is None or not any(
-        each.contract == desk.terms.contract and each.course != Course.LEAVING for each in entry.sponsors
+        each.contract == payment.terms.contract and each.course != Course.LEAVING for each in entry.sponsors
     ):
         return True
     return await annotate(segments.network, Annotation(Purpose.CLAIM, segment_id), holders) == len(holders)

@@ -124,9 +124,9 @@ class Reuse:
         self._liars: set[bytes] = set()
         self._at_end = False  # the last decided block ends a segment
         self._started = asyncio.get_running_loop().time()
-        self._news = asyncio.Event()  # set when a lookup makes progress
-        self._find_waited_s, self._vet_patience_s = 0.0, VET_PATIENCE_S
-        self._vetting = self._learned = self._in_vain = 0
+        self._progressed = asyncio.Event()  # set when a lookup makes progress
+        self._find_waited_s, self._vet_budget_s = 0.0, VET_PATIENCE_S
+        self._vetting = self._learned = self._unused = 0
 
     async def close(self) -> None:
         """Cancel the lookups, and save what was learned so that the next put need not ask again."""
@@ -225,23 +225,23 @@ class Reuse:
         loop = asyncio.get_running_loop()
         while self._lookups and any(block not in places and block not in batch.segments for block in batch.sizes):
             is_vetting, began, learned = self._vetting > 0, loop.time(), self._learned
-            patience_s = self._vet_patience_s if is_vetting else self._find_patience_s(began)
-            if patience_s <= 0:
+            budget_s = self._vet_budget_s if is_vetting else self._find_budget_s(began)
+            if budget_s <= 0:
                 return
-            self._news.clear()
+            self._progressed.clear()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(patience_s):
-                    await self._news.wait()
+                async with asyncio.timeout(budget_s):
+                    await self._progressed.wait()
             if self._learned == learned:
                 self._charge(is_vetting, loop.time() - began)
             self._check(batch, places)
 
-    def _find_patience_s(self, now: float) -> float:
+    def _find_budget_s(self, now: float) -> float:
         return FIND_PATIENCE_S + FIND_PATIENCE_SHARE * (now - self._started) - self._find_waited_s
 
     def _charge(self, is_vetting: bool, waited_s: float) -> None:
         if is_vetting:
-            self._vet_patience_s -= waited_s
+            self._vet_budget_s -= waited_s
         else:
             self._find_waited_s += waited_s
 
@@ -317,12 +317,12 @@ class Reuse:
             self._open.pop(segment_id, None)
             log.warning("segment %s is not reused: %s", id_text(segment_id), why)
             self._liars.add(known.announcer)
-            self._in_vain += 1
+            self._unused += 1
 
     # -- following hooks --------------------------------------------------------------------------------------------------
 
     def _asks(self) -> bool:
-        return self.mode == NETWORK and self._in_vain < SEGMENTS_IN_VAIN_MAX
+        return self.mode == NETWORK and self._unused < SEGMENTS_IN_VAIN_MAX
 
     def _look_up(self, block: CID) -> None:
         if block in self._asked:
@@ -336,7 +336,7 @@ class Reuse:
 
     def _looked_up(self, task: asyncio.Task[None]) -> None:
         self._lookups.discard(task)
-        self._news.set()
+        self._progressed.set()
 
     async def _pursue_hooks(self, block: CID) -> None:
         for hook in await self._hooks.find(block):
@@ -350,7 +350,7 @@ class Reuse:
         if not is_first and not await search.has_holder():
             return
         self._vetting += 1
-        self._news.set()
+        self._progressed.set()
         try:
             async with contextlib.aclosing(search.pointers()) as pointers:
                 async for pointer in pointers:
@@ -366,7 +366,7 @@ class Reuse:
         known = None if hook.publisher in self._liars else await self._learn(hook)
         if known is not None and block not in known.segment.by_cid:
             self._liars.add(hook.publisher)
-            self._in_vain += 1
+            self._unused += 1
             return False
         return known is not None
 
@@ -381,7 +381,7 @@ class Reuse:
 
     async def _learn_once(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
         self._vetting += 1
-        self._news.set()
+        self._progressed.set()
         known = None
         try:
             async with asyncio.timeout(LEARN_TIMEOUT_S):
@@ -391,11 +391,11 @@ class Reuse:
         finally:
             self._vetting -= 1
         if known is None:
-            self._in_vain += 1
+            self._unused += 1
             return None
         self._learned += 1
         self._open[segment_id] = known
-        self._news.set()
+        self._progressed.set()
         if len(self._open) > SEGMENTS_OPEN_MAX:
             await self._remember(self._open.pop(next(iter(self._open))))
         return known
@@ -462,19 +462,19 @@ class Reuse:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
             return _Known(segment, stored.holders, segment.publisher == self._network.key.public, sizes)
-        desk = self._stored.desk
-        if desk is not None and not desk.sealed and stored.entry is not None and stored.entry.seals:
+        payment = self._stored.desk
+        if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
         await asyncio.to_thread(self._catalog.forget_segment, segment_id)
         return None
 
     async def _follow_move(self, segment_id: SegmentID, stored: Stored) -> bool:
         """If holders have moved a segment that this put's contract pays for, update the catalog and return True."""
-        desk, entry = self._stored.desk, stored.entry
-        if desk is None or entry is None or entry.former is None:
+        payment, entry = self._stored.desk, stored.entry
+        if payment is None or entry is None or entry.former is None:
             return False
-        is_paid = any(each.contract == desk.terms.contract for each in entry.sponsors)
-        return is_paid and await follow_move(self._network, self._catalog, desk.ledger, segment_id, entry)
+        is_paid = any(each.contract == payment.terms.contract for each in entry.sponsors)
+        return is_paid and await follow_move(self._network, self._catalog, payment.ledger, segment_id, entry)
 
     def _is_strong(self, record: EncodingRecord) -> bool:
         """Whether it survives as many losses as requested and, unless wider in class wide, as large a share of holders."""

@@ -128,7 +128,7 @@ class OriginClient:
         job = self._decoded(await self._hand_over(_JOBS, put))
         while not (job.is_enough and job.result is not None):
             self._check(job)
-            self._tell(job, progress)
+            self._report_progress(job, progress)
             await asyncio.sleep(POLL_S)
             job = self._decoded(await self._ask(f"{_JOBS}/{job.job}"))
         return _put_result(job)
@@ -144,7 +144,7 @@ class OriginClient:
                 hint="restart it: dds daemon stop; dds daemon start",
             ) from None
         while kept.job.result is None and kept.job.state != FAILED:
-            self._tell(kept.job, progress)
+            self._report_progress(kept.job, progress)
             await asyncio.sleep(POLL_S)
             kept = self._decoded_kept(await self._ask(f"{_KEPT}/{kept.job.job}"))
         if kept.job.state == FAILED:
@@ -211,7 +211,7 @@ class OriginClient:
                 hint="it resumes the put when restarted: dds service start, dds node status",
             ) from None
 
-    def _tell(self, job: OriginJob, progress: Callable[[Progress], None]) -> None:
+    def _report_progress(self, job: OriginJob, progress: Callable[[Progress], None]) -> None:
         progress(Progress("copying" if job.state == READING else "sending", job.done_bytes, job.content_bytes or None))
 
     def _decoded(self, raw: bytes) -> OriginJob:

@@ -76,7 +76,7 @@ class PrivateSource:
                 what = self.plain.root.cid + os.fsencode(self._name)
             self.salt = self.salt or self._keys.salt_for(what)
             if isinstance(self._source, Path) and self.options.ack == "all":
-                yield self._on_its_way(what)
+                yield self._streaming_source(what)
             else:
                 with disk_errors(f"writing to {spool}"):
                     scratch = await asyncio.to_thread(make_scratch, spool)
@@ -87,7 +87,7 @@ class PrivateSource:
             if scratch is not None:
                 await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
-    def _on_its_way(self, what: bytes) -> KeptSource:
+    def _streaming_source(self, what: bytes) -> KeptSource:
         options = self.options
         key = private_key(self.salt, self._keys.salt_for(what), options)
         size, blocks = encrypted_dag_max(self.plain.root.tsize, self._blocks, self._name)

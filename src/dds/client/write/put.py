@@ -257,11 +257,11 @@ class Put:
             self._packer,
             self,
             self._in_thread,
-            self._tell_enough,
+            self._report_enough,
             self.inline_body_bytes_max,
         )
 
-    def _tell_enough(self, manifest: Manifest, holders: list[NodeID]) -> None:
+    def _report_enough(self, manifest: Manifest, holders: list[NodeID]) -> None:
         if self.on_enough is not None:
             self.on_enough(self._result(manifest), holders)
 

@@ -226,8 +226,8 @@ class NewSegments:
 
     async def _allow_widening(self, record: EncodingRecord, sender: SegmentSender) -> None:
         """Consent to widening now, while the data is spooled. Skipped without a renewal budget, which would pay for it."""
-        desk, is_default = self.desk, self.options.by_default or self.options.class_name in SIZED_CLASSES
-        if desk is None or not desk.has_budget or not is_default or desk.sealed or sender.room is not None:
+        payment, is_default = self.desk, self.options.by_default or self.options.class_name in SIZED_CLASSES
+        if payment is None or not payment.has_budget or not is_default or payment.sealed or sender.room is not None:
             return
 
         async def stripe_data(number: int) -> bytes:
@@ -237,7 +237,7 @@ class NewSegments:
             return await asyncio.to_thread(sender.read, ranges)
 
         try:
-            await allow_widening(self.network, desk.ledger, desk.terms.contract, StoredSegment(record, stripe_data))
+            await allow_widening(self.network, payment.ledger, payment.terms.contract, StoredSegment(record, stripe_data))
         except DDSError as error:
             self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
 

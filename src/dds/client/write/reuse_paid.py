@@ -36,8 +36,8 @@ async def pay_for_reused(desk: PutPayment, catalog: Catalog, network: str, runs:
 
 def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False) -> Copies:
     """Return the reused blocks to store again, once the packer has seen all blocks. Blocking; call it in a thread."""
-    desk = stored.desk
-    if desk is None or not packer.reused_bytes:
+    payment = stored.desk
+    if payment is None or not packer.reused_bytes:
         return {}
 
     def reused() -> Iterator[tuple[Segment, set[int]]]:
@@ -46,7 +46,7 @@ def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *,
                 yield segment, rows
 
     new_blocks = sum(run.count for run in packer.runs if isinstance(run.segment, int))
-    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), desk.storing_cost, desk.cost_max)
+    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), payment.storing_cost, payment.cost_max)
     new_bytes = packer.stored_bytes + new_blocks * INDEX_ROW_BYTES
     copies = blocks_to_copy(reused(), new_bytes, costs)
     return sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies

@@ -102,7 +102,7 @@ class SegmentSender:
     renew_ticket: Callable[[], Awaitable[bytes]] | None = None  # a slow upload outlasts its ticket
     room: Room | None = None  # if set, the nodes reserve this room and get no stripes
     enough: asyncio.Event = field(default_factory=asyncio.Event)  # set when `fast_m` has enough receipts
-    _late: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment is regenerated at a time
+    _regenerating: asyncio.Lock = field(default_factory=asyncio.Lock)  # one fragment is regenerated at a time
     _machine: SegmentUpload = field(init=False)
     _spool: Spool = field(init=False)
     _stripes: dict[int, EncodedStripe] = field(default_factory=dict)  # stripes in memory
@@ -118,7 +118,7 @@ class SegmentSender:
     _already: dict[NodeID, asyncio.Task[set[bytes]]] = field(default_factory=dict)
     _receipts: dict[int, tuple[NodeID, bytes]] = field(default_factory=dict)
     _without_manifest: set[NodeID] = field(default_factory=set)  # nodes that did not keep the manifest
-    _news: asyncio.Event = field(default_factory=asyncio.Event)
+    _changed: asyncio.Event = field(default_factory=asyncio.Event)
     _outcome: asyncio.Future[tuple[NodeID, ...]] = field(init=False)
     _ticker: asyncio.Task[None] | None = None
     _closing: _Closing | None = None
@@ -180,8 +180,8 @@ class SegmentSender:
 
     async def _wait_for_room(self, window_stripes: int) -> None:
         while len(self._stripes) >= window_stripes and not self._outcome.done():
-            self._news.clear()
-            await self._news.wait()
+            self._changed.clear()
+            await self._changed.wait()
         await self._raise_if_ended()
 
     async def _raise_if_ended(self) -> None:
@@ -260,7 +260,7 @@ class SegmentSender:
         if not self._outcome.done():
             self._outcome.set_exception(UnavailableError("the put was stopped"))
         self._outcome.exception()  # mark it retrieved; waiters in `add` and `finish` still get it
-        self._news.set()
+        self._changed.set()
         self._stripes.clear()
         if not keep_spool:
             self._spool.close()
@@ -286,15 +286,15 @@ class SegmentSender:
                 case Settled(first):
                     for stripe in self._batches[first]:
                         self._stripes.pop(stripe, None)
-                    self._news.set()
+                    self._changed.set()
                 case Enough():
                     self.enough.set()
                 case Finished(holders):
                     self._outcome.set_result(holders)
-                    self._news.set()
+                    self._changed.set()
                 case Failed():
                     self._outcome.set_exception(self._failure(effect))
-                    self._news.set()
+                    self._changed.set()
 
     def _spawn(self, index: int, node: NodeID, work: Coroutine[None, None, None]) -> None:
         group = self._tasks.setdefault((index, node), set())
@@ -368,7 +368,7 @@ class SegmentSender:
         self._unsent[stripe].discard(index)
         if not self._unsent[stripe]:
             self._stripes.pop(stripe, None)
-            self._news.set()
+            self._changed.set()
 
     async def _has_already(self, node: NodeID, root: FragmentRoot) -> bool:
         if root in self.there.get(node, ()):
@@ -392,10 +392,10 @@ class SegmentSender:
         stripe = self._stripes.get(number)
         if stripe is not None:
             return stripe.fragments[index]
-        async with self._late:
-            return await asyncio.to_thread(self._make_again, number, index)
+        async with self._regenerating:
+            return await asyncio.to_thread(self._regenerate, number, index)
 
-    def _make_again(self, number: int, index: int) -> bytes:
+    def _regenerate(self, number: int, index: int) -> bytes:
         """Regenerate one fragment of a stripe that has left memory, from the spool or by encoding."""
         shape = self._shapes[number]
         if index < shape.k or shape.k == 1:
@@ -437,7 +437,7 @@ class SegmentSender:
     def _fail_locally(self, error: BaseException) -> None:
         if not self._outcome.done():
             self._outcome.set_exception(error)
-        self._news.set()
+        self._changed.set()
 
     def _fail(self, index: int, node: NodeID, error: DDSError) -> None:
         if isinstance(error, LocalError | LinkDown):  # our disk or our link, not the node

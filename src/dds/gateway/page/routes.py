@@ -56,8 +56,8 @@ async def page_doors(client: ClientSession, home: Home, contents: Contents, refu
     tidying = asyncio.create_task(uploads.run())
     try:
         async with Observer(home, client=client, contents=False) as observer:
-            desk = _Desk(client, home, contents, refused, Figures(client, home, observer), uploads, changes)
-            yield {"open": _static, "page": desk.answer}
+            routes = _PageRoutes(client, home, contents, refused, Figures(client, home, observer), uploads, changes)
+            yield {"open": _static, "page": routes.answer}
     finally:
         await cancel_all([tidying])
         await changes.close()
@@ -69,7 +69,7 @@ async def _static(request: web.BaseRequest, _origin: Origin) -> web.Response:
     return assets.worker() if request.path == "/open/stream.js" else assets.reader()
 
 
-class _Desk:
+class _PageRoutes:
     def __init__(
         self,
         client: ClientSession,

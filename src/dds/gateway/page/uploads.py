@@ -140,11 +140,13 @@ class Upload:
 
     async def _store(self) -> PutResult:
         if not self._site:
-            return await self._client.put(self._source, self._options, self._tell, confirm=self._confirm)
+            return await self._client.put(self._source, self._options, self._report_progress, confirm=self._confirm)
         if (effects := await publication_effects(self._client, self._site)) != self._effects:
             self.told["effects"] = self._effects = effects
             raise InputError(f"{self._site} has changed since the quote; nothing was paid", hint="check it, then publish again")
-        done = await publish(self._client, self._source, self._site, self._options, self._tell, confirm=self._confirm)
+        done = await publish(
+            self._client, self._source, self._site, self._options, self._report_progress, confirm=self._confirm
+        )
         self.told |= {"address": done.site.path, "lines": publication_lines(done)}
         assert done.stored is not None
         return done.stored
@@ -163,7 +165,7 @@ class Upload:
         }
         return True
 
-    def _tell(self, progress: Progress) -> None:
+    def _report_progress(self, progress: Progress) -> None:
         if progress.phase != "waiting":
             self.told["done"] = progress.done_bytes
 

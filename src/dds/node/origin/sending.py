@@ -46,7 +46,7 @@ class Sending:
         def tell(result: PutResult, holders: list[NodeID]) -> None:
             on_enough(result_message(result, geometry.m - geometry.m // 3), network, holders)
 
-        put = await self._new(network, options, self._desk(network, options), job)
+        put = await self._new(network, options, self._payment(network, options), job)
         put.on_enough = tell
         with within_quotes([job]):
             return result_message(await put.run(self._source(job), None, _packed_bytes(job)), geometry.m)
@@ -54,7 +54,7 @@ class Sending:
     async def pack(self, name: str, jobs: Sequence[Job]) -> Packed:
         """Store the blocks of several."""
         network, options = await self._session.network(), replace(_options(jobs[0].saved.put), ack="all")
-        put = await self._new(network, options, self._desk(network, options))
+        put = await self._new(network, options, self._payment(network, options))
         key = tagged_hash(b"dds/origin-pack/v1", self._session.identity.public, name.encode())
         blocks = [job.blocks for job in jobs if job.blocks is not None]
         return await put.run_pack(KeptPack(blocks, key), sum(map(_packed_bytes, jobs)))
@@ -62,19 +62,19 @@ class Sending:
     async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:
         """Put one whose blocks `pack` has just stored: its manifest is sent, and nothing is paid for."""
         options = replace(_options(job.saved.put), ack="all", dedup=HOME)
-        put = await self._new(network, options, self._desk(network, options), job)
+        put = await self._new(network, options, self._payment(network, options), job)
         geometry = class_geometry(options.class_name, options.k, options.m)
         return result_message(await put.run_packed(replace(self._source(job), packed_bytes=job.copy_bytes), packed), geometry.m)
 
-    async def _new(self, network: Network, options: PutOptions, desk: PutPayment | None, job: Job | None = None) -> Put:
+    async def _new(self, network: Network, options: PutOptions, payment: PutPayment | None, job: Job | None = None) -> Put:
         def on_progress(progress: Progress) -> None:
             if job is not None:
                 job.done_bytes = progress.done_bytes
 
         catalog, spool_dir = await self._session.catalog(), self._session.home.spool_dir
-        return Put(network, catalog, spool_dir, options, on_progress, serve=False, desk=desk, mend=repair_for_put)
+        return Put(network, catalog, spool_dir, options, on_progress, serve=False, desk=payment, mend=repair_for_put)
 
-    def _desk(self, network: Network, options: PutOptions) -> PutPayment | None:
+    def _payment(self, network: Network, options: PutOptions) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
         return None if ledger is None else open_desk(ledger, self._session.identity, options, accept, self._claims, standing)
 

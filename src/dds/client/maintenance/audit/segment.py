@@ -163,21 +163,21 @@ class _Round:
         self.is_misencoded = False
         self._root, self._nonce = record.root(), secrets.token_bytes(ID_BYTES)
         self._downloader = Downloader(network)
-        self._said: dict[int, bytes] = {}  # possession proofs as the holders sent them
-        self._true: dict[int, bytes] = {}  # possession proofs computed from downloaded shares
+        self._claimed: dict[int, bytes] = {}  # possession proofs as the holders sent them
+        self._computed: dict[int, bytes] = {}  # possession proofs computed from downloaded shares
         self._open = set(holders)  # indices whose holder has not failed
 
     async def run(self, *, read: bool) -> None:
         if not read:
             await gather_all([self._ask(index) for index in self._holders])
-        agreed = {index: self._said[index] for index in agreeing(self.k, self._m, self._said)}
+        agreed = {index: self._claimed[index] for index in agreeing(self.k, self._m, self._claimed)}
         await self._read_all(self._open - agreed.keys())
-        if agreed and self._fit(agreed | self._true):
+        if agreed and self._fit(agreed | self._computed):
             self.found |= dict.fromkeys(agreed, Found.PROVEN)
-            self.liars_needed = len(agreed | self._true) - self.k + 1
+            self.liars_needed = len(agreed | self._computed) - self.k + 1
         else:
             await self._read_all(agreed)
-            self.is_misencoded = not self._fit(self._true)
+            self.is_misencoded = not self._fit(self._computed)
 
     def _fit(self, folds: dict[int, bytes]) -> bool:
         return len(folds) <= self.k or len(agreeing(self.k, self._m, folds)) == len(folds)
@@ -196,7 +196,7 @@ class _Round:
                 self._failed(index, error)
         else:
             if are_proven(shown, row, leaf, 1):
-                self._said[index] = fold
+                self._claimed[index] = fold
 
     async def _fold(self, index: int) -> bytes:
         asked = FoldRequest(self._record.segment_id, self._root, index, self._stripes, self._nonce)
@@ -235,7 +235,7 @@ class _Round:
             if not await asyncio.to_thread(matches_record, row, data):
                 return Found.WRONG
             fold.add(stripe, data)
-        self._true[index] = fold.digest()
+        self._computed[index] = fold.digest()
         return Found.READ
 
     def _failed(self, index: int, error: DDSError) -> None:

@@ -97,12 +97,12 @@ class Compaction:
 
     # -- planning ---------------------------------------------------------------------------------------------------------
 
-    async def _look(self) -> HomeTerms:
+    async def _read_terms(self) -> HomeTerms:
         notes = await asyncio.to_thread(all_contents, self.catalog)
         return await look_at_terms(self.network, self.catalog, self.ledger, notes)
 
     async def _jobs(self, near: Collection[SegmentID] | None) -> tuple[HomeTerms, list[Job]]:
-        found, only = await self._look(), None
+        found, only = await self._read_terms(), None
         if near is not None:
             only = {segment for needs in found.needs.values() if any(each in near for each in needs) for segment in needs}
         seen = await survey(self.network, self.catalog, found, MANIFESTS_PATIENCE_S, only)
@@ -276,7 +276,7 @@ class Compaction:
         """End the rent of the journal's segments that no object needs, and return their number."""
         journal, now_ms = self.catalog.compaction, self.network.now_ms()
         async with changing_segments(self.catalog, LOCK_WAIT_S):
-            retiring, needed = await asyncio.to_thread(journal.retiring), self._needed(await self._look())
+            retiring, needed = await asyncio.to_thread(journal.retiring), self._needed(await self._read_terms())
             unused = retiring.keys() - needed
             books = await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms)
             claimed = await self._claimed(books, {segment for segment, _ in sponsorships(books, unused)})  # during the copy

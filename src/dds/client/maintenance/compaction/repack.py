@@ -192,17 +192,17 @@ class Repacking:
         size = sum(entry.stored_bytes + INDEX_ROW_BYTES for entry in entries)
         key = tagged_hash(b"dds/repack-source/v1", self.job.contract, b"".join(entry.cid for entry in entries))
         term = str(self.job.repack.epochs)
-        desk = PutPayment(self.ledger, self.network.key, contract.class_name, geometry, term, None, self.confirm)
-        await desk.begin(size, [each.nodes for each in await asyncio.to_thread(self.catalog.open_uploads, key)])
-        stored = StoredSegments(self.network, desk)
-        segments = NewSegments(self.network, self.catalog, self.spool_dir, options, key, lambda _: 0, desk, [], stored, size)
+        payment = PutPayment(self.ledger, self.network.key, contract.class_name, geometry, term, None, self.confirm)
+        await payment.begin(size, [each.nodes for each in await asyncio.to_thread(self.catalog.open_uploads, key)])
+        stored = StoredSegments(self.network, payment)
+        segments = NewSegments(self.network, self.catalog, self.spool_dir, options, key, lambda _: 0, payment, [], stored, size)
         try:
-            closed, row = await self._send(blocks, SegmentBuilder(*geometry, name), segments, desk)
+            closed, row = await self._send(blocks, SegmentBuilder(*geometry, name), segments, payment)
         except BaseException:
             await segments.cancel()
-            await desk.fail()
+            await payment.fail()
             raise
-        desk.end()
+        payment.end()
         segment = await asyncio.to_thread(remembered_segment, self.catalog, row.segment_id, self.network.name)
         if segment is None:
             raise changed()
@@ -211,7 +211,7 @@ class Repacking:
         return segment, row
 
     async def _send(
-        self, blocks: AsyncIterator[StoredBlock], builder: SegmentBuilder, segments: NewSegments, desk: PutPayment
+        self, blocks: AsyncIterator[StoredBlock], builder: SegmentBuilder, segments: NewSegments, payment: PutPayment
     ) -> tuple[ClosedSegment, SegmentRow]:
         async for block in blocks:
             is_full = (builder.stored_bytes % builder.geometry.stripe_bytes) + len(
@@ -226,7 +226,7 @@ class Repacking:
         await asyncio.to_thread(self.catalog.compaction.retire, record.segment_id, self.network.now_ms())
         if twin is Twin.WHOLE:  # stored by an interrupted run
             row = await segments.use_twin(0, closed)
-            await desk.reuse(record.segment_id, record, set(range(len(record.stripes))))
+            await payment.reuse(record.segment_id, record, set(range(len(record.stripes))))
             return closed, row
         for stripe in closed.stripes:
             await segments.add(0, stripe, last=stripe is closed.stripes[-1])

@@ -105,15 +105,15 @@ class Repair:
         started = time.monotonic()
         subjects = await self._subjects(contents)
         named = {segment: holders for each in subjects for segment, holders in each.segments.items()}
-        await self._look(named)
+        await self._check_segments(named)
         await self._repair(named, subjects)
         for subject in subjects:
             if subject.problem is None:
-                await self._tell(subject)
+                await self._publish_manifest(subject)
         if self._hooks:
             Hooks(self.network).announce(self._hooks)
         rows = [self._row(subject) for subject in subjects]
-        await asyncio.to_thread(self._note_looks, subjects)
+        await asyncio.to_thread(self._record_health, subjects)
         return RepairResult(
             contents=rows,
             segments=len(named),
@@ -200,7 +200,7 @@ class Repair:
 
     # -- segments ---------------------------------------------------------------------------------------------------------
 
-    async def _look(self, named: dict[SegmentID, tuple[NodeID, ...]]) -> None:
+    async def _check_segments(self, named: dict[SegmentID, tuple[NodeID, ...]]) -> None:
         room, done = asyncio.Semaphore(LOOKS_AT_ONCE), 0
 
         async def one(segment: SegmentID, holders: tuple[NodeID, ...]) -> None:
@@ -290,7 +290,7 @@ class Repair:
 
     # -- manifests --------------------------------------------------------------------------------------------------------
 
-    async def _tell(self, subject: _Subject) -> None:
+    async def _publish_manifest(self, subject: _Subject) -> None:
         """Store the manifest on enough nodes, and announce them."""
         raw = await self._manifest(subject)
         if raw is None:
@@ -334,7 +334,7 @@ class Repair:
         live, needed, width = (None, None, None) if worst is None else (worst.there, worst.k, worst.width)
         return RepairedContent(subject.cid, name, state, len(subject.segments), made, live, needed, width, problem, hint)
 
-    def _note_looks(self, subjects: Sequence[_Subject]) -> None:
+    def _record_health(self, subjects: Sequence[_Subject]) -> None:
         """Record the objects' current health, for `dds list` and the daemon."""
         if self.catalog.refusal:
             return

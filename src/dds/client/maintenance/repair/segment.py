@@ -371,13 +371,13 @@ class _SegmentRepair:
             if not is_kept:
                 self._avoid.add(node)
         self._written = {node: count for node, count in self._written.items() if count}
-        held = await self._tell([share for share, is_kept in zip(shares, kept, strict=True) if is_kept])
+        held = await self._submit_receipts([share for share, is_kept in zip(shares, kept, strict=True) if is_kept])
         for share in held:
             self._made[share.place.index] = share.place.node
             self._holdings.holders.setdefault(share.place.index, []).insert(0, share.place.node)
         return len(held) == len(shares)
 
-    async def _tell(self, shares: Sequence[NewShare]) -> list[NewShare]:
+    async def _submit_receipts(self, shares: Sequence[NewShare]) -> list[NewShare]:
         """Send the pending receipts to the ledger, and return the shares that it now recognizes."""
         pending = sorted((share for share in shares if share.place.is_pending), key=lambda share: share.place.index)
         if self.ledger is None or not pending:

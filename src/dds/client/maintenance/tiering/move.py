@@ -201,20 +201,22 @@ class Move:
         opened = None if cached is None else open_segment(cached.encoding_raw, segment.segment_id, self.network.name)
         return segment.record if opened is None else opened.record
 
-    async def _paid(self, desk: PutPayment, segment_id: SegmentID, shapes: Sequence[StripeShape]) -> tuple[LedgerSegment, bool]:
+    async def _paid(
+        self, payment: PutPayment, segment_id: SegmentID, shapes: Sequence[StripeShape]
+    ) -> tuple[LedgerSegment, bool]:
         """Return the segment's entry, and whether the target contract already pays for it in the target geometry.
 
         Raises:
             InputError, UnavailableError: this home cannot move it, or not now.
         """
-        chain, entry = await desk.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
+        chain, entry = await payment.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
         name = f"segment {id_text(segment_id)[:16]}"
         if entry is None or not entry.sponsors:
             raise UnavailableError(
                 f"{name} is not registered on the ledger, so its storage is unpaid", hint="put the content again"
             )
-        await self._check_sponsors(desk, entry, segment_id)
-        desk.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
+        await self._check_sponsors(payment, entry, segment_id)
+        payment.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
         target = contract_id(self.network.key.public, self.target.contract_name)
         is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
         is_widened = entry.former is not None and entry.loss_tolerance > self.target.geometry.m
@@ -233,8 +235,8 @@ class Move:
             raise UnavailableError(f"{name} was stored in the current epoch", hint="move it in the next epoch")
         return entry, False
 
-    async def _check_sponsors(self, desk: PutPayment, entry: LedgerSegment, segment_id: SegmentID) -> None:
-        contracts = await desk.ledger.find_many([(CONTRACTS, sponsor.contract) for sponsor in entry.sponsors])
+    async def _check_sponsors(self, payment: PutPayment, entry: LedgerSegment, segment_id: SegmentID) -> None:
+        contracts = await payment.ledger.find_many([(CONTRACTS, sponsor.contract) for sponsor in entry.sponsors])
         if any(contract is None or contract.publisher != self.network.key.public for contract in contracts):
             raise InputError(
                 f"segment {id_text(segment_id)[:16]} cannot be moved: other publishers also pay for it",

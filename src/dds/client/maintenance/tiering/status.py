@@ -117,7 +117,7 @@ class TierReporter:
         since_ms = max(note.put_ms, 0 if move is None else move.moved_ms)
         idle = idle_days(reads, since_ms, self._network.now_ms())
         wait = patience(tier.archive_after_days, self._archive_after_days)
-        advice = recommend(note.class_name, note.size_bytes, reads, idle, wait, _goes_back_to(tier))
+        advice = recommend(note.class_name, note.size_bytes, reads, idle, wait, _previous_tier(tier))
         class_name = note.class_name
         if automatic is not None:
             if automatic.archived == automatic.segments:
@@ -231,7 +231,7 @@ def _k_of(segment: Segment) -> int:
     return max(shape.k for shape in segment.record.stripes)
 
 
-def _goes_back_to(tier: TierNote) -> Tier | None:
+def _previous_tier(tier: TierNote) -> Tier | None:
     """Return the object's previous class. None if it was a custom class whose geometry an older release did not record."""
     before = tier.before
     return None if before is None or (before.class_name == CUSTOM_CLASS and before.k is None) else before
