@@ -19,7 +19,7 @@ from typing import Final, Literal
 
 import psutil
 
-from dds.devnet.engines import LedgerStatus
+from dds.devnet.engines import LedgerProcesses, LedgerStatus
 from dds.devnet.fork_server import spawn_nodes
 from dds.devnet.layout import PLAN_VERSION as PLAN_VERSION
 from dds.devnet.layout import DevnetLayout
@@ -71,7 +71,6 @@ class Devnet:
     def __init__(self, home: Home) -> None:
         self.home = home
         self._layout = DevnetLayout(home)
-        self._ledger = self._layout.ledger
 
     def node_home(self, name: str) -> NodeHome:
         return self._layout.node_home(name)
@@ -235,6 +234,10 @@ class Devnet:
         self.resume([row.name for row in rows if row.state == PAUSED])
         self.start([row.name for row in rows if row.state == STOPPED], on_ready=on_ready)
         return self._status_of(row.name for row in rows)
+
+    @property
+    def _ledger(self) -> LedgerProcesses:
+        return self._layout.ledger
 
     def _processes(self, names: Sequence[str] | None = None) -> dict[Path, psutil.Process]:
         """The live processes of the named nodes; without names, of every node that has a directory here."""
