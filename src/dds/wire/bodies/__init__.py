@@ -1,0 +1,1 @@
+"""The bodies of ledger transactions, by subject. Import them from `dds.wire.ledger`."""
